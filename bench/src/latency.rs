@@ -30,7 +30,11 @@ enum Carrier {
 }
 
 /// Each round has servers of its own: one with an unlucky log or disk must not decide them all.
-pub(crate) fn measure(rounds: usize, peers: bool) -> Result<Figures> {
+pub(crate) fn measure(
+    servers: impl Fn() -> Result<Servers>,
+    rounds: usize,
+    peers: bool,
+) -> Result<Figures> {
     let carriers =
         if peers { &[Carrier::Tidewire, Carrier::Debezium][..] } else { &[Carrier::Tidewire] };
     let mut seen = vec![Vec::new(); carriers.len()];
@@ -38,7 +42,7 @@ pub(crate) fn measure(rounds: usize, peers: bool) -> Result<Figures> {
         for (carrier, seen) in carriers.iter().zip(&mut seen) {
             let title = carrier.title();
             step(&format!("round {number} of {rounds}: {ROWS_PER_SECOND} rows/s, {title}"));
-            seen.push(round(&crate::servers()?, *carrier)?);
+            seen.push(round(&servers()?, *carrier)?);
         }
     }
     let rows = carriers.iter().zip(&seen).map(|(carrier, seen)| {

@@ -5,6 +5,7 @@
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
+use tidewire_testbed::authority::Authority;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresOptions};
 
@@ -66,6 +67,9 @@ struct Arguments {
     /// Only the catch-up, in every format and delivery, the latency and the copy, with the rivals beside us
     #[arg(long)]
     peers: bool,
+    /// PostgreSQL offers TLS, which every reader of its log prefers
+    #[arg(long)]
+    tls: bool,
 }
 
 fn main() -> Result<()> {
@@ -77,6 +81,7 @@ fn main() -> Result<()> {
     }
     let arguments = Arguments::parse();
     let wanted = |measurement| arguments.only.is_empty() || arguments.only.contains(&measurement);
+    let servers = || servers(arguments.tls);
     if wanted(Measurement::Copy) {
         let (size, rounds) = (arguments.copy_mebibytes, arguments.rounds);
         for figures in copy::measure(size, rounds, arguments.peers)? {
@@ -88,7 +93,7 @@ fn main() -> Result<()> {
             report::print(&peers::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
         }
         if wanted(Measurement::Latency) {
-            report::print(&latency::measure(arguments.rounds, true)?);
+            report::print(&latency::measure(servers, arguments.rounds, true)?);
         }
         return Ok(());
     }
@@ -96,7 +101,7 @@ fn main() -> Result<()> {
         report::print(&catch_up::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
     }
     if wanted(Measurement::Latency) {
-        report::print(&latency::measure(arguments.rounds, false)?);
+        report::print(&latency::measure(servers, arguments.rounds, false)?);
     }
     if wanted(Measurement::Interruption) {
         report::print(&interruption::measure(&servers()?, arguments.rounds)?);
@@ -120,12 +125,14 @@ struct Servers {
 }
 
 /// Durable as in production, with room for the backlog in memory.
-fn servers() -> Result<Servers> {
+fn servers(tls: bool) -> Result<Servers> {
     let settings = [("shared_buffers", "1GB"), ("max_wal_size", "8GB"), ("fsync", "on")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     report::step("starting PostgreSQL and Kafka");
-    Ok(Servers {
-        postgres: Postgres::start(PostgresOptions { version: DEBIAN_15.to_owned(), settings })?,
-        kafka: Kafka::start(KafkaOptions::default())?,
-    })
+    let postgres = Postgres::start(PostgresOptions { version: DEBIAN_15.to_owned(), settings })?;
+    if tls {
+        let authority = Authority::new("bench")?;
+        postgres.encrypt(&authority, &authority.server(&["127.0.0.1"])?)?;
+    }
+    Ok(Servers { postgres, kafka: Kafka::start(KafkaOptions::default())? })
 }
