@@ -13,10 +13,10 @@ use std::time::{Duration, SystemTime};
 use bytes::{BufMut, BytesMut};
 use postgres_protocol::message::frontend;
 use tidewire_shared::Lsn;
-use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use tokio_rustls::client::TlsStream;
+
+use super::cipher::Cipher;
 
 /// How long a changed position may wait.
 const CHANGED: Duration = Duration::from_secs(1);
@@ -206,23 +206,18 @@ fn status(seen: Lsn, flush: Lsn, ask: bool, out: &mut BytesMut) {
 
 /// The sending side of a connection.
 #[derive(Debug)]
-pub(super) enum Outlet {
-    Plain(TcpStream),
-    Tls(WriteHalf<TlsStream<tokio::net::TcpStream>>),
+pub(super) struct Outlet {
+    pub(super) socket: TcpStream,
+    pub(super) cipher: Option<Cipher>,
 }
 
 impl Outlet {
-    async fn send(&mut self, mut message: &[u8]) -> io::Result<()> {
-        let socket = match self {
-            Self::Plain(socket) => socket,
-            Self::Tls(stream) => {
-                stream.write_all(message).await?;
-                return stream.flush().await;
-            }
-        };
+    async fn send(&mut self, message: &[u8]) -> io::Result<()> {
+        let records = self.cipher.as_ref().map(|cipher| cipher.encrypt(message)).transpose()?;
+        let mut message = records.as_deref().unwrap_or(message);
         // Not in the poller, where it would be woken for what arrives; a full send buffer is rare.
         while !message.is_empty() {
-            match socket.write(message) {
+            match self.socket.write(message) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => message = message.get(written..).unwrap_or_default(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

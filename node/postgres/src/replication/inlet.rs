@@ -1,81 +1,87 @@
 //! Takes bytes from the socket of a stream.
 
-use std::future::poll_fn;
 use std::io::{self, Read};
-use std::pin::pin;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::BufMut;
 use socket2::SockRef;
-use tokio::io::{AsyncReadExt, Interest, ReadHalf};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::sleep_until;
-use tokio_rustls::client::TlsStream;
 
-use super::pace::Pace;
+use super::cipher::Cipher;
+use super::pace::{Naps, Pace};
 
 /// How a stream is taken in under load.
 #[derive(Clone, Copy, Debug)]
 struct Manner {
     /// The receive buffer that is asked for, when the kernel allows it.
     buffer: usize,
-    /// How long bytes collect.
-    nap: Duration,
+    naps: Naps,
 }
 
 /// Room for what a busy walsender sends while nobody reads, whatever the way takes.
-const FAR: Manner = Manner { buffer: 4 << 20, nap: Duration::from_millis(1) };
+const FAR: Manner = Manner {
+    buffer: 4 << 20,
+    naps: Naps { load: Duration::from_millis(1), flood: Duration::from_millis(1) },
+};
 /// On one machine a walsender itself carries each row over to our buffer. Once that is full the rows collect
 /// on its side, which costs it a fraction, and come in few large pieces when we read (ADR 14).
-const NEAR: Manner = Manner { buffer: 96 << 10, nap: Duration::from_millis(3) };
+const NEAR: Manner = Manner {
+    buffer: 96 << 10,
+    naps: Naps { load: Duration::from_millis(3), flood: Duration::from_millis(10) },
+};
+
+/// Most bytes of TLS records that are read at once: those of a full batch.
+const RECORDS: usize = 1 << 20;
 
 /// The receiving side of a connection.
 #[derive(Debug)]
-pub(super) enum Inlet {
-    Plain(Paced),
-    Tls(ReadHalf<TlsStream<TcpStream>>),
+pub(super) struct Inlet {
+    socket: Paced,
+    tls: Option<Encrypted>,
 }
 
 impl Inlet {
+    pub(super) fn new(socket: std::net::TcpStream, cipher: Option<Cipher>) -> Self {
+        let tls = |cipher| Encrypted { cipher, records: Vec::with_capacity(RECORDS), taken: 0 };
+        Self { socket: Paced::new(socket), tls: cipher.map(tls) }
+    }
+
     /// Appends what is there to `buffer`, at most what its spare capacity holds (which must not be
     /// none), waiting for at least one byte. Cancel safe.
     pub(super) async fn fill(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        match self {
-            Self::Plain(socket) => socket.fill(buffer).await,
-            Self::Tls(stream) => fill_decrypted(stream, buffer).await,
+        match &mut self.tls {
+            None => self.socket.fill(buffer).await,
+            Some(tls) => tls.fill(&mut self.socket, buffer).await,
         }
     }
 }
 
-/// One record of TLS is at most 16 KiB, so records are taken until none is ready.
-async fn fill_decrypted<S>(stream: &mut S, buffer: &mut Vec<u8>) -> io::Result<()>
-where
-    S: tokio::io::AsyncRead + Unpin,
-{
-    let before = buffer.len();
-    poll_fn(|cx| {
-        while buffer.len() < buffer.capacity() {
-            let read = {
-                let spare = buffer.capacity() - buffer.len();
-                let mut limited = (&mut *buffer).limit(spare);
-                let mut next = pin!(stream.read_buf(&mut limited));
-                Future::poll(next.as_mut(), cx)
-            };
-            match read {
-                Poll::Ready(Ok(0)) if buffer.len() == before => {
-                    return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-                }
-                Poll::Ready(Ok(0)) => break,
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending if buffer.len() == before => return Poll::Pending,
-                Poll::Pending => break,
+/// What was read from the socket, on its way through the cipher.
+#[derive(Debug)]
+struct Encrypted {
+    cipher: Cipher,
+    records: Vec<u8>,
+    /// Bytes of them that the cipher has.
+    taken: usize,
+}
+
+impl Encrypted {
+    async fn fill(&mut self, socket: &mut Paced, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let before = buffer.len();
+        loop {
+            let mut rest = self.records.get(self.taken..).unwrap_or_default();
+            let decrypted = self.cipher.decrypt(&mut rest, buffer);
+            self.taken = self.records.len() - rest.len();
+            // A server says why it ends the session before it does.
+            if buffer.len() > before {
+                return Ok(());
             }
+            decrypted?;
+            self.records.drain(..std::mem::take(&mut self.taken));
+            socket.fill(&mut self.records).await?;
         }
-        Poll::Ready(Ok(()))
-    })
-    .await
+    }
 }
 
 /// A TCP socket that is in the poller only while it is waited for.
@@ -83,7 +89,7 @@ where
 /// A socket in the poller wakes the runtime for every packet, read or not, and makes the walsender
 /// pay for it. Under load it is therefore taken out and read once per nap.
 #[derive(Debug)]
-pub(super) struct Paced {
+struct Paced {
     socket: Socket,
     pace: Pace,
 }
@@ -125,10 +131,10 @@ impl Socket {
 }
 
 impl Paced {
-    pub(super) fn new(socket: std::net::TcpStream) -> Self {
+    fn new(socket: std::net::TcpStream) -> Self {
         let manner = if is_on_this_machine(&socket) { NEAR } else { FAR };
         set_buffer(&socket, manner.buffer);
-        Self { socket: Socket::Alone(socket), pace: Pace::new(Instant::now(), manner.nap) }
+        Self { socket: Socket::Alone(socket), pace: Pace::new(Instant::now(), manner.naps) }
     }
 
     async fn fill(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
@@ -151,7 +157,12 @@ impl Paced {
                 }
             };
             match drained {
-                _ if buffer.len() > before => self.pace.read(Instant::now()),
+                _ if buffer.len() > before => {
+                    self.pace.read(Instant::now(), buffer.len() - before);
+                    if buffer.len() < buffer.capacity() {
+                        self.pace.emptied();
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.pace.dry(),
                 Err(error) => return Err(error),
                 Ok(()) => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -6,9 +6,10 @@
 //! * [`feedback`]: status updates from a task of their own.
 //!
 //! The walsender flushes its socket after every message, so a client that reads whenever something
-//! is there spends its time in wake-ups. [`pace`] lets bytes collect for a millisecond while they
+//! is there spends its time in wake-ups. [`pace`] lets bytes collect for milliseconds while they
 //! come fast, with the socket out of the poller so that arrivals wake nobody.
 
+mod cipher;
 pub mod client;
 mod feedback;
 mod frames;

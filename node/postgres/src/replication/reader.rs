@@ -9,9 +9,10 @@ use tidewire_shared::{Fault, Lsn};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::cipher::Cipher;
 use super::feedback::{Feedback, Outlet, Progress, keep_reporting};
 use super::frames::front;
-use super::inlet::{Inlet, Paced};
+use super::inlet::Inlet;
 use super::wire::Wire;
 use crate::fault::{ServerError, broken, garbled, of_io};
 use crate::transport::Transport;
@@ -58,18 +59,7 @@ pub struct StreamReader {
 impl StreamReader {
     pub(super) fn begin(wire: Wire, timeout_ms: u64) -> Result<(Self, Feedback), Fault> {
         let Wire { transport, inbox, host, session } = wire;
-        let split = || match transport {
-            Transport::Plain(socket) => {
-                let socket = socket.into_std()?;
-                let writer = socket.try_clone()?;
-                Ok((Inlet::Plain(Paced::new(socket)), Outlet::Plain(writer)))
-            }
-            Transport::Tls(stream) => {
-                let (reader, writer) = tokio::io::split(*stream);
-                Ok((Inlet::Tls(reader), Outlet::Tls(writer)))
-            }
-        };
-        let (inlet, outlet) = split().map_err(|error| of_io(&error, &host))?;
+        let (inlet, outlet) = split(transport).map_err(|error| of_io(&error, &host))?;
         let progress = Arc::new(Progress::default());
         let feedback = Feedback::new(Arc::clone(&progress));
         let reporter = tokio::spawn(keep_reporting(outlet, Arc::clone(&progress), timeout_ms));
@@ -225,6 +215,19 @@ impl StreamReader {
             _ => of_io(error, &self.host),
         }
     }
+}
+
+/// The two sides of a connection, with its socket taken out of the poller.
+fn split(transport: Transport) -> std::io::Result<(Inlet, Outlet)> {
+    let (socket, cipher) = match transport {
+        Transport::Plain(socket) => (socket, None),
+        Transport::Tls(stream) => {
+            let (socket, session) = stream.into_inner();
+            (socket, Some(Cipher::new(session)))
+        }
+    };
+    let socket = socket.into_std()?;
+    Ok((Inlet::new(socket.try_clone()?, cipher.clone()), Outlet { socket, cipher }))
 }
 
 impl Drop for StreamReader {
