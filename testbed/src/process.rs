@@ -133,6 +133,27 @@ pub fn signal(pid: u32, signal: Signal) -> Result<()> {
     kill_process(pid_of(pid)?, signal).with_context(|| format!("signal process {pid}"))
 }
 
+/// A process that stands still until this is dropped: a test that fails leaves none behind that cannot end.
+#[derive(Debug)]
+pub struct Frozen(u32);
+
+impl Frozen {
+    /// Sends SIGSTOP.
+    ///
+    /// # Errors
+    /// As [`signal`].
+    pub fn new(pid: u32) -> Result<Self> {
+        signal(pid, Signal::STOP).map(|()| Self(pid))
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        // It may have been killed meanwhile.
+        drop(signal(self.0, Signal::CONT));
+    }
+}
+
 /// Whether a process with this pid exists and has not ended: an unwaited child counts as gone.
 #[must_use]
 pub fn alive(pid: u32) -> bool {

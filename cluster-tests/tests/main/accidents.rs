@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use postgres::Client;
-use serde_json::Value;
 use tidewire_cluster_tests::{Scene, kafka, postgres};
 use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::reader::Reader;
@@ -601,118 +600,6 @@ fn a_rotated_password_and_a_revoked_right_are_told_and_come_back() {
     task.insert(4..=4);
     task.resume();
     assert_eq!(task.delivered_inserts_of_the_table(), 4);
-}
-
-fn on_a_budget(name: &'static str, server: &Postgres) -> Task {
-    let budget = "  walBudget: {warn: 40MiB, limit: 100MiB, atLimit: drop_slot}\ntarget:\n";
-    Task::with(name, server, TABLE, |yaml| yaml.replace("target:\n", budget))
-}
-
-const SLOT_IS_THERE: &str = "SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name";
-
-#[test]
-fn a_paused_task_shows_the_log_it_holds_and_gives_it_up_at_its_limit() {
-    let mut task = on_a_budget("budget", postgres());
-    task.pause();
-    let mut state = |awaited: &str| {
-        let end = Instant::now() + LIMIT;
-        loop {
-            task.sql("SELECT pg_logical_emit_message(false, 'x', 'x'); SELECT pg_switch_wal()");
-            let shown = cluster().task("budget").unwrap();
-            if shown.pointer("/wal/state") == Some(&Value::from(awaited)) {
-                return shown;
-            }
-            assert!(Instant::now() < end, "not {awaited}: {shown}");
-            std::thread::sleep(Duration::from_secs(2));
-        }
-    };
-    let warned = state("warn");
-    assert!(warned["walRetainedBytes"].as_u64() >= Some(40 << 20), "{warned}");
-    let slot = task.slot.clone();
-    let lost =
-        ["SourceState", slot.as_str(), "walBudget.limit", "drop_slot", "lost", "--to now --yes"];
-    let end = Instant::now() + LIMIT;
-    while cluster().task("budget").unwrap()["phase"] != "Failed" {
-        assert!(Instant::now() < end, "the slot is still there");
-        task.sql("SELECT pg_logical_emit_message(false, 'x', 'x'); SELECT pg_switch_wal()");
-        std::thread::sleep(Duration::from_secs(1));
-    }
-    task.shows("Failed", &lost);
-    assert!(task.client.query(SLOT_IS_THERE, &[&slot]).unwrap().is_empty());
-    task.refuses_to_resume(&[&slot, "does not exist any more"]);
-    task.goes_on_as_told();
-    task.insert(1..=3);
-    assert_eq!(task.delivered_inserts_of_the_table(), 3);
-}
-
-#[test]
-fn a_task_that_streams_gives_its_slot_up_at_its_limit() {
-    // Its log would count against the budgets of others, too.
-    let server = own_server(V17, &[]);
-    let mut task = on_a_budget("overdrawn", &server);
-    task.insert(1..=3);
-    assert_eq!(task.delivered_inserts_of_the_table(), 3);
-    // An open transaction keeps the place where a decoding would begin.
-    let mut open = task.address.connect().unwrap();
-    open.batch_execute("BEGIN; INSERT INTO t VALUES (0, 'open')").unwrap();
-    for _ in 0..8 {
-        task.sql("SELECT pg_logical_emit_message(false, 'x', 'x'); SELECT pg_switch_wal()");
-    }
-    let slot = task.slot.clone();
-    task.shows("Failed", &["SourceState", &slot, "walBudget.limit", "drop_slot", "lost"]);
-    drop(open);
-    until("dropped", || task.client.query(SLOT_IS_THERE, &[&slot]).unwrap().is_empty());
-    task.goes_on_as_told();
-    task.insert(4..=6);
-    assert_eq!(task.delivered_inserts_of_the_table(), 6);
-}
-
-#[test]
-fn beats_in_a_table_are_seen_in_the_source_and_by_nobody_else() {
-    let beats = "  heartbeat: {mode: table, interval: 1s}\ntarget:\n";
-    let mut task = Task::with("beats", postgres(), TABLE, |yaml| yaml.replace("target:\n", beats));
-    task.insert(1..=2);
-    assert_eq!(task.delivered_inserts_of_the_table(), 2);
-    let row = "SELECT update_time, revice_lsn::pg_lsn, dts_service_time \
-               FROM tidewire.dts_postgres_heartbeat WHERE slot_name = $1";
-    let slot = task.slot.clone();
-    let beat = |client: &mut Client| client.query_one(row, &[&slot]).unwrap().get::<_, i64>(2);
-    let first = beat(&mut task.client);
-    std::thread::sleep(Duration::from_secs(3));
-    assert!(beat(&mut task.client) > first);
-    let shown = cluster().task("beats").unwrap();
-    assert_eq!(shown.pointer("/counters/filtered"), Some(&Value::from(0)), "{shown}");
-    assert_eq!(shown.pointer("/counters/transactions"), Some(&Value::from(1)), "{shown}");
-    assert!(shown["delayMs"].as_u64() < Some(2_000), "{shown}");
-    assert_eq!(task.delivered_inserts_of_the_table(), 2);
-    cluster().done(&["task", "delete", "beats"]).unwrap();
-    let left = "SELECT 1 FROM tidewire.dts_postgres_heartbeat";
-    let end = Instant::now() + LIMIT;
-    while !task.client.query(left, &[]).unwrap().is_empty() {
-        assert!(Instant::now() < end, "its row did not go with the task");
-        std::thread::sleep(Duration::from_millis(200));
-    }
-}
-
-/// Nobody writes there: only the task's own beats tell whether it hears the source.
-#[test]
-fn the_delay_of_a_task_on_an_idle_database_is_that_of_the_stream() {
-    let mut task = Task::start("idle", postgres());
-    let in_time = || {
-        let shown = cluster().task("idle").unwrap();
-        shown["delayMs"] == 0 && shown["caughtUp"] == true
-    };
-    until("in time", in_time);
-    let sender = "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1::text::name";
-    let sender: i32 = task.client.query_one(sender, &[&task.slot]).unwrap().get(0);
-    let sender = u32::try_from(sender).unwrap();
-    process::signal(sender, Signal::STOP).unwrap();
-    until("late", || cluster().task("idle").unwrap()["delayMs"].as_u64() > Some(5_000));
-    assert!(!in_time());
-    process::signal(sender, Signal::CONT).unwrap();
-    until("in time again", in_time);
-    task.insert(1..=2);
-    assert_eq!(task.delivered_inserts_of_the_table(), 2);
 }
 
 /// Releases before 16 say nothing while they go through what a refresh has written. One that takes long for it, here

@@ -16,6 +16,7 @@ mod copy_later;
 mod copy_life;
 mod copy_rewind;
 mod copy_small;
+mod delay_and_wal;
 mod document_keys;
 mod end_txn;
 mod failover;

@@ -15,17 +15,21 @@
 //! keepalives: a position that moves at a known interval shows that the stream is alive, and the
 //! background writer logs running transactions only when there was other WAL.
 //!
+//! Its commit also ends the log at the end of a record. Of an open transaction the server flushes whole
+//! pages; no stream reaches such an end, and a task would look late until something is committed.
+//!
 //! A message does that with the least: it needs no object of ours. The reference's table
 //! (`dts_postgres_heartbeat`, one row per slot) is for those who look at delay in the source, and
 //! for servers whose users may not write messages: its changes are published, so that they come as
 //! transactions and confirm, and are delivered to nobody.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn};
-use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::replication::Feedback;
 use crate::{Source, Sql, quote};
@@ -42,6 +46,15 @@ pub enum Beat {
         /// The slot whose row it is.
         slot: String,
     },
+}
+
+/// When beats are written.
+#[derive(Debug)]
+pub struct Schedule {
+    /// A message is written after every such time in which the stream did not move; a row after each.
+    pub interval: Duration,
+    /// Asks for one out of turn; not heeded while they fail.
+    pub wanted: Arc<Notify>,
 }
 
 /// Writes one heartbeat message and returns its LSN.
@@ -112,21 +125,20 @@ fn object(table: &TableName) -> String {
 /// Writes heartbeats until the stream ends. Connects again by itself; `told` hears why one was not written, once for
 /// each time that they begin to fail.
 ///
-/// A message is written after every `interval` in which `seen` (what the stream has named) did not
-/// move; a row every `interval`.
+/// `seen` is what the stream has named.
 pub async fn run(
     source: Source,
-    interval: Duration,
+    schedule: Schedule,
     beat: Beat,
     (seen, feedback): (watch::Receiver<Lsn>, Feedback),
     told: impl Fn(&Fault),
 ) {
     let mut trouble = Trouble { told, lasts: false };
     match beat {
-        Beat::Message => run_messages(source, interval, seen, &mut trouble).await,
+        Beat::Message => run_messages(source, schedule, seen, &mut trouble).await,
         Beat::Table { table, slot } => {
             let rows = Rows { table, slot, feedback, received: (Lsn::ZERO, SystemTime::now()) };
-            rows.run(source, interval, seen, &mut trouble).await;
+            rows.run(source, schedule, seen, &mut trouble).await;
         }
     }
 }
@@ -154,16 +166,16 @@ impl<T: Fn(&Fault)> Trouble<T> {
 
 async fn run_messages(
     source: Source,
-    interval: Duration,
+    schedule: Schedule,
     mut seen: watch::Receiver<Lsn>,
     trouble: &mut Trouble<impl Fn(&Fault)>,
 ) {
     let mut sql: Option<Sql> = None;
     loop {
-        match timeout(interval, seen.changed()).await {
-            Ok(Ok(())) => continue,
-            Ok(Err(_)) => return,
-            Err(_) => {}
+        tokio::select! {
+            moved = seen.changed() => if moved.is_ok() { continue } else { return },
+            () = sleep(schedule.interval) => {}
+            () = schedule.wanted.notified(), if !trouble.lasts => {}
         }
         if !trouble.is_over(beat_on(&source, &mut sql).await.map(drop)) {
             sql = None;
@@ -191,15 +203,18 @@ impl Rows {
     async fn run(
         mut self,
         source: Source,
-        every: Duration,
+        schedule: Schedule,
         seen: watch::Receiver<Lsn>,
         trouble: &mut Trouble<impl Fn(&Fault)>,
     ) {
         let mut sql: Option<Sql> = None;
-        let mut ticks = interval(every);
+        let mut ticks = interval(schedule.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while seen.has_changed().is_ok() {
-            ticks.tick().await;
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = schedule.wanted.notified(), if !trouble.lasts => {}
+            }
             let received = *seen.borrow();
             if received != self.received.0 {
                 self.received = (received, SystemTime::now());

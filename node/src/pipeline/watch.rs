@@ -6,6 +6,7 @@ mod groups;
 mod topics_of_source;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use tidewire_node_core::takeover::{Owner, PinPolicy};
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
 use tidewire_shared::{Fault, FaultKind, Lsn, Persistence};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::kill::KillSwitch;
 use crate::clock::now_ms;
@@ -38,6 +39,10 @@ const OBJECTS_PERIOD: Duration = Duration::from_secs(10);
 const STALLED: Duration = Duration::from_secs(900);
 /// How long it may stand before somebody looks for standbys that hold it up.
 const QUIET: Duration = Duration::from_secs(5);
+/// Pages of the log have this many bytes, or a multiple of it.
+const LOG_PAGE: u64 = 8 << 10;
+/// A stream that can come nearer to the end of the log does so within this time.
+const NEARING: Duration = Duration::from_millis(100);
 /// How often topic ids are asked for: bounds what a recreated topic can swallow.
 const IDENTITY_PERIOD: Duration = Duration::from_secs(3);
 /// The same where there are very many topics: bounds, too, when topics that appear are found.
@@ -71,6 +76,8 @@ pub(crate) struct SourceWatch {
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
     pub(crate) end: watch::Sender<LogEnd>,
+    /// Asks the heartbeat, where there is one, for a beat out of turn.
+    pub(crate) beat_wanted: Option<Arc<Notify>>,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
 }
@@ -168,11 +175,25 @@ impl SourceWatch {
             }
         }
         self.stalled(end, seen);
+        self.complete_record(end).await;
         let is_quiet = self.feedback.waits_at().is_some() && seen.since.elapsed() >= QUIET;
         if is_quiet && seen.reached > Lsn::ZERO && slot::works(sql, &self.slot).await? {
             self.feedback.server_works();
         }
         self.standbys(sql, seen).await
+    }
+
+    /// Has a beat flush the rest of a record in which the log seems to end: at the end of a page, with the
+    /// stream standing before it. To call that caught up would be a guess: a commit may end there, too.
+    async fn complete_record(&self, end: Lsn) {
+        let Some(beat_wanted) = &self.beat_wanted else { return };
+        let stands_at = self.feedback.waits_at();
+        if end.0.is_multiple_of(LOG_PAGE) && stands_at.is_some_and(|at| at < end) {
+            tokio::time::sleep(NEARING).await;
+            if self.feedback.waits_at() == stands_at {
+                beat_wanted.notify_one();
+            }
+        }
     }
 
     /// Looks at what the task takes. Whatever has to be brought up to date is, by a start.

@@ -1,5 +1,6 @@
 //! The pipeline of a shard from PostgreSQL: its stages, made of what the steps of the start have found.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
@@ -9,13 +10,13 @@ use tidewire_node_core::progress::Progress;
 use tidewire_node_core::schema::TaskTables;
 use tidewire_node_core::takeover::Start;
 use tidewire_node_core::throttle::Throttle;
-use tidewire_postgres::heartbeat::Beat;
+use tidewire_postgres::heartbeat::{self, Beat, Schedule};
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::spec::{
     BadRecord, Delivery, FormatKind, HeartbeatMode, PostgresTask, TableName,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::super::target::{OutletTopic, TargetSide, too_early};
@@ -78,8 +79,7 @@ impl Fitter<'_> {
         };
         let beats =
             Beats { slot: &slot, table: heartbeat.as_ref(), feedback: &feedback, log: meter.log() };
-        let beat = beats.start(&source, task, stream_seen);
-        let watched = (meter, &kill, ended);
+        let (beat, beat_wanted) = beats.start(&source, task, stream_seen).unzip();
         Ok(PostgresParts {
             reader,
             decoder: self.decoder(heartbeat, &objects),
@@ -92,10 +92,16 @@ impl Fitter<'_> {
                 feedback: feedback.clone(),
                 objects,
                 end: source_end,
+                beat_wanted,
                 meter: meter.clone(),
                 kill: kill.clone(),
             },
-            target_watch: target.watch(&start.claim, &topics, policy(task), watched)?,
+            target_watch: target.watch(
+                &start.claim,
+                &topics,
+                policy(task),
+                (meter, &kill, ended),
+            )?,
             target_watched,
             heartbeat: beat,
             emptied: emptied.clone(),
@@ -189,23 +195,25 @@ struct Beats<'a> {
 }
 
 impl Beats<'_> {
+    /// Gives what writes them, and what asks it for one out of turn; none where they are off.
     fn start(
         &self,
         source: &Source,
         task: &PostgresTask,
         seen: watch::Receiver<Lsn>,
-    ) -> Option<AbortOnDropHandle<()>> {
+    ) -> Option<(AbortOnDropHandle<()>, Arc<Notify>)> {
         let asked = &task.source.heartbeat;
         let beat = match (asked.mode, self.table) {
             (HeartbeatMode::Off, _) => return None,
             (_, Some(table)) => Beat::Table { table: table.clone(), slot: self.slot.to_owned() },
             (_, None) => Beat::Message,
         };
-        let (source, every, feedback) =
-            (source.clone(), asked.interval.duration(), self.feedback.clone());
-        let log = self.log.clone();
+        let wanted = Arc::new(Notify::new());
+        let schedule =
+            Schedule { interval: asked.interval.duration(), wanted: Arc::clone(&wanted) };
+        let (feedback, log) = (self.feedback.clone(), self.log.clone());
         let told = move |fault: &Fault| log.warn(fault, "the heartbeat is not written");
-        let beats = tidewire_postgres::heartbeat::run(source, every, beat, (seen, feedback), told);
-        Some(AbortOnDropHandle::new(actix_rt::spawn(beats)))
+        let beats = heartbeat::run(source.clone(), schedule, beat, (seen, feedback), told);
+        Some((AbortOnDropHandle::new(actix_rt::spawn(beats)), wanted))
     }
 }
