@@ -47,8 +47,8 @@ pub fn try_brokers(to: &KafkaEndpoint) -> Vec<HostTest> {
         let joined = tries.into_iter().zip(&to.brokers);
         let mut first = None;
         let mut of_one_cluster = |broker: &str, (took_ms, id): (u64, Option<String>)| {
-            let first = first.get_or_insert_with(|| id.clone());
-            if *first == id { Ok(took_ms) } else { Err(stranger::fault("brokers", broker)) }
+            let (first, its) = first.get_or_insert_with(|| (broker.to_owned(), id.clone()));
+            if *its == id { Ok(took_ms) } else { Err(stranger::fault("brokers", broker, first)) }
         };
         joined
             .filter_map(|(tried, broker)| {

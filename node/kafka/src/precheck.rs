@@ -79,7 +79,8 @@ fn one_cluster(
     deadline: Instant,
 ) -> Result<ClusterFacts, Fault> {
     let cluster = topics.cluster(left(deadline))?;
-    stranger::refuse(settings, &cluster)?;
+    // A broker that is down must leave the other looks their time.
+    stranger::refuse(settings, &cluster, left(deadline) / 4)?;
     Ok(cluster)
 }
 

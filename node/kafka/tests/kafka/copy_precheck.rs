@@ -123,7 +123,9 @@ fn two_clusters_are_looked_at_and_every_trouble_has_its_item() {
     let mixed = format!("{},{}", source.bootstrap(), target.bootstrap());
     let item = named(&items(&task(&mixed, &target.bootstrap(), &rules)), "source_connect");
     assert_eq!(item.result, Fail, "{item:?}");
-    assert!(item.message.contains("another cluster"), "{item:?}");
+    let both =
+        format!("{} belongs to another cluster than {}", target.bootstrap(), source.bootstrap());
+    assert!(item.message.contains(&both), "{item:?}");
 
     begins(&plain);
     missing(&plain);
