@@ -63,7 +63,8 @@ impl Backoff {
         if now_ms >= until_ms {
             return None;
         }
-        let ceiling = self.ceilings.next().unwrap_or(LONGEST);
+        let left = Duration::from_millis(until_ms.abs_diff(now_ms));
+        let ceiling = self.ceilings.next().unwrap_or(LONGEST).min(left);
         let wait = ceiling.mul_f64(rand::rng().random_range(0.0..=1.0));
         let next_attempt_ms =
             now_ms.saturating_add(i64::try_from(wait.as_millis()).unwrap_or(i64::MAX));
@@ -96,6 +97,16 @@ mod tests {
         let mut backoff = Backoff::new(budget());
         assert!(backoff.after(&fault, 0).is_some() && backoff.after(&fault, 2_999).is_some());
         assert_eq!(backoff.after(&fault, 3_000), None);
+    }
+
+    #[test]
+    fn no_wait_reaches_past_the_end_of_its_window() {
+        let fault = Fault::new(FaultKind::NodeState, "file pw", "cannot be read");
+        let mut backoff = Backoff::new(budget());
+        for now_ms in (0..3_000).step_by(100) {
+            let (_, window) = backoff.after(&fault, now_ms).expect("within the window");
+            assert!(window.next_attempt_ms <= window.until_ms, "{window:?}");
+        }
     }
 
     fn budget() -> Retry {
