@@ -290,19 +290,8 @@ pub async fn drop(sql: &Sql, name: &str) -> Result<(), Fault> {
     sql.run(&object(name), &statement).await
 }
 
-/// Looks at the publication and compares it with what a task was started with; returns what there
-/// is now. To be called every 10 s: from 18 on a server skips the changes of a missing publication
-/// without an error.
-///
-/// # Errors
-/// As [`compare`] and [`look`].
-pub async fn watch(sql: &Sql, expected: &PublicationFacts) -> Result<PublicationFacts, Fault> {
-    let seen = look(sql, &expected.name).await?;
-    compare(expected, seen.as_ref())?;
-    seen.ok_or_else(|| gone(&expected.name))
-}
-
-/// Compares what a task was started with and what there is now. Additions are fine.
+/// Compares what a task was started with and what there is now. Additions are fine. To be called every
+/// 10 s: from 18 on a server skips the changes of a missing publication without an error.
 ///
 /// # Errors
 /// `SourceState` when the publication is gone, another one (by oid), lacks an expected table or
@@ -381,7 +370,7 @@ fn alter(publication: &PublicationFacts, change: &str) -> String {
 }
 
 fn gone(name: &str) -> Fault {
-    Fault::new(FaultKind::SourceState, object(name), "was dropped")
+    Fault::new(FaultKind::SourceState, object(name), "was dropped or renamed")
         .remedy(without("changes since then may be lost"))
 }
 

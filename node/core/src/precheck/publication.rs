@@ -38,7 +38,7 @@ pub(super) fn judge(look: &SourceLook<'_>, seen: &SourcePrecheck) -> Finding {
             (true, false) => Finding::pass("none yet; the task makes it"),
             (true, true) => Finding::fail(
                 format!("publication {name} does not exist"),
-                "someone dropped it, and changes since then may be lost",
+                "someone dropped or renamed it, and changes since then may be lost",
                 way_on(LogPlace::Now),
             ),
             (false, _) => Finding::fail(

@@ -113,24 +113,28 @@ async fn a_publication_made_again_under_its_name_is_found_out() {
         let names: Vec<_> = made.tables.iter().map(|t| t.name.table.as_str()).collect();
         assert_eq!(names, ["A b", "t"]);
         assert!(made.insert && made.update && made.delete && !made.truncate && !made.all_tables);
-        publication::watch(&connection, &made).await.expect("as it was");
+        let watch = async || {
+            let seen = publication::look(&connection, "it's").await.expect("look");
+            publication::compare(&made, seen.as_ref())
+        };
+        watch().await.expect("as it was");
         let fault = publication::create(&connection, "it's", &plan(&tables, false)).await;
         assert_eq!(fault.expect_err("exists").kind, FaultKind::SourceState);
 
         sql(&server, "ALTER PUBLICATION \"it's\" DROP TABLE t").await;
-        let fault = publication::watch(&connection, &made).await.expect_err("narrower");
+        let fault = watch().await.expect_err("narrower");
         assert!(
             fault.message.contains("public.t") && fault.remedy.contains("ADD TABLE"),
             "{fault}"
         );
         let (repair, _) = fault.remedy.split_once("; ").expect("what is lost comes after it");
         sql(&server, repair).await;
-        publication::watch(&connection, &made).await.expect("the remedy repairs it");
+        watch().await.expect("the remedy repairs it");
 
         publication::drop(&connection, "it's").await.expect("drop");
-        assert!(publication::watch(&connection, &made).await.is_err());
+        assert!(watch().await.is_err());
         publication::create(&connection, "it's", &plan(&tables, true)).await.expect("made again");
-        let fault = publication::watch(&connection, &made).await.expect_err("another one");
+        let fault = watch().await.expect_err("another one");
         assert!(fault.message.contains("oid"), "{fault}");
         publication::drop(&connection, "it's").await.expect("drop");
         publication::drop(&connection, "it's").await.expect("drop again");

@@ -126,6 +126,11 @@ pub(super) fn target(judged: &Judged<'_>) -> Finding {
     if judged.pairs().any(|(_, _, copy)| copy.operations.is_none()) {
         return Finding::pass("not told by these brokers: the first write shows it");
     }
+    if judged.missing().next().is_some() {
+        return Finding::pass(
+            "Write is not told of copies yet to be made: the first write shows it",
+        );
+    }
     Finding::pass("every copy may be written")
 }
 
