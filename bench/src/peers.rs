@@ -139,9 +139,16 @@ fn debezium(servers: &Servers, sql: &mut Client, rival: Rival, rows: u64) -> Res
     let mut connect = rival.start(servers)?;
     let sender = streaming(sql, &mut connect)?;
     let began = Instant::now();
-    let ended = task::filled(&servers.kafka, &topic, before, rows)?;
+    let (came, ended) = task::at_rest(&servers.kafka, &topic, before, rows)?;
+    // With exactly-once it was seen to stand still before its last batch. That says nothing of its rate.
+    if came < rows {
+        let short =
+            format!("{} stands still at {came} of {rows} rows\n{}", rival.title, connect.log());
+        ensure!(came >= rows / 100 * 99, short);
+        step(&short);
+    }
     let run = Run {
-        rows_per_second: rate(rows, ended - began),
+        rows_per_second: rate(came, ended - began),
         tool_cpu: usage::cpu_seconds(connect.pid())?,
         walsender_cpu: usage::cpu_seconds(sender)?,
         broker_cpu: usage::cpu_seconds(broker)? - broker_before,

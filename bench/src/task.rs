@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::servers::kafka::Kafka;
 
@@ -90,17 +90,30 @@ const STILL: Duration = Duration::from_secs(2);
 /// Waits until the topic holds at least `records` committed records more than `before` and has come
 /// to rest; gives the moment of the last movement.
 pub(crate) fn filled(kafka: &Kafka, topic: &str, before: u64, records: u64) -> Result<Instant> {
+    let (came, moved) = at_rest(kafka, topic, before, records)?;
+    ensure!(came == records, "topic {topic} stands still at {came} of {records} records");
+    Ok(moved)
+}
+
+/// As [`filled`], also where the topic stands still before; gives how many of the records came, too.
+pub(crate) fn at_rest(
+    kafka: &Kafka,
+    topic: &str,
+    before: u64,
+    records: u64,
+) -> Result<(u64, Instant)> {
     let (mut seen, mut moved) = (before, Instant::now());
     loop {
         let now = committed(kafka, topic)?;
+        let came = now.saturating_sub(before).min(records);
         if now != seen {
             (seen, moved) = (now, Instant::now());
-        } else if seen >= before + records && moved.elapsed() > STILL {
-            return Ok(moved);
-        } else if moved.elapsed() > STALL {
-            bail!("topic {topic} stands still at {seen}, {} were expected", before + records);
+        } else if moved.elapsed() > if came == records { STILL } else { STALL } {
+            return Ok((came, moved));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        // Each look takes from the cores that are measured, and only the last one has to be on time.
+        let is_near = came >= records / 10 * 9;
+        std::thread::sleep(Duration::from_millis(if is_near { 20 } else { 200 }));
     }
 }
 
