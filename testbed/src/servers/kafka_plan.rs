@@ -75,6 +75,8 @@ impl BrokerPlan {
         command
             .arg(if self.options.brokers == 1 { "-Xmx512m" } else { "-Xmx384m" })
             .arg(format!("-Dlog4j2.configurationFile={}", logging.display()))
+            // Codecs unpack their libraries there, and a broker that is killed leaves them.
+            .arg(format!("-Djava.io.tmpdir={}", home.display()))
             .args(&self.options.java);
         match self.keeper {
             Some(_) => command.arg("kafka.Kafka").arg(&properties),
