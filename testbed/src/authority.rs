@@ -1,10 +1,13 @@
 //! A certificate authority of the testbed: for servers and for clients.
 
-use anyhow::Result;
+use anyhow::{Error, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, date_time_ymd,
+    KeyPair, SigningKey as _, date_time_ymd,
 };
+use x509_cert::der::asn1::BitString;
+use x509_cert::der::{Decode as _, Encode as _};
+use x509_cert::{Certificate, Version};
 
 /// An authority with a key of its own.
 #[derive(Debug)]
@@ -65,6 +68,21 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params)
+    }
+
+    /// The same with a certificate of X.509 version 1, which has no extensions: what `openssl x509 -req` makes
+    /// before OpenSSL 3.2.
+    ///
+    /// # Errors
+    /// When its certificate is none.
+    pub fn in_version_1(&self, identity: Identity) -> Result<Identity> {
+        let mut cert =
+            Certificate::from_der(pem::parse(&identity.cert)?.contents()).map_err(Error::msg)?;
+        (cert.tbs_certificate.version, cert.tbs_certificate.extensions) = (Version::V1, None);
+        let signature = self.0.key().sign(&cert.tbs_certificate.to_der().map_err(Error::msg)?)?;
+        cert.signature = BitString::from_bytes(&signature).map_err(Error::msg)?;
+        let cert = pem::Pem::new("CERTIFICATE", cert.to_der().map_err(Error::msg)?);
+        Ok(Identity { cert: pem::encode(&cert), ..identity })
     }
 
     fn sign(&self, params: CertificateParams) -> Result<Identity> {

@@ -3,15 +3,21 @@
 //! `prefer` and `require` encrypt without checking who answers; `require` with a CA checks as
 //! `verify-ca` does, as libpq's does when a root certificate exists. `verify-ca` checks the chain,
 //! `verify-full` also the name. Roots are the given CA, else Mozilla's (`webpki-roots`).
+//!
+//! webpki reads certificates of X.509 version 3 only, and `openssl x509 -req` makes version 1 before OpenSSL 3.2.
+//! Those serve wherever no chain is checked: there only their key counts.
 
 use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
@@ -19,7 +25,8 @@ use sha2::{Digest, Sha256, Sha384, Sha512};
 use tidewire_secret::resolve;
 use tidewire_shared::spec::{Tls, TlsMode};
 use tidewire_shared::{Fault, FaultKind, SecretRef};
-use x509_cert::der::{Decode, oid::ObjectIdentifier};
+use webpki::RawPublicKeyEntity;
+use x509_cert::der::{Decode, Encode, oid::ObjectIdentifier};
 
 /// Whether and how connections are encrypted.
 #[derive(Clone)]
@@ -51,9 +58,9 @@ impl TlsPolicy {
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let config = match (&tls.cert, &tls.key) {
-            (Some(cert), Some(key)) => builder
-                .with_client_auth_cert(certificates(cert, "tls.cert")?, private_key(key)?)
-                .map_err(|error| refused("tls.cert", error))?,
+            (Some(cert), Some(key)) => {
+                builder.with_client_cert_resolver(Arc::new(identity(cert, key)?))
+            }
             (None, None) => builder.with_no_client_auth(),
             _ => {
                 let what = "a client certificate needs both cert and key";
@@ -123,6 +130,29 @@ fn private_key(reference: &SecretRef) -> Result<PrivateKeyDer<'static>, Fault> {
         .ok_or_else(|| refused("tls.key", "holds no private key"))
 }
 
+/// What we show to a server that asks who we are.
+fn identity(cert: &SecretRef, key: &SecretRef) -> Result<SingleCertAndKey, Fault> {
+    let chain = certificates(cert, "tls.cert")?;
+    let key = ring::sign::any_supported_type(&private_key(key)?);
+    let ours = CertifiedKey::new(chain, key.map_err(|error| refused("tls.key", error))?);
+    let certified = ours.end_entity_cert().and_then(public_key);
+    let certified = certified.map_err(|error| refused("tls.cert", error))?;
+    if ours.key.public_key().is_some_and(|held| held != certified) {
+        return Err(refused("tls.cert", "is not the certificate of tls.key"));
+    }
+    Ok(ours.into())
+}
+
+/// The key of a certificate, whatever its version and extensions: those count where a chain is checked.
+fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    let of_version_3 = ParsedCertificate::try_from(certificate);
+    of_version_3.map(|parsed| parsed.subject_public_key_info()).or_else(|error| {
+        let parsed = x509_cert::Certificate::from_der(certificate);
+        let key = parsed.and_then(|parsed| parsed.tbs_certificate.subject_public_key_info.to_der());
+        key.map(Into::into).map_err(|_| error)
+    })
+}
+
 /// Checks who answers, as far as the mode asks for it; in any case that the peer holds the key of the
 /// certificate it shows.
 #[derive(Debug)]
@@ -189,8 +219,16 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, dss, algorithms)
+        // rustls checks a signature by a bare key for TLS 1.3 only. A scheme of 1.2 stands for several curves.
+        let key = public_key(cert)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+        let schemes = self.provider.signature_verification_algorithms.mapping.iter();
+        let mut algorithms =
+            schemes.filter(|(scheme, _)| *scheme == dss.scheme).flat_map(|(_, its)| *its);
+        match algorithms.any(|it| key.verify_signature(*it, message, dss.signature()).is_ok()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -200,7 +238,7 @@ impl ServerCertVerifier for Verifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        verify_tls13_signature_with_raw_key(message, &public_key(cert)?, dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -230,6 +268,9 @@ pub(crate) fn server_end_point(certificate: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_testbed::authority::Authority;
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
     use super::*;
 
     /// Self-signed, P-256, by ecdsa-with-SHA384.
@@ -252,6 +293,34 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
         let hash = server_end_point(&found[0]).expect("binding");
         assert_eq!(hash, Sha384::digest(&found[0]).to_vec());
         assert_eq!(server_end_point(b"no certificate"), None);
+    }
+
+    #[tokio::test]
+    async fn a_certificate_of_any_version_is_worth_nothing_without_its_key() {
+        let authority = Authority::new("ours").unwrap();
+        let made = || authority.server(&["db"]).unwrap();
+        let tls = Tls { mode: TlsMode::Require, ca: None, cert: None, key: None };
+        let connector = TlsConnector::from(TlsPolicy::new(&tls).unwrap().config);
+        for shown in [made(), authority.in_version_1(made()).unwrap()] {
+            let cert = SecretRef::Value(shown.cert);
+            for (key, is_its) in [(shown.key, true), (made().key, false)] {
+                let key = SecretRef::Value(key);
+                assert_eq!(identity(&cert, &key).is_ok(), is_its);
+                let key = ring::sign::any_supported_type(&private_key(&key).unwrap()).unwrap();
+                let held = CertifiedKey::new(certificates(&cert, "cert").unwrap(), key);
+                for version in rustls::ALL_VERSIONS {
+                    let server = rustls::ServerConfig::builder_with_protocol_versions(&[version])
+                        .with_no_client_auth()
+                        .with_cert_resolver(Arc::new(SingleCertAndKey::from(held.clone())));
+                    let (here, there) = tokio::io::duplex(1 << 16);
+                    let (connected, _accepted) = tokio::join!(
+                        connector.connect("db".try_into().unwrap(), here),
+                        TlsAcceptor::from(Arc::new(server)).accept(there)
+                    );
+                    assert_eq!(connected.is_ok(), is_its, "{version:?}");
+                }
+            }
+        }
     }
 
     #[test]

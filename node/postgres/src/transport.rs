@@ -139,6 +139,7 @@ fn handshake(error: &io::Error, at: &str) -> Fault {
 
 /// What is wrong with a server's certificate, and what to do about it.
 fn verdict(reason: &CertificateError) -> (String, &'static str) {
+    let is = |known: webpki::Error| matches!(reason, CertificateError::Other(it) if it.0.downcast_ref() == Some(&known));
     match reason {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             ("it has expired".to_owned(), "renew the certificate of the server")
@@ -150,6 +151,14 @@ fn verdict(reason: &CertificateError) -> (String, &'static str) {
         CertificateError::UnknownIssuer => (
             "its authority is not trusted".to_owned(),
             "set tls.ca to the authority that signed it",
+        ),
+        _ if is(webpki::Error::UnsupportedCertVersion) => (
+            "it is of X.509 version 1, whose authority and name cannot be checked".to_owned(),
+            "issue it again with a subjectAltName, or set tls.ca to that certificate itself and tls.mode to verify-ca",
+        ),
+        _ if is(webpki::Error::CaUsedAsEndEntity) => (
+            "it is an authority's own, and not in tls.ca".to_owned(),
+            "set tls.ca to the certificate of the server",
         ),
         other => (other.to_string(), "give the server a certificate that passes the check"),
     }

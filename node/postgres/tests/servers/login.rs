@@ -199,3 +199,26 @@ async fn a_certificate_is_a_login_and_each_refusal_says_what_is_wrong() {
     encrypt(&server, &authority, &stale);
     refusal(log_in(&full).await, configuration, "has expired", "renew");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_of_version_1_serve_where_we_check_no_chain() {
+    let server = server(VERSIONS[2], &[]);
+    let (authority, identity) = ours();
+    let identity = authority.in_version_1(identity).expect("version 1");
+    encrypt(&server, &authority, &identity);
+    let mut spec = spec(&server);
+    spec.tls.mode = TlsMode::Prefer;
+    log_in(&spec).await.expect("by default nobody is checked");
+
+    let pem = |text: String| Some(SecretRef::Value(text));
+    (spec.tls.mode, spec.tls.ca) = (TlsMode::VerifyCa, pem(authority.pem()));
+    refusal(log_in(&spec).await, FaultKind::Configuration, "version 1", "that certificate itself");
+    spec.tls.ca = pem(identity.cert);
+    log_in(&spec).await.expect("the remedy");
+
+    admit(&server, &["hostssl {} all all cert", "hostnossl {} all all scram-sha-256"]);
+    let client = authority.client("postgres").and_then(|it| authority.in_version_1(it));
+    let client = client.expect("version 1");
+    (spec.password, spec.tls.cert, spec.tls.key) = (None, pem(client.cert), pem(client.key));
+    log_in(&spec).await.expect("by certificate");
+}
