@@ -231,6 +231,12 @@ pub struct Limits {
 impl Limits {
     /// Largest [`Limits::record_bytes`].
     pub const LARGEST_RECORD: ByteSize = ByteSize(256 << 20);
+
+    /// The `max.message.bytes` of a topic that takes the largest record, with the headers of its batch.
+    #[must_use]
+    pub fn message_bytes(&self) -> u64 {
+        self.record_bytes.0.saturating_add(16 << 10)
+    }
 }
 
 impl Default for Limits {

@@ -201,7 +201,10 @@ fn rights(spec: &PostgresTask, seen: &TargetPrecheck) -> Finding {
         .filter(|(_, fault)| fault.kind != FaultKind::TargetState)
         .collect();
     let Some((topic, first)) = refused.first() else {
-        return Finding::pass("every topic may be written");
+        return Finding::pass(match seen.writable.iter().all(|(_, right)| right.is_ok()) {
+            true => "every topic may be written",
+            false => "not known for topics yet to be made: the first write shows it",
+        });
     };
     let found: Vec<_> =
         refused.iter().map(|(topic, fault)| format!("{topic}: {}", fault.message)).collect();
@@ -323,8 +326,7 @@ fn object_to(look: &TargetLook<'_>, topic: &TopicFacts, brokers: u32) -> Vec<Obj
                 "{name} takes {} bytes (max.message.bytes), limits.recordBytes is {largest}",
                 topic.max_message_bytes
             ),
-            // Room for the headers of a batch.
-            set(&format!("max.message.bytes={}", largest.saturating_add(16 << 10))),
+            set(&format!("max.message.bytes={}", spec.limits.message_bytes())),
         ));
     }
     if topic.min_insync_replicas > topic.replication_factor {

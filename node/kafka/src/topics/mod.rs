@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
-use tidewire_shared::spec::CreateTopics;
+use tidewire_shared::spec::{CreateTopics, Limits};
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::Settings;
@@ -198,17 +198,18 @@ impl Topics {
         Ok(seen.map(|(name, answer)| (name, answer.and_then(facts))).collect())
     }
 
-    /// As [`Self::describe`], after those of `wanted` that are missing were made.
+    /// As [`Self::describe`], after those of `wanted` that are missing were made. They take records as large
+    /// as `limits` allow, where those were raised; else what the brokers take by default.
     ///
     /// # Errors
     ///
     /// As [`Self::identify`], and `TargetDenied` or `Configuration` when a topic cannot be made so.
     pub fn describe_made(
         &self,
-        _: &Settings,
         names: &[&str],
         wanted: &[&str],
         form: CreateTopics,
+        limits: &Limits,
         timeout: Duration,
     ) -> Result<Answers<TopicFacts>, Fault> {
         let seen = self.describe(names, timeout)?;
@@ -221,13 +222,15 @@ impl Topics {
         if missing.is_empty() {
             return Ok(seen);
         }
+        let raised = limits.record_bytes > Limits::default().record_bytes;
+        let largest = || ("max.message.bytes".to_owned(), limits.message_bytes().to_string());
         let plans: Vec<NewTopic> = missing
             .iter()
             .map(|name| NewTopic {
                 name: (*name).to_owned(),
                 partitions: form.partitions,
                 replicas: Some(u32::from(form.replication_factor)),
-                configs: Config::new(),
+                configs: Config::from_iter(raised.then(largest)),
             })
             .collect();
         self.create_all(&plans, timeout)?;

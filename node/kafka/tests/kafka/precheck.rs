@@ -86,6 +86,20 @@ fn told(item: &CheckItem) -> (&str, CheckResult, bool) {
 }
 
 #[test]
+fn a_topic_that_a_task_makes_takes_its_largest_records() {
+    let (kafka, topic) = (broker(), fresh("roomy"));
+    let mut spec = task(&kafka, &topic);
+    spec.limits.record_bytes.0 = 32 << 20;
+    let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
+    let topics = tidewire_kafka::topics::Topics::new(&settings).expect("client");
+    let form = CreateTopics { partitions: 1, replication_factor: 1 };
+    topics
+        .describe_made(&[&topic], &[&topic], form, &spec.limits, precheck::TIMEOUT)
+        .expect("made");
+    assert_eq!(wrong(&spec), []);
+}
+
+#[test]
 fn what_a_topic_lacks_is_named_and_its_repair_lets_it_pass() {
     use CheckResult::{Fail, Warn};
     let kafka = broker();

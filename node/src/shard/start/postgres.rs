@@ -126,13 +126,13 @@ impl Ends for PostgresEnds<'_> {
         let wanted = needed.iter().filter(|name| again || !is_pinned(name));
         let wanted: Vec<String> = wanted.cloned().collect();
         let (mine, pins) = (names.clone(), self.target.pins.clone());
-        let doubted = needed.clone();
+        let (doubted, limits) = (needed.clone(), self.task.limits);
         let answers = blocking(move || {
             let names: Vec<&str> = mine.iter().map(String::as_str).collect();
             let wanted: Vec<&str> = wanted.iter().map(String::as_str).collect();
             let topics = Topics::new(&settings)?;
             let look = || match creation {
-                Some(form) => topics.describe_made(&settings, &names, &wanted, form, CALL),
+                Some(form) => topics.describe_made(&names, &wanted, form, &limits, CALL),
                 None => topics.describe(&names, CALL),
             };
             // A broker that was just started may know less of a topic than was written to.

@@ -127,9 +127,7 @@ pub(super) fn target(judged: &Judged<'_>) -> Finding {
         return Finding::pass("not told by these brokers: the first write shows it");
     }
     if judged.missing().next().is_some() {
-        return Finding::pass(
-            "Write is not told of copies yet to be made: the first write shows it",
-        );
+        return Finding::pass("not known for copies yet to be made: the first write shows it");
     }
     Finding::pass("every copy may be written")
 }

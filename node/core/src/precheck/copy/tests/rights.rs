@@ -59,7 +59,7 @@ fn settings_that_may_not_be_seen_matter_where_they_are_needed() {
 #[test]
 fn no_right_is_promised_on_a_copy_that_is_yet_to_be_made() {
     let all = items(without_copy);
-    let found = "Write is not told of copies yet to be made: the first write shows it";
+    let found = "not known for copies yet to be made: the first write shows it";
     assert_eq!(named(&all, "topic_rights").found, found);
 }
 
