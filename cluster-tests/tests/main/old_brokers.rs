@@ -12,6 +12,8 @@ use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::task::CopyDocument;
 use tidewire_testbed::writer::{Writer, Written};
 
+use crate::surroundings::refused;
+
 const LIMIT: Duration = Duration::from_secs(120);
 /// Brokers of the past take a little less than a MiB.
 const LIMITS: &str = "limits: {recordBytes: 800KiB}";
@@ -230,7 +232,9 @@ fn old_brokers_are_copied_to_newer_ones_that_are_old_too() {
     let (source, target) = (&first.bootstrap(), &third.bootstrap());
     let moved = CopyDocument { name: "again", source, target, lines }.yaml();
     let file = tasks.0.document("moved", &moved).unwrap();
-    tasks.0.done(&["task", "apply", "-f", file.to_str().unwrap()]).unwrap();
+    let apply = ["task", "apply", "-f", file.to_str().unwrap()];
+    refused(&tasks.0, &apply, 5, &["source_connect", "lead to another cluster"]);
+    tasks.0.done(&[&apply[..], &["--override", "source_connect"]].concat()).unwrap();
     tasks.0.wait("again", "Failed", LIMIT).unwrap();
     let error = tasks.0.task("again").unwrap()["error"].to_string();
     assert!(error.contains("has copied from cluster"), "{error}");
