@@ -389,6 +389,12 @@ fn a_publication_that_lacks_something_for_a_moment_stops_the_task() {
     let all = "publish = 'insert, update, delete'";
     task.sql(&format!("ALTER PUBLICATION {publication} SET ({all})"));
     task.shows("Failed", &["SourceState", &publication, "altered"]);
+
+    task.sql(&format!("ALTER PUBLICATION {publication} SET (publish = 'update')"));
+    task.refuses_to_resume(&["altered", all, "the gap grows", "changes between"]);
+    task.sql(&format!("ALTER PUBLICATION {publication} SET ({all})"));
+    task.refuses_to_resume(&["altered", "changes between"]);
+    task.resume();
 }
 
 #[test]

@@ -181,21 +181,12 @@ impl Reconnect<'_> {
 }
 
 impl ExpectedPublication<'_> {
-    /// Whether it is as the task needs it, to go on at `position`; none: the user is about to choose one.
+    /// Whether it publishes each operation that the task takes, if it is there.
     ///
     /// # Errors
-    /// [`FaultKind::SourceState`] where it publishes less than planned, or is another one.
-    pub fn judge(&self, position: Option<Lsn>) -> Result<(), Fault> {
-        let anew = format!("to go on without them: {}", way_on(LogPlace::Now));
-        let Some(seen) = self.seen else {
-            let text = "does not exist any more: changes without it are not decoded";
-            let make = if self.managed { "" } else { "create it; then, " };
-            return self.stop(text, &format!("{make}{anew}"));
-        };
-        if self.oid.is_some_and(|oid| oid != seen.oid) {
-            let text = "was dropped and created again: changes in between are not decoded";
-            return self.stop(text, &anew);
-        }
+    /// [`FaultKind::SourceState`], with the statement that puts them back.
+    pub fn judge_operations(&self) -> Result<(), Fault> {
+        let Some(seen) = self.seen else { return Ok(()) };
         let wanted = self.plan.publish;
         let published = [
             ("insert", wanted.insert, seen.insert),
@@ -213,6 +204,25 @@ impl ExpectedPublication<'_> {
                 &format!("ALTER PUBLICATION {name} SET (publish = '{names}');"),
             );
         }
+        Ok(())
+    }
+
+    /// Whether it is as the task needs it, to go on at `position`; none: the user is about to choose one.
+    ///
+    /// # Errors
+    /// [`FaultKind::SourceState`] where it publishes less than planned, or is another one.
+    pub fn judge(&self, position: Option<Lsn>) -> Result<(), Fault> {
+        let anew = format!("to go on without them: {}", way_on(LogPlace::Now));
+        let Some(seen) = self.seen else {
+            let text = "does not exist any more: changes without it are not decoded";
+            let make = if self.managed { "" } else { "create it; then, " };
+            return self.stop(text, &format!("{make}{anew}"));
+        };
+        if self.oid.is_some_and(|oid| oid != seen.oid) {
+            let text = "was dropped and created again: changes in between are not decoded";
+            return self.stop(text, &anew);
+        }
+        self.judge_operations()?;
         let held: BTreeMap<_, _> = seen.tables.iter().map(|table| (&table.name, table)).collect();
         for table in &self.plan.tables {
             match held.get(&table.name) {

@@ -80,6 +80,7 @@ impl Fitter<'_> {
         let beats =
             Beats { slot: &slot, table: heartbeat.as_ref(), feedback: &feedback, log: meter.log() };
         let (beat, beat_wanted) = beats.start(&source, task, stream_seen).unzip();
+        let watched = (meter, &kill, ended);
         Ok(PostgresParts {
             reader,
             decoder: self.decoder(heartbeat, &objects),
@@ -96,12 +97,7 @@ impl Fitter<'_> {
                 meter: meter.clone(),
                 kill: kill.clone(),
             },
-            target_watch: target.watch(
-                &start.claim,
-                &topics,
-                policy(task),
-                (meter, &kill, ended),
-            )?,
+            target_watch: target.watch(&start.claim, &topics, policy(task), watched)?,
             target_watched,
             heartbeat: beat,
             emptied: emptied.clone(),

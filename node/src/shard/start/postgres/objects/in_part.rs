@@ -1,6 +1,7 @@
 //! Tables that a publication has in part only, because somebody wants it so.
 
 use tidewire_node_core::facts::{PublicationFacts, PublishedTable};
+use tidewire_node_core::reconnect::ExpectedPublication;
 use tidewire_postgres::{Sql, publication};
 use tidewire_shared::{Fault, FaultKind};
 
@@ -30,12 +31,23 @@ impl SourceObjects {
         }))
     }
 
-    /// A fault that somebody's change of his own publication led to, with what that leaves out from now on.
+    /// A fault that somebody's change of a publication led to, with what that leaves out from now on.
     pub(super) fn with_what_is_left_out(
         &self,
         fault: Fault,
         now: Option<&PublicationFacts>,
     ) -> Fault {
+        let expected =
+            self.expected().into_iter().find(|it| now.is_some_and(|now| now.name == it.name));
+        if let Some(Err(lack)) =
+            expected.map(|it| ExpectedPublication { seen: now, ..it }.judge_operations())
+        {
+            let remedy = format!(
+                "it {}, so the gap grows: first {} the next start names the whole gap. So far {}",
+                lack.message, lack.remedy, fault.remedy
+            );
+            return fault.remedy(remedy);
+        }
         let tables = now.filter(|_| !self.managed).map_or(&[][..], |now| &now.tables);
         let in_part = |it: &&PublishedTable| it.columns.is_some() || it.row_filter.is_some();
         let ours = tables.iter().filter(|it| self.tables.rule(&it.name).is_some());
