@@ -61,25 +61,6 @@ impl Allowance {
     }
 }
 
-/// What a commit costs the brokers: the least that the last five took. Brokers that are overloaded are slow
-/// each time; one slow commit has met a pause of theirs, and to wait as long again would double it (ADR 16).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CommitCost([Duration; 5]);
-
-impl CommitCost {
-    /// A commit took so long.
-    pub fn learn(&mut self, took: Duration) {
-        self.0.rotate_right(1);
-        self.0[0] = took;
-    }
-
-    /// Zero until five were made: the first ones pay for connections, too.
-    #[must_use]
-    pub fn duration(&self) -> Duration {
-        self.0.into_iter().min().unwrap_or_default()
-    }
-}
-
 /// How far behind the source we are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
@@ -112,15 +93,15 @@ pub enum Pace {
 
 /// Whether to end the open transaction, which may be `full`.
 ///
-/// `since_commit` is the time since the last commit returned, `cost` that of [`CommitCost`]. After
+/// `since_commit` is the time since the last commit returned, `last_commit` what that one took. After
 /// an idle time the wait is over before the first change arrives, so a lone change never waits.
 #[must_use]
-pub fn pace(full: bool, since_commit: Duration, cost: Duration, backlog: Backlog) -> Pace {
+pub fn pace(full: bool, since_commit: Duration, last_commit: Duration, backlog: Backlog) -> Pace {
     let least = match backlog {
         Backlog::Near => NEAR_WAIT,
         Backlog::CatchUp => CATCH_UP_WAIT,
     };
-    let wait = cost.max(least).min(LONGEST_WAIT);
+    let wait = last_commit.max(least).min(LONGEST_WAIT);
     if full || since_commit >= wait {
         Pace::End
     } else {
@@ -142,24 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_is_at_least_as_long_as_a_commit_costs() {
+    fn the_wait_is_at_least_as_long_as_the_commit_took() {
         assert_eq!(pace(false, ms(0), ms(8), Backlog::Near), Pace::Wait(ms(20)));
         assert_eq!(pace(false, ms(30), ms(70), Backlog::Near), Pace::Wait(ms(40)));
         assert_eq!(pace(false, ms(70), ms(70), Backlog::Near), Pace::End);
         assert_eq!(pace(false, ms(100), ms(8), Backlog::CatchUp), Pace::Wait(ms(150)));
         assert_eq!(pace(false, ms(0), ms(60_000), Backlog::CatchUp), Pace::Wait(ms(10_000)));
-    }
-
-    #[test]
-    fn brokers_that_stay_slow_get_longer_waits_and_one_slow_commit_does_not() {
-        let mut cost = CommitCost::default();
-        let mut after = |commits: &[u64]| {
-            commits.iter().for_each(|took| cost.learn(ms(*took)));
-            cost.duration()
-        };
-        assert_eq!(after(&[30, 25, 40, 30, 900]), ms(25));
-        assert_eq!(after(&[700, 800, 750, 900]), ms(700));
-        assert_eq!(after(&[30]), ms(30));
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod postgres;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::Sent;
-use tidewire_node_core::pacing::{Allowance, Backlog, CommitCost, LONGEST_WAIT, Pace, pace};
+use tidewire_node_core::pacing::{Allowance, Backlog, LONGEST_WAIT, Pace, pace};
 use tidewire_node_core::takeover::PositionEntry;
 use tidewire_node_core::throttle::Throttle;
 use tidewire_shared::report::PositionHint;
@@ -104,7 +104,7 @@ pub(crate) struct Writer {
     began: Instant,
     open: Option<Open>,
     last_commit: Instant,
-    cost: CommitCost,
+    commit_took: Duration,
     allowance: Allowance,
 }
 
@@ -186,10 +186,9 @@ impl Writer {
     ) -> Result<Option<PositionHint>, Fault> {
         let began = Instant::now();
         let at = self.outlet.commit(entry)?;
-        let took = began.elapsed();
-        self.cost.learn(took);
+        self.commit_took = began.elapsed();
         let bytes = self.open.take().map_or(0, |open| open.bytes);
-        self.allowance.learn(bytes, took);
+        self.allowance.learn(bytes, self.commit_took);
         self.last_commit = Instant::now();
         Ok(at)
     }
@@ -211,7 +210,7 @@ impl<C: Carrier> Run<C> {
             began: now,
             open: None,
             last_commit: now,
-            cost: CommitCost::default(),
+            commit_took: Duration::ZERO,
             allowance: Allowance::default(),
         };
         Self { carrier, writer, throttle }
@@ -280,7 +279,7 @@ impl<C: Carrier> Run<C> {
         let Some(open) = &writer.open else { return Ok(None) };
         let full = writer.allowance.is_full(open.bytes);
         let since = writer.last_commit.elapsed();
-        let pace = pace(full, since, writer.cost.duration(), self.carrier.backlog());
+        let pace = pace(full, since, writer.commit_took, self.carrier.backlog());
         let waits = pace == Pace::End && self.keeps_whole()?;
         Ok(Some(if waits { Pace::Wait(IDLE_LOOK) } else { pace }))
     }
