@@ -12,8 +12,6 @@ use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::task::CopyDocument;
 use tidewire_testbed::writer::{Writer, Written};
 
-use crate::surroundings::refused;
-
 const LIMIT: Duration = Duration::from_secs(120);
 /// Brokers of the past take a little less than a MiB.
 const LIMITS: &str = "limits: {recordBytes: 800KiB}";
@@ -233,8 +231,23 @@ fn old_brokers_are_copied_to_newer_ones_that_are_old_too() {
     let moved = CopyDocument { name: "again", source, target, lines }.yaml();
     let file = tasks.0.document("moved", &moved).unwrap();
     let apply = ["task", "apply", "-f", file.to_str().unwrap()];
-    refused(&tasks.0, &apply, 5, &["source_connect", "lead to another cluster"]);
-    tasks.0.done(&[&apply[..], &["--override", "source_connect"]].concat()).unwrap();
+    let refused = tasks.0.cli(&apply).unwrap();
+    let said = refused.stderr;
+    assert!(refused.code == 5 && said.contains("lead to another cluster"), "{said}");
+    assert!(!said.contains("override"), "nobody may: {said}");
+
+    // Nothing is prechecked where a registered connection leads elsewhere: the node finds out.
+    let lead_to = |brokers: &str| {
+        let head = "apiVersion: tidewire/v1\nkind: kafka_connection\nname: west";
+        let file =
+            tasks.0.document("west", &format!("{head}\nbrokers: [\"{brokers}\"]\n")).unwrap();
+        tasks.0.done(&["connection", "apply", "-f", file.to_str().unwrap()]).unwrap();
+    };
+    lead_to(&second.bootstrap());
+    let by_name = moved.replace(&format!("brokers: [\"{source}\"]"), "connection: west");
+    let file = tasks.0.document("by-name", &by_name).unwrap();
+    tasks.0.done(&["task", "apply", "-f", file.to_str().unwrap()]).unwrap();
+    lead_to(source);
     tasks.0.wait("again", "Failed", LIMIT).unwrap();
     let error = tasks.0.task("again").unwrap()["error"].to_string();
     assert!(error.contains("has copied from cluster"), "{error}");

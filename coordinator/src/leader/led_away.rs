@@ -36,10 +36,8 @@ pub(super) fn weigh(
             item.found = format!("{key} lead to another cluster than the task ran with");
             means.clone_into(&mut item.message);
             item.remedy = format!(
-                "correct {key}; or delete the task and create it again, by which it begins anew; override this \
-                 where the other cluster has all of it"
+                "correct {key}; or delete the task and create it again, by which it begins anew"
             );
-            item.overridable = true;
         }
     }
 }
