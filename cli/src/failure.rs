@@ -10,7 +10,7 @@ use tidewire_shared::fault::for_task;
 use tonic::{Code, Status};
 
 use crate::args::Format;
-use crate::document::DocumentError;
+use tidewire_document::DocumentError;
 
 /// Exit codes (docs/reference/errors.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,6 @@
 mod args;
 mod client;
 mod command;
-pub mod document;
 mod failure;
 mod logs;
 mod output;

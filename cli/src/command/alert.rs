@@ -11,12 +11,12 @@ use super::task::read_text;
 use crate::args::Format;
 use crate::args::alert::{AlertArgs, AlertCommand, ChannelTestArgs};
 use crate::client::{CALL_TIMEOUT, Client, request_id};
-use crate::document::ChannelDocument;
 use crate::failure::{Exit, Failure, document_failure};
 use crate::output::alert::{
     AlertsView, ChannelView, MessageView, PushView, alerts_table, channel_table, history_table,
 };
 use crate::output::{note, print, warn, write};
+use tidewire_document::ChannelDocument;
 
 /// Timeout for a test message, whose receiver may be slow or unreachable.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,12 +13,12 @@ use super::task::read_text;
 use crate::args::Format;
 use crate::args::connection::{ConnectionArgs, ConnectionCommand, TestArgs};
 use crate::client::{CALL_TIMEOUT, Client, request_id};
-use crate::document::ConnectionDocument;
 use crate::failure::{Exit, Failure, document_failure};
 use crate::output::connection::{
     ConnectionView, DiscoveryView, TestView, connection_list, discovery_table, test_table,
 };
 use crate::output::{note, print, warn, write};
+use tidewire_document::ConnectionDocument;
 
 /// Timeout for `test` and `discover`, which contact servers that may be slow or unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);

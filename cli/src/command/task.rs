@@ -18,12 +18,12 @@ use crate::args::task::{
     WaiveArgs,
 };
 use crate::client::{CALL_TIMEOUT, Client, request_id};
-use crate::document::{Document, Explained};
 use crate::failure::{Exit, Failure, document_failure};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
 use crate::output::task::{TaskView, state_table, task_list, task_table};
 use crate::output::{note, print, warn, write};
+use tidewire_document::{Document, Explained};
 
 /// Timeout for a precheck, which contacts servers that may be slow or unreachable.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(120);

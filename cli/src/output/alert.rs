@@ -7,8 +7,8 @@ use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::{AlertRule, Channel};
 
 use super::{render, table, time};
-use crate::document::ExplainedChannel;
 use crate::failure::{Exit, Failure};
+use tidewire_document::ExplainedChannel;
 
 /// JSON view of a channel.
 #[derive(Clone, Debug)]

@@ -9,8 +9,8 @@ use tidewire_shared::connection::{
 use tidewire_shared::connection::{DatabaseRow, TableRow, TopicRow};
 
 use super::{render, rounded, table, time};
-use crate::document::ExplainedConnection;
 use crate::failure::{Exit, Failure};
+use tidewire_document::ExplainedConnection;
 
 /// JSON view of a connection.
 #[derive(Clone, Debug)]
