@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod alerts;
+mod api_documents;
 mod at_least_once;
 mod brokers;
 mod cdc_options;
@@ -28,6 +29,7 @@ mod foreign_producer;
 mod formats;
 mod frozen_servers;
 mod generated_columns;
+mod getting_started;
 mod kafka_versions;
 mod large_data;
 mod leader;
@@ -40,6 +42,7 @@ mod old_brokers;
 mod publication_gaps;
 mod replica_identity;
 mod reshard;
+mod rolling_upgrade;
 mod schema_changes;
 mod secrets;
 mod size_limits;
@@ -53,6 +56,7 @@ mod target_failures;
 mod task_fixture;
 mod task_logs;
 mod task_status;
+mod task_tail;
 mod task_updates;
 mod tls_and_sasl;
 mod truncates;

@@ -1,0 +1,1 @@
+//! Tasks created through the admin API without the CLI.

@@ -1,0 +1,1 @@
+//! Upgrades a cluster from the previous release.

@@ -1,0 +1,1 @@
+//! Reads delivered records with `task tail`.
