@@ -20,6 +20,7 @@ pub mod secret;
 pub mod spec;
 mod stored_secrets;
 pub mod unit;
+pub mod version;
 
 pub use alert::AlertRule;
 pub use channel::Channel;

@@ -5,6 +5,7 @@ use tidewire_proto::raft::v1::member_service_server::MemberService;
 use tidewire_proto::raft::v1::{
     CheckQuorumRequest, CheckQuorumResponse, IdentifyRequest, IdentifyResponse,
 };
+use tidewire_shared::version;
 use tonic::service::Interceptor;
 use tonic::{Request, Response, Status};
 
@@ -23,7 +24,8 @@ impl MemberService for Service {
         let leader = self.0.leader()?;
         let identity = leader.handle().identity();
         let cluster_id = identity.cluster.to_string();
-        Ok(Response::new(IdentifyResponse { cluster_id, member_id: identity.id }))
+        let (member_id, supported_version) = (identity.id, version::NEWEST);
+        Ok(Response::new(IdentifyResponse { cluster_id, member_id, supported_version }))
     }
 
     async fn check_quorum(

@@ -1,0 +1,70 @@
+//! Cluster versions, and the features that each one introduces.
+//!
+//! A cluster version numbers what members can read and do; release 0.1.0 is version 1. Every member
+//! reports the newest version that it supports. A feature is stored only after the cluster has been
+//! raised to its version, and is sent only to nodes that support that version.
+
+use std::fmt;
+
+use crate::connection::{Connection, Endpoint};
+use crate::spec::{KafkaSecurity, TaskSpec};
+
+/// The version of release 0.1.0, which reports none.
+pub const OLDEST: u32 = 1;
+/// The newest version that this build supports.
+pub const NEWEST: u32 = 2;
+/// The gRPC metadata key under which a member reports [`NEWEST`] when it registers or joins.
+pub const METADATA_KEY: &str = "tidewire-supported-version";
+
+/// Something that members of earlier releases reject or silently ignore.
+///
+/// Features are ordered by version, so the maximum of several is the one that decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Feature {
+    /// The cluster version that introduced it.
+    pub version: u32,
+    name: &'static str,
+}
+
+impl Feature {
+    /// The key of that name in Kafka security settings.
+    pub const SKIP_HOSTNAME_VERIFICATION: Self =
+        Self { version: 2, name: "skipHostnameVerification" };
+    /// The work order that reads the end of a task's source.
+    pub const READ_SOURCE_END: Self = Self { version: 2, name: "reading the end of a source" };
+    /// The work order that reads a task's delivered records.
+    pub const TAIL: Self = Self { version: 2, name: "`tidewire task tail`" };
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl TaskSpec {
+    /// Returns the newest feature that the spec uses, not counting connections that it only names.
+    #[must_use]
+    pub fn newest_feature(&self) -> Option<Feature> {
+        let source = match self {
+            Self::PostgresToKafka(_) => None,
+            Self::KafkaToKafka(task) => of_kafka(&task.source.security),
+        };
+        source.max(of_kafka(&self.target().security))
+    }
+}
+
+impl Connection {
+    /// Returns the newest feature that the connection uses.
+    #[must_use]
+    pub fn newest_feature(&self) -> Option<Feature> {
+        match &self.endpoint {
+            Endpoint::Postgres(_) => None,
+            Endpoint::Kafka(kafka) => of_kafka(&kafka.security),
+        }
+    }
+}
+
+fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {
+    security.skip_hostname_verification.then_some(Feature::SKIP_HOSTNAME_VERIFICATION)
+}
