@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "tidewire/admin/v1/admin.proto",
     "tidewire/alert/v1/alert.proto",
     "tidewire/connection/v1/connection.proto",
     "tidewire/node/v1/node.proto",
     "tidewire/raft/v1/raft.proto",
     "tidewire/position/v1/position.proto",
+    "tidewire/tail/v1/tail.proto",
     "tidewire/task/v1/task.proto",
 ];
 

@@ -7,67 +7,37 @@ pub mod cluster_id;
 pub mod convert;
 pub mod transport;
 
-/// The protocol between nodes and coordinators.
-pub mod node {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.node.v1");
-    }
+/// Declares the module `NAME::v1` for each protobuf package `tidewire.NAME.v1`.
+macro_rules! packages {
+    ($(#[$doc:meta] $name:ident,)+) => {$(
+        #[$doc]
+        pub mod $name {
+            /// Version 1.
+            #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
+            pub mod v1 {
+                include!(concat!(env!("OUT_DIR"), "/tidewire.", stringify!($name), ".v1.rs"));
+            }
+        }
+    )+};
 }
 
-/// The public admin API.
-pub mod admin {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.admin.v1");
-    }
-}
-
-/// Alert channels and notification history.
-pub mod alert {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.alert.v1");
-    }
-}
-
-/// Registered connections, with their test and discovery results.
-pub mod connection {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.connection.v1");
-    }
-}
-
-/// The protocol between coordinators.
-pub mod raft {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.raft.v1");
-    }
-}
-
-/// Records of the positions topic.
-pub mod position {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.position.v1");
-    }
-}
-
-/// Task specs, errors, prechecks and reports, shared by several services.
-pub mod task {
-    #[allow(missing_docs, unreachable_pub, clippy::pedantic, clippy::restriction, clippy::all)]
-    /// Version 1.
-    pub mod v1 {
-        tonic::include_proto!("tidewire.task.v1");
-    }
+packages! {
+    /// The public admin API.
+    admin,
+    /// Alert channels and notification history.
+    alert,
+    /// Registered connections, with their test and discovery results.
+    connection,
+    /// The protocol between nodes and coordinators.
+    node,
+    /// Records of the positions topic.
+    position,
+    /// The protocol between coordinators.
+    raft,
+    /// Records read back from a task's target topics.
+    tail,
+    /// Task specs, errors, prechecks and reports, shared by several services.
+    task,
 }
 
 /// Descriptors of all services, for reflection.

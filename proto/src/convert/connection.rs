@@ -1,103 +1,13 @@
-//! Protobuf conversions for connections, connection tests and discovery results.
+//! Protobuf conversions for connection tests and discovery results.
 
-use tidewire_shared::Connection;
 use tidewire_shared::connection::{
-    AccountPrivilege, ConnectionTest, DatabaseRow, Discovery, Endpoint, HostTest, KafkaEndpoint,
-    PostgresEndpoint, TableRow, TopicRow, Verdict,
+    AccountPrivilege, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow, TopicRow, Verdict,
 };
-use tidewire_shared::spec::Flavor;
 
-use super::{
-    ConvertError, each, enumerated, optional, parsed, required, same_variants, text, texts,
-};
+use super::{ConvertError, each, enumerated, optional, same_variants};
 use crate::connection::v1 as pb;
-use crate::task::v1::Flavor as WireFlavor;
 
 same_variants!(Verdict, pb::Verdict, [Usable, Standby, Failed]);
-
-impl From<Connection> for pb::Connection {
-    fn from(connection: Connection) -> Self {
-        Self {
-            name: connection.name.into(),
-            display_name: connection.display_name,
-            endpoint: Some(match connection.endpoint {
-                Endpoint::Postgres(to) => pb::connection::Endpoint::Postgres(to.into()),
-                Endpoint::Kafka(to) => pb::connection::Endpoint::Kafka(to.into()),
-            }),
-        }
-    }
-}
-
-impl TryFrom<pb::Connection> for Connection {
-    type Error = ConvertError;
-
-    fn try_from(connection: pb::Connection) -> Result<Self, Self::Error> {
-        let endpoint = match connection.endpoint {
-            Some(pb::connection::Endpoint::Postgres(to)) => {
-                Endpoint::Postgres(required("postgres", Some(to))?)
-            }
-            Some(pb::connection::Endpoint::Kafka(to)) => {
-                Endpoint::Kafka(required("kafka", Some(to))?)
-            }
-            None => return Err(ConvertError::new("endpoint", "is missing")),
-        };
-        Ok(Self {
-            name: parsed("name", &connection.name)?,
-            display_name: connection.display_name,
-            endpoint,
-        })
-    }
-}
-
-impl From<PostgresEndpoint> for pb::PostgresEndpoint {
-    fn from(to: PostgresEndpoint) -> Self {
-        Self {
-            hosts: to.hosts,
-            database: to.database.unwrap_or_default(),
-            user: to.user,
-            password: to.password.map(Into::into),
-            tls: Some(to.tls.into()),
-            flavor: WireFlavor::from(to.flavor).into(),
-        }
-    }
-}
-
-impl TryFrom<pb::PostgresEndpoint> for PostgresEndpoint {
-    type Error = ConvertError;
-
-    fn try_from(to: pb::PostgresEndpoint) -> Result<Self, Self::Error> {
-        Ok(Self {
-            hosts: texts("hosts", to.hosts)?,
-            database: (!to.database.is_empty()).then_some(to.database),
-            user: text("user", to.user)?,
-            password: optional("password", to.password)?,
-            tls: required("tls", to.tls)?,
-            flavor: enumerated::<WireFlavor, Flavor>("flavor", to.flavor)?,
-        })
-    }
-}
-
-impl From<KafkaEndpoint> for pb::KafkaEndpoint {
-    fn from(to: KafkaEndpoint) -> Self {
-        Self {
-            brokers: to.brokers,
-            security: Some(to.security.into()),
-            properties: to.properties.into_iter().collect(),
-        }
-    }
-}
-
-impl TryFrom<pb::KafkaEndpoint> for KafkaEndpoint {
-    type Error = ConvertError;
-
-    fn try_from(to: pb::KafkaEndpoint) -> Result<Self, Self::Error> {
-        Ok(Self {
-            brokers: texts("brokers", to.brokers)?,
-            security: required("security", to.security)?,
-            properties: to.properties.into_iter().collect(),
-        })
-    }
-}
 
 impl From<ConnectionTest> for pb::ConnectionTest {
     fn from(test: ConnectionTest) -> Self {

@@ -4,27 +4,23 @@
 //! reports the path of the first invalid field, such as `spec.source.tls.mode`. Services supply the
 //! first path segment through [`required`]: `required("spec", request.spec)?`.
 
-mod alert;
 mod connection;
 mod fault;
-mod format;
-mod kafka_task;
-mod objects;
+mod mapping;
 mod position;
 mod precheck;
 mod report;
 mod rewind;
-mod source;
+mod spec;
 mod status;
-mod target;
-mod task;
 
-pub use status::{CALLER_METADATA, ERROR_METADATA, LEADER_METADATA, detail_of, status};
+pub use mapping::{Decoder, Mapped};
+pub use status::{
+    CALLER_METADATA, ERROR_METADATA, LEADER_METADATA, detail_of, invalid_spec, status,
+};
 
 use std::fmt::Display;
 use std::str::FromStr;
-
-use tidewire_shared::ConnectionName;
 
 /// A message has an invalid field or is missing a required one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -114,26 +110,9 @@ where
     T::try_from(word).map_err(|error| error.within(field))
 }
 
-/// Parses a connection name. An empty string means no connection.
-fn connection_name(connection: &str) -> Result<Option<ConnectionName>, ConvertError> {
-    (!connection.is_empty()).then(|| parsed("connection", connection)).transpose()
-}
-
 /// Requires a non-empty string.
 fn text(field: &str, value: String) -> Result<String, ConvertError> {
     if value.is_empty() { Err(ConvertError::new(field, "is empty")) } else { Ok(value) }
-}
-
-/// Requires a non-empty list of non-empty strings.
-fn texts(field: &str, values: Vec<String>) -> Result<Vec<String>, ConvertError> {
-    let filled = values.into_iter().enumerate();
-    let filled = filled.map(|(index, value)| text(&format!("{field}[{index}]"), value));
-    non_empty(field, filled.collect::<Result<_, _>>()?)
-}
-
-/// Requires a non-empty list.
-fn non_empty<T>(field: &str, values: Vec<T>) -> Result<Vec<T>, ConvertError> {
-    if values.is_empty() { Err(ConvertError::new(field, "is empty")) } else { Ok(values) }
 }
 
 /// Generates conversions between enums with the same variants. Rejects the protobuf `Unspecified`.

@@ -5,12 +5,12 @@ mod arbitrary;
 use proptest::prelude::*;
 use prost::Message;
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{PostgresTask, TaskSpec};
+use tidewire_shared::spec::{DebeziumOptions, PostgresTask, TaskSpec, WalBudget};
 use tidewire_shared::{Channel, Fault, KafkaPosition, PgPosition, PositionHint, ShardReport};
 use tonic::{Code, Status};
 
-use super::{ConvertError, detail_of, required, status};
-use crate::admin::v1::ErrorDetail;
+use super::{ConvertError, Decoder, detail_of, invalid_spec, required, status};
+use crate::admin::v1::{ErrorDetail, Problem};
 use crate::{alert::v1 as alert, position::v1 as position, task::v1 as task};
 
 /// Encodes `value` to protobuf bytes and decodes it again.
@@ -84,76 +84,67 @@ proptest! {
     }
 }
 
-/// Applies `damage` to a valid task and returns the path of the rejected field.
-fn refused_path(damage: impl FnOnce(&mut task::PostgresTask)) -> String {
+#[test]
+fn every_undecodable_field_is_reported_by_path() {
     let mut message = task::PostgresTask::from(arbitrary::plain_spec());
-    damage(&mut message);
-    required::<_, PostgresTask>("spec", Some(message))
-        .expect_err("the invalid field is rejected")
-        .path
+    message.name = "Orders".into();
+    message.key_change = 77;
+    message.objects[0].patterns.push(task::TablePattern::default());
+    let source = message.source.as_mut().expect("source");
+    source.password = Some(task::SecretRef { place: None });
+    source.tls.as_mut().expect("tls").mode = 77;
+
+    let first = required::<_, PostgresTask>("spec", Some(message.clone())).expect_err("invalid");
+    assert_eq!(first.path, "spec.name");
+    let mut decoder = Decoder::default();
+    assert!(decoder.field::<_, PostgresTask>("spec", message).is_some(), "can still be validated");
+    let paths: Vec<_> = decoder.into_errors().into_iter().map(|error| error.path).collect();
+    let expected = [
+        "name",
+        "source.password",
+        "source.tls.mode",
+        "objects[0].patterns[0].table",
+        "key_change",
+    ];
+    assert_eq!(paths, expected.map(|path| format!("spec.{path}")));
+
+    let error = |spec| required::<_, TaskSpec>("spec", spec).expect_err("empty").to_string();
+    assert_eq!(error(None), "spec: is missing");
+    let no_kind = error(Some(task::TaskSpec { kind: None }));
+    assert_eq!(no_kind, "spec: needs one of postgres_to_kafka, kafka_to_kafka");
 }
 
 #[test]
-fn errors_name_the_field_path() {
-    let source = |message: &mut task::PostgresTask| message.source.take().expect("source");
-    let cases = [
-        (refused_path(|m| m.name = "Orders".into()), "spec.name"),
-        (refused_path(|m| m.source = None), "spec.source"),
-        (refused_path(|m| m.partition = 0), "spec.partition"),
-        (refused_path(|m| m.key_change = 77), "spec.key_change"),
-        (refused_path(|m| m.objects.clear()), "spec.objects"),
-        (refused_path(|m| m.objects[0].topic.clear()), "spec.objects[0].topic"),
-        (
-            refused_path(|m| m.objects[0].tables[0].schema.clear()),
-            "spec.objects[0].tables[0].schema",
-        ),
-        (
-            refused_path(|m| {
-                let mut from = source(m);
-                from.tls.as_mut().expect("tls").mode = 0;
-                m.source = Some(from);
-            }),
-            "spec.source.tls.mode",
-        ),
-        (
-            refused_path(|m| {
-                let mut from = source(m);
-                from.password = Some(task::SecretRef { place: None });
-                m.source = Some(from);
-            }),
-            "spec.source.password.place",
-        ),
-        (
-            refused_path(|m| {
-                let mut from = source(m);
-                from.hosts.push(String::new());
-                m.source = Some(from);
-            }),
-            "spec.source.hosts[1]",
-        ),
-        (refused_path(|m| m.limits = Some(task::Limits::default())), "spec.limits.record_bytes"),
-        (refused_path(|m| limits(m).record_bytes = (256 << 20) + 1), "spec.limits.record_bytes"),
-        (refused_path(|m| retry(m).connection_ms = 599_999), "spec.retry.connection_ms"),
-        (refused_path(|m| retry(m).connection_ms = 86_400_001), "spec.retry.connection_ms"),
-        (refused_path(|m| retry(m).other_ms = 59_999), "spec.retry.other_ms"),
-        (refused_path(|m| retry(m).other_ms = 86_400_001), "spec.retry.other_ms"),
-    ];
-    for (path, expected) in cases {
-        assert_eq!(path, expected);
-    }
-    let none = task::TaskSpec { kind: None };
-    let none = required::<_, TaskSpec>("spec", Some(none)).expect_err("no kind");
-    assert_eq!(none.path, "spec.kind");
-    let absent = required::<task::TaskSpec, TaskSpec>("spec", None).expect_err("absent");
-    assert_eq!(absent.to_string(), "spec: is missing");
+fn wal_sizes_default_only_without_a_policy() {
+    let sizes = |limit_bytes, at_limit: task::AtLimit| {
+        let message = task::WalBudget { warn_bytes: 0, limit_bytes, at_limit: at_limit.into() };
+        let budget = WalBudget::try_from(message).expect("decodes");
+        (budget.warn.0, budget.limit.0)
+    };
+    assert_eq!(sizes(0, task::AtLimit::Unspecified), (10 << 30, 50 << 30));
+    assert_eq!(sizes(500, task::AtLimit::Unspecified), (100, 500));
+    assert_eq!(sizes(0, task::AtLimit::Alert), (0, 0));
+    assert_eq!(sizes(0, task::AtLimit::DropSlot), (0, 0));
 }
 
-fn retry(task: &mut task::PostgresTask) -> &mut task::Retry {
-    task.retry.as_mut().expect("retry")
+#[test]
+fn debezium_flags_are_false_only_in_a_complete_message() {
+    let complete = task::DebeziumOptions { tombstones: false, ..DebeziumOptions::default().into() };
+    assert!(!DebeziumOptions::try_from(complete.clone()).expect("decodes").tombstones);
+    let partial = task::DebeziumOptions { time: String::new(), ..complete };
+    assert!(DebeziumOptions::try_from(partial.clone()).is_err());
+    let explicit = task::DebeziumOptions { tombstones: true, ..partial };
+    assert_eq!(explicit.try_into(), Ok(DebeziumOptions::default()));
 }
 
-fn limits(task: &mut task::PostgresTask) -> &mut task::Limits {
-    task.limits.as_mut().expect("limits")
+#[test]
+fn problems_beyond_the_header_limit_are_counted() {
+    let long = "é".repeat(5_000);
+    let problem = Problem { remedy: long.clone(), ..ConvertError::new(&long, &long).into() };
+    let status = invalid_spec(vec![problem; 50]);
+    let detail = detail_of(&status).expect("detail");
+    assert_eq!((detail.problems.len(), detail.omitted_problems), (1, 49));
+    assert!(status.message().ends_with("\nand at least 49 more"));
 }
 
 #[test]
@@ -163,6 +154,7 @@ fn a_status_carries_its_detail() {
         message: "there is no such task".into(),
         remedy: "see `tidewire task list`".into(),
         object: "task orders — naïve".into(),
+        ..ErrorDetail::default()
     };
     let refused = status(Code::NotFound, &detail);
     assert_eq!(refused.message(), "task orders — naïve: there is no such task");

@@ -1,7 +1,9 @@
 //! Compatibility with released descriptors and position records (docs/development/stored-data.md).
+//! The admin API reference is also checked against the current descriptors.
 
 mod descriptors;
 mod positions;
+mod reference;
 
 use std::path::Path;
 

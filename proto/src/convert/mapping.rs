@@ -1,0 +1,248 @@
+//! Derives both directions of a protobuf conversion from one list of fields.
+//!
+//! Decoding rejects only what the domain type cannot represent, such as a malformed name. It records
+//! the error and substitutes a placeholder where it can, so that the admin API can validate the rest
+//! of a spec and report all problems at once.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Display;
+use std::str::FromStr;
+
+use super::ConvertError;
+
+/// Further errors are discarded, which bounds the memory that one message can take.
+const ERRORS_MAX: usize = 100;
+
+/// A domain type that is sent as the protobuf message or field type `W`.
+pub trait Mapped<W>: Sized {
+    /// Converts to protobuf.
+    fn encode(self) -> W;
+
+    /// Converts from protobuf. After reporting an error, returns a placeholder if there is one.
+    fn decode(wire: W, decoder: &mut Decoder) -> Option<Self>;
+}
+
+/// Collects the errors of one message.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    errors: Vec<ConvertError>,
+}
+
+impl Decoder {
+    /// Decodes the field `name`. If there are errors, the value is only fit for finding more.
+    pub fn field<W, T: Mapped<W>>(&mut self, name: impl Display, wire: W) -> Option<T> {
+        let earlier = self.errors.len();
+        let value = T::decode(wire, self);
+        for error in self.errors.split_off(earlier) {
+            self.errors.push(error.within(&name.to_string()));
+        }
+        value
+    }
+
+    /// Returns the errors in field order.
+    #[must_use]
+    pub fn into_errors(self) -> Vec<ConvertError> {
+        self.errors
+    }
+
+    /// Records an error in the field that is being decoded.
+    pub(super) fn report(&mut self, problem: impl Display) {
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(ConvertError::new("", problem));
+        }
+    }
+
+    /// Returns the value, or records the error.
+    pub(super) fn check<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
+        result.map_err(|problem| self.report(problem)).ok()
+    }
+
+    /// Parses a name. Placeholders differ, so that validation does not report them as duplicates.
+    pub(super) fn name<T: FromStr<Err: Display>>(&mut self, text: &str) -> Option<T> {
+        let name = match text {
+            "" => self.check(Err("is missing")),
+            _ => self.check(text.parse()),
+        };
+        name.or_else(|| format!("invalid-{}", self.errors.len()).parse().ok())
+    }
+}
+
+/// Decodes a message, or returns its first error.
+pub(super) fn decode_strictly<W, T: Mapped<W>>(wire: W) -> Result<T, ConvertError> {
+    let mut decoder = Decoder::default();
+    let value = T::decode(wire, &mut decoder);
+    match decoder.errors.into_iter().next() {
+        Some(error) => Err(error),
+        None => value.ok_or_else(|| ConvertError::new("", "is invalid")),
+    }
+}
+
+/// Whether a field is absent, zero or empty.
+pub(super) fn is_omitted<W: Default + PartialEq>(wire: &W) -> bool {
+    *wire == W::default()
+}
+
+/// Maps types to a wire type with an encoding and a decoding expression.
+macro_rules! map_value {
+    ($($domain:ty),+ => $wire:ty,
+     |$value:ident| $encode:expr,
+     |$input:ident, $decoder:pat_param| $decode:expr) => {$(
+        impl Mapped<$wire> for $domain {
+            fn encode(self) -> $wire {
+                let $value = self;
+                $encode
+            }
+
+            fn decode($input: $wire, $decoder: &mut Decoder) -> Option<Self> {
+                $decode
+            }
+        }
+    )+};
+}
+
+/// Maps enums with the same variants. `Unspecified` decodes to the domain type's default.
+macro_rules! map_enum {
+    ($domain:ty => $wire:ty, $variants:tt) => {
+        same_variants!($domain, $wire, $variants);
+        map_value!($domain => i32, |value| <$wire>::from(value).into(), |number, decoder| {
+            if number == 0 {
+                return Some(Self::default());
+            }
+            let known = enumerated::<$wire, _>("", number).map_err(|error| error.problem);
+            Some(decoder.check(known).unwrap_or_default())
+        });
+    };
+}
+
+/// Maps an enum to a `oneof`, whose entries are `Variant as WireVariant = "field_name"`.
+macro_rules! map_oneof {
+    ($domain:ty => $wire:ty, [$($variant:ident as $case:ident = $name:literal),+]) => {
+        impl Mapped<Option<$wire>> for $domain {
+            fn encode(self) -> Option<$wire> {
+                Some(match self {
+                    $(Self::$variant(value) => <$wire>::$case(Mapped::encode(value))),+
+                })
+            }
+
+            fn decode(wire: Option<$wire>, decoder: &mut Decoder) -> Option<Self> {
+                type Wire = $wire;
+                match wire {
+                    $(Some(Wire::$case(value)) => decoder.field($name, value).map(Self::$variant),)+
+                    None => decoder.check(Err(format!("needs one of {}", [$($name),+].join(", ")))),
+                }
+            }
+        }
+    };
+}
+
+/// Maps a struct to a message. Fails to compile unless every field of both is listed.
+///
+/// - `field as wire_field` is for a field with another name in protobuf.
+/// - `field = value` gives the value of an omitted field.
+/// - `shape { … }` places the listed fields in a struct that nests some of them.
+/// - `prepare function` adjusts or checks the message before it is decoded.
+macro_rules! map_message {
+    ($domain:ty => $wire:ty { $($field:ident $(as $name:ident)? $(= $default:expr)?),+ $(,)? }
+     $(prepare $prepare:ident)?) => {
+        map_message!($domain => $wire { $($field $(as $name)? $(= $default)?),+ }
+            shape { $($field),+ } $(prepare $prepare)?);
+    };
+    ($domain:ty => $wire:ty { $($field:ident $(as $name:ident)? $(= $default:expr)?),+ $(,)? }
+     shape $shape:tt $(prepare $prepare:ident)?) => {
+        // The first name in the brackets is the protobuf one.
+        map_message!(@impl $domain, $wire, $shape, [$($prepare)?]
+            $($field [$($name)? $field] [$($default)?])+);
+    };
+    (@impl $domain:ty, $wire:ty, $shape:tt, [$($prepare:ident)?]
+     $($field:ident [$name:ident $($_field:ident)?] [$($default:expr)?])+) => {
+        impl Mapped<$wire> for $domain {
+            fn encode(self) -> $wire {
+                type Wire = $wire;
+                let Self $shape = self;
+                Wire { $($name: Mapped::encode($field)),+ }
+            }
+
+            fn decode(wire: $wire, decoder: &mut Decoder) -> Option<Self> {
+                $(let wire = $prepare(wire, decoder);)?
+                $(let $field = $(if is_omitted(&wire.$name) { Some($default) } else)? {
+                    decoder.field(stringify!($name), wire.$name)
+                };)+
+                $(let $field = $field?;)+
+                Some(Self $shape)
+            }
+        }
+        message_conversions!($domain => $wire);
+    };
+}
+
+/// Implements `From` and `TryFrom` for a mapped message, and decodes an absent one as if it were empty.
+macro_rules! message_conversions {
+    ($domain:ty => $wire:ty) => {
+        map_value!($domain => Option<$wire>, |value| Some(value.into()), |wire, decoder| {
+            Self::decode(wire.unwrap_or_default(), decoder)
+        });
+
+        impl From<$domain> for $wire {
+            fn from(value: $domain) -> Self {
+                Mapped::encode(value)
+            }
+        }
+
+        impl TryFrom<$wire> for $domain {
+            type Error = ConvertError;
+
+            fn try_from(wire: $wire) -> Result<Self, ConvertError> {
+                decode_strictly(wire)
+            }
+        }
+    };
+}
+
+pub(super) use {map_enum, map_message, map_oneof, map_value, message_conversions};
+
+map_value!(bool => bool, |value| value, |wire, _| Some(wire));
+map_value!(u32 => u32, |value| value, |wire, _| Some(wire));
+map_value!(u64 => u64, |value| value, |wire, _| Some(wire));
+map_value!(i64 => i64, |value| value, |wire, _| Some(wire));
+map_value!(String => String, |value| value, |wire, _| Some(wire));
+map_value!(u16 => u32, |value| value.into(), |wire, decoder| {
+    decoder.check(wire.try_into().map_err(|_| format!("{wire} is out of range"))).or(Some(1))
+});
+map_value!(BTreeMap<String, String> => HashMap<String, String>,
+    |map| map.into_iter().collect(),
+    |wire, _| Some(wire.into_iter().collect())
+);
+
+impl<W, T: Mapped<W>> Mapped<Vec<W>> for Vec<T> {
+    fn encode(self) -> Vec<W> {
+        self.into_iter().map(T::encode).collect()
+    }
+
+    fn decode(wire: Vec<W>, decoder: &mut Decoder) -> Option<Self> {
+        let decode = |(index, item)| decoder.field(format_args!("[{index}]"), item);
+        // Collect first, so that an invalid element does not hide the errors of later ones.
+        let items: Vec<Option<T>> = wire.into_iter().enumerate().map(decode).collect();
+        items.into_iter().collect()
+    }
+}
+
+impl<W, T: Mapped<W>> Mapped<Option<W>> for Option<T> {
+    fn encode(self) -> Option<W> {
+        self.map(T::encode)
+    }
+
+    fn decode(wire: Option<W>, decoder: &mut Decoder) -> Option<Self> {
+        wire.map_or(Some(None), |wire| T::decode(wire, decoder).map(Some))
+    }
+}
+
+/// An empty string means `None`.
+impl<T: Mapped<String>> Mapped<String> for Option<T> {
+    fn encode(self) -> String {
+        self.map(T::encode).unwrap_or_default()
+    }
+
+    fn decode(wire: String, decoder: &mut Decoder) -> Option<Self> {
+        if wire.is_empty() { Some(None) } else { T::decode(wire, decoder).map(Some) }
+    }
+}

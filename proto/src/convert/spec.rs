@@ -1,0 +1,294 @@
+//! The protobuf mapping of tasks, connections and channels, with the defaults of omitted fields.
+//!
+//! Nothing here validates: nodes and the CLI also decode stored specs, which may predate a rule. A
+//! zero that release 0.1.0 accepted keeps its meaning, so a field has a default only if its zero
+//! was rejected or had no effect.
+
+use tidewire_shared::alert::When;
+use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
+use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
+use tidewire_shared::spec::{
+    AtLimit, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics, DebeziumOptions,
+    DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat, HeartbeatMode,
+    HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
+    KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
+    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
+    Shards, SlotFailover, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern,
+    TimeMode, TimestampUnit, Tls, TlsMode, TopicChange, TopicRule, WalBudget,
+};
+use tidewire_shared::{
+    AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Lsn, Period,
+    Phase, SecretName, SecretRef, TaskName, TaskSpec,
+};
+
+use super::mapping::{
+    Decoder, Mapped, decode_strictly, is_omitted, map_enum, map_message, map_oneof, map_value,
+    message_conversions,
+};
+use super::{ConvertError, enumerated, same_variants};
+use crate::task::v1::kafka_start::{At, Earliest, Latest};
+use crate::{alert::v1 as alert, connection::v1 as connection, task::v1 as pb};
+
+// Common values.
+
+map_value!(Period, ByteSize => u64, |unit| unit.0, |number, _| Some(Self(number)));
+map_value!(TaskName, ConnectionName, ChannelName, SecretName, AlertName => String,
+    |name| name.into(),
+    |text, decoder| decoder.name(&text)
+);
+
+map_oneof!(SecretRef => pb::secret_ref::Place,
+    [Env as Env = "env", File as File = "file", Value as Value = "value", Stored as Secret = "secret"]
+);
+map_value!(SecretRef => pb::SecretRef,
+    |secret| pb::SecretRef { place: secret.encode() },
+    |wire, decoder| Self::decode(wire.place, decoder).or_else(|| Some(Self::Env("INVALID".into())))
+);
+message_conversions!(SecretRef => pb::SecretRef);
+
+map_oneof!(NamePattern => pb::name_pattern::Form, [Exact as Exact = "exact", Glob as Glob = "glob"]);
+map_value!(NamePattern => pb::NamePattern,
+    |pattern| pb::NamePattern { form: pattern.encode() },
+    |wire, decoder| Self::decode(wire.form, decoder).or_else(|| Some(Self::Glob("*".into())))
+);
+message_conversions!(NamePattern => pb::NamePattern);
+
+// Tasks of both kinds.
+
+map_oneof!(TaskSpec => pb::task_spec::Kind, [
+    PostgresToKafka as PostgresToKafka = "postgres_to_kafka",
+    KafkaToKafka as KafkaToKafka = "kafka_to_kafka"
+]);
+map_value!(TaskSpec => pb::TaskSpec,
+    |spec| pb::TaskSpec { kind: spec.encode() },
+    |wire, decoder| Self::decode(wire.kind, decoder)
+);
+message_conversions!(TaskSpec => pb::TaskSpec);
+
+map_enum!(Delivery => pb::Delivery, [ExactlyOnce, AtLeastOnce]);
+map_message!(Retry => pb::Retry {
+    connection as connection_ms = Self::default().connection,
+    other as other_ms = Self::default().other,
+});
+map_message!(Limits => pb::Limits {
+    record_bytes = Self::default().record_bytes, bytes_per_second, rows_per_second,
+});
+map_message!(AlertRule => pb::AlertRule {
+    name, delay_above as delay_above_ms, phases, wal_above as wal_above_bytes, lasting as for_ms,
+    to, repeat as repeat_ms,
+} shape { name, when: When { delay_above, phases, wal_above, lasting }, to, repeat });
+map_value!(Phase => String,
+    |phase| phase.to_string(),
+    |text, decoder| decoder.check(text.parse()).or(Some(Self::NotStarted))
+);
+
+// Kafka clusters.
+
+map_message!(KafkaTarget => pb::KafkaTarget {
+    connection, brokers, security, compression, properties, create_topics, on_topic_change,
+});
+map_enum!(Compression => pb::Compression, [None, Gzip, Snappy, Lz4, Zstd, Keep]);
+map_enum!(TopicChange => pb::TopicChange, [Stop, AcceptGrowth, Accept]);
+map_message!(CreateTopics => pb::CreateTopics {
+    partitions = Self::default().partitions,
+    replication_factor = Self::default().replication_factor,
+});
+map_message!(KafkaSecurity => pb::KafkaSecurity {
+    protocol, sasl, ca, cert, key, skip_hostname_verification,
+});
+map_enum!(SecurityProtocol => pb::SecurityProtocol, [Plaintext, Ssl, SaslPlaintext, SaslSsl]);
+map_message!(Sasl => pb::Sasl { mechanism, user, password });
+same_variants!(SaslMechanism, pb::SaslMechanism, [Plain, ScramSha256, ScramSha512]);
+map_value!(SaslMechanism => i32, |value| pb::SaslMechanism::from(value).into(), |number, decoder| {
+    let specified = enumerated::<pb::SaslMechanism, _>("", number).map_err(|error| error.problem);
+    decoder.check(specified).or(Some(Self::Plain))
+});
+
+// CDC tasks.
+
+map_message!(PostgresTask => pb::PostgresTask {
+    name, display_name, source, target, objects, format, partition, key_change, delivery, atomic,
+    start as start_lsn = StartAt::Now,
+    on_bad_record as dead_letter_topic = BadRecord::Stop,
+    retry, limits, alerts,
+});
+map_enum!(PartitionPolicy => pb::PartitionPolicy,
+    [AllToPartition0, ByTable, ByPrimaryKey, ByRecordKey]
+);
+map_enum!(KeyChange => pb::KeyChange, [Split, Keep]);
+map_value!(StartAt => u64,
+    |start| match start { Self::Now => 0, Self::Lsn(lsn) => lsn.0 },
+    |lsn, _| Some(Self::Lsn(Lsn(lsn)))
+);
+map_value!(BadRecord => String,
+    |policy| match policy { Self::Stop => String::new(), Self::DeadLetter(topic) => topic },
+    |topic, _| Some(Self::DeadLetter(topic))
+);
+
+map_message!(PostgresSource => pb::PostgresSource {
+    connection, hosts, database, user, password, tls, flavor,
+    slot as existing_slot = Managed::Managed,
+    publication as existing_publication = Managed::Managed,
+    slot_failover, heartbeat, wal_budget,
+});
+map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
+map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
+map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);
+map_message!(Tls => pb::Tls { mode, ca, cert, key });
+map_enum!(TlsMode => pb::TlsMode, [Disable, Prefer, Require, VerifyCa, VerifyFull]);
+map_message!(Heartbeat => pb::Heartbeat {
+    mode, interval as interval_ms = Self::default().interval, table,
+});
+map_enum!(HeartbeatMode => pb::HeartbeatMode, [Auto, Message, Table, Off]);
+map_message!(WalBudget => pb::WalBudget {
+    warn as warn_bytes, limit as limit_bytes, at_limit,
+} prepare default_wal_sizes);
+map_enum!(AtLimit => pb::AtLimit, [Alert, DropSlot]);
+
+/// Fills in omitted sizes only if `at_limit` is omitted too. With `at_limit`, a zero limit means
+/// no limit, and a default in its place would make `drop_slot` drop slots.
+fn default_wal_sizes(mut budget: pb::WalBudget, _: &mut Decoder) -> pb::WalBudget {
+    if is_omitted(&budget.at_limit) {
+        if budget.limit_bytes == 0 {
+            budget.limit_bytes = WalBudget::default().limit.0;
+        }
+        if budget.warn_bytes == 0 {
+            budget.warn_bytes = WalBudget::default_warn(ByteSize(budget.limit_bytes)).0;
+        }
+    }
+    budget
+}
+
+map_message!(ObjectRule => pb::ObjectRule {
+    tables, patterns, exclude,
+    topic = Self::DEFAULT_TOPIC.to_owned(),
+    rename, include_columns, exclude_columns, filter,
+    operations = Operations::default(),
+    partition_by,
+} shape {
+    tables, patterns, exclude, topic, rename, filter, operations, partition_by,
+    columns: ColumnChoice { include: include_columns, exclude: exclude_columns },
+});
+map_message!(TableName => pb::TableName { schema = Self::DEFAULT_SCHEMA.to_owned(), table });
+map_message!(TablePattern => pb::TablePattern {
+    schema = NamePattern::Exact(TableName::DEFAULT_SCHEMA.to_owned()), table,
+});
+map_message!(Rename => pb::Rename { database, schema, table, columns });
+map_message!(Operations => pb::Operations { insert, update, delete, truncate });
+
+map_message!(Format => pb::Format {
+    kind, key, identity_headers, source_timestamp_unit, debezium = DebeziumOptions::default(),
+});
+map_enum!(FormatKind => pb::FormatKind, [DtsAvro, ShareplexJson, CanalJson, DebeziumJson]);
+map_enum!(RecordKey => pb::RecordKey, [Json, None]);
+map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
+map_message!(DebeziumOptions => pb::DebeziumOptions {
+    decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas, topic_prefix,
+} prepare reject_ambiguous_flags);
+map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode => String,
+    |mode| mode.as_str().to_owned(),
+    |text, decoder| Some(keyword(&text, Self::WORDS, decoder))
+);
+
+/// `unknown_types` and `tombstones` default to true, but protobuf encodes false like an omitted
+/// field. A wrong guess would silently change records, so false needs a message that omits no mode.
+fn reject_ambiguous_flags(wire: pb::DebeziumOptions, decoder: &mut Decoder) -> pb::DebeziumOptions {
+    let modes = [&wire.decimal, &wire.time, &wire.interval, &wire.binary, &wire.hstore];
+    if modes.into_iter().any(is_omitted) && !(wire.unknown_types && wire.tombstones) {
+        decoder.report(
+            "needs unknown_types and tombstones set to true (their default), or, to turn one off, \
+             all of decimal, time, interval, binary and hstore",
+        );
+    }
+    wire
+}
+
+fn keyword<T: Copy + Default>(text: &str, keywords: &[(&str, T)], decoder: &mut Decoder) -> T {
+    let known = keywords.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(text));
+    if known.is_none() && !text.is_empty() {
+        let allowed: Vec<_> = keywords.iter().map(|(keyword, _)| *keyword).collect();
+        decoder.report(format_args!("`{text}` is not one of {}", allowed.join(", ")));
+    }
+    known.map(|(_, value)| *value).unwrap_or_default()
+}
+
+// Copy tasks.
+
+map_message!(KafkaTask => pb::KafkaTask {
+    name, display_name, source, target, start, existing_data, topics,
+    sync_configs = SyncConfigs::default(),
+    sync_groups, sync_acls,
+    shards = Shards::Auto,
+    delivery, retry, limits, alerts,
+} prepare keep_compression_by_default);
+
+fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut Decoder) -> pb::KafkaTask {
+    if let Some(target) = task.target.as_mut().filter(|target| is_omitted(&target.compression)) {
+        target.set_compression(pb::Compression::Keep);
+    }
+    task
+}
+
+map_message!(KafkaSource => pb::KafkaSource { connection, brokers, security, properties });
+map_value!(KafkaStart => Option<pb::KafkaStart>,
+    |start| {
+        let at = match start {
+            Self::Earliest => At::Earliest(Earliest {}),
+            Self::Latest => At::Latest(Latest {}),
+            Self::Timestamp(ms) => At::TimestampMs(ms),
+            Self::Offsets(list) => At::Offsets(pb::StartOffsets { partitions: list.encode() }),
+        };
+        Some(pb::KafkaStart { at: Some(at) })
+    },
+    |wire, decoder| Some(match wire.and_then(|start| start.at) {
+        None => Self::default(),
+        Some(At::Earliest(_)) => Self::Earliest,
+        Some(At::Latest(_)) => Self::Latest,
+        Some(At::TimestampMs(ms)) => Self::Timestamp(ms),
+        Some(At::Offsets(list)) => Self::Offsets(decoder.field("offsets", list.partitions)?),
+    })
+);
+map_message!(StartOffset => pb::StartOffset { topic, partition, offset });
+map_enum!(ExistingData => pb::ExistingData, [Stop, Append, Rewrite]);
+map_message!(TopicRule => pb::TopicRule { topics, exclude, rename = Self::SAME_NAME.to_owned() });
+map_message!(SyncConfigs => pb::SyncConfigs { enabled, exclude });
+// Release 0.1.0 rejects this message without groups, so it is left out when synchronization is off.
+map_value!(SyncGroups => Option<pb::SyncGroups>,
+    |sync| (!sync.is_off()).then(|| {
+        pb::SyncGroups { groups: sync.groups.encode(), exclude: sync.exclude.encode() }
+    }),
+    |wire, decoder| {
+        let Some(pb::SyncGroups { groups, exclude }) = wire else { return Some(Self::default()) };
+        if groups.is_empty() {
+            decoder.report("selects no groups");
+        }
+        let groups = decoder.field("groups", groups)?;
+        Some(Self { groups, exclude: decoder.field("exclude", exclude)? })
+    }
+);
+map_value!(Shards => u32,
+    |shards| match shards { Self::Auto => 0, Self::Count(count) => count },
+    |count, _| Some(Self::Count(count))
+);
+
+// Connections.
+
+map_message!(Connection => connection::Connection { name, display_name, endpoint });
+map_oneof!(Endpoint => connection::connection::Endpoint,
+    [Postgres as Postgres = "postgres", Kafka as Kafka = "kafka"]
+);
+map_message!(PostgresEndpoint => connection::PostgresEndpoint {
+    hosts, database, user, password, tls, flavor,
+});
+map_message!(KafkaEndpoint => connection::KafkaEndpoint { brokers, security, properties });
+
+// Channels.
+
+map_message!(Channel => alert::Channel { name, display_name, way });
+map_oneof!(ChannelTransport => alert::channel::Way,
+    [Webhook as Webhook = "webhook", Mail as Mail = "mail"]
+);
+map_message!(Webhook => alert::Webhook { url, shape, sign, ca });
+map_enum!(Shape => alert::Shape, [Plain, Slack, DingTalk, Feishu, WeCom]);
+map_message!(Mail => alert::Mail { server, security, user, password, from, to, ca });
+map_enum!(MailSecurity => alert::MailSecurity, [StartTls, Tls, None]);
