@@ -2,40 +2,34 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{
-    ClusterState, CommandKind, Message, Outcome, PushStatus, Registered, Task,
-};
+use tidewire_coordinator_core::{ClusterState, CommandKind, Message, PushStatus, Registered};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
-use tidewire_proto::convert::{ConvertError, parsed, required};
-use tidewire_shared::{AlertRule, Channel, ChannelName, SecretRef, TaskName};
+use tidewire_proto::convert::{ConvertError, parsed};
+use tidewire_shared::{Channel, ChannelName, TaskName};
 use tonic::Status;
 
-use super::admin::{propose, read, request_id, with_term};
-use super::error;
+use super::context::{propose, read, request_id, with_term};
+use super::view::{apply_outcome, task_alerts};
+use super::{error, validate};
 use crate::alert::{Notification, delivery_status, subject};
 use crate::clock;
-use crate::leader::{Leader, Term};
+use crate::leader::Leader;
 
 pub(super) async fn apply(
     leader: Leader,
     request: pb::ApplyChannelRequest,
 ) -> Result<pb::ApplyChannelResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let channel: Channel = required("channel", request.channel)?;
+    let channel = validate::channel(request.channel).await?;
     let (name, object) = (channel.name.clone(), format!("channel {}", channel.name));
     let kind = CommandKind::ApplyChannel { channel: Arc::new(channel) };
     let outcome = propose(&leader, request_id, kind, &object).await?;
     let state = leader.handle().state();
     let registered = state.alerts().channel(&name).ok_or_else(|| channel_not_found(&name))?;
-    let outcome = match outcome {
-        Outcome::Unchanged => "unchanged",
-        _ if registered.revision() == 1 => "created",
-        _ => "changed",
-    };
     Ok(pb::ApplyChannelResponse {
         channel: Some(view(&state, registered)),
-        outcome: outcome.to_owned(),
+        outcome: apply_outcome(&outcome, registered.revision()).to_owned(),
     })
 }
 
@@ -102,7 +96,11 @@ pub(super) async fn test(
     use pb::test_channel_request::Subject;
     let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
     let channel: Arc<Channel> = match subject {
-        Subject::Channel(channel) => require_unredacted(required("channel", Some(channel))?)?,
+        Subject::Channel(channel) => {
+            let mut channel = validate::channel(Some(channel)).await?;
+            validate::unredacted(&format!("channel {}", channel.name), &channel.secrets_mut())?;
+            Arc::new(channel)
+        }
         Subject::Name(name) => {
             let name: ChannelName = parsed("name", &name)?;
             let state = read(&leader).await?;
@@ -128,20 +126,6 @@ pub(super) async fn test(
     Ok(pb::TestChannelResponse { push: Some(view_delivery(&channel.name, &push)) })
 }
 
-/// Rejects a document with redacted secrets, such as one returned by `GetChannel`.
-fn require_unredacted(mut channel: Channel) -> Result<Arc<Channel>, Status> {
-    let hidden = SecretRef::Value(tidewire_shared::connection::REDACTED.to_owned());
-    if channel.secrets_mut().into_iter().flatten().any(|secret| *secret == hidden) {
-        let object = format!("channel {}", channel.name);
-        return Err(error::invalid(
-            &object,
-            "the document contains a redacted secret",
-            "provide the actual secret, or test the registered channel by name",
-        ));
-    }
-    Ok(Arc::new(channel))
-}
-
 fn channel_not_found(name: &ChannelName) -> Status {
     error::not_found(
         &format!("channel {name}"),
@@ -160,23 +144,6 @@ fn view(state: &ClusterState, registered: &Registered<Channel>) -> wire::Registe
         updated_at_ms: registered.updated_at_ms(),
         tasks: tasks.iter().map(TaskName::to_string).collect(),
     }
-}
-
-/// Returns a task's alert rules with their current states.
-pub(super) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec<wire::Alert> {
-    let view = |rule: &AlertRule| {
-        let alert_state = state.alerts().alert_state(task.id(), &rule.name);
-        let progress = term.alerts.phase(state, task.id(), &rule.name);
-        wire::Alert {
-            task: task.name().to_string(),
-            rule: Some(rule.clone().into()),
-            condition: rule.when.to_string(),
-            state: progress.as_str().to_owned(),
-            since_ms: alert_state.and_then(|it| it.since_ms()).unwrap_or(0),
-            held_back: alert_state.map_or(0, |it| it.suppressed()),
-        }
-    };
-    task.spec().alerts().iter().map(view).collect()
 }
 
 fn view_message(message: &Message) -> wire::Message {

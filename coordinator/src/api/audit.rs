@@ -4,7 +4,7 @@ use tidewire_coordinator_core::AuditEntry;
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
-use super::admin::read;
+use super::context::read;
 use crate::leader::Leader;
 
 pub(super) async fn log(

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, Registered};
+use tidewire_coordinator_core::{ClusterState, CommandKind, Registered};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, parsed, required};
+use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::ConnectionWork;
 use tidewire_proto::node::v1::work_done::Outcome as Answer;
 use tidewire_proto::node::v1::work_order::Work;
-use tidewire_shared::connection::{Endpoint, REDACTED};
+use tidewire_shared::connection::Endpoint;
 use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
 use tonic::Status;
 
-use super::admin::{propose, read, request_id};
-use super::error;
-use super::inspect::work_failed;
+use super::context::{propose, read, request_id};
+use super::error::{self, work_failed};
+use super::validate;
+use super::view::apply_outcome;
 use crate::leader::{Leader, WorkError};
 
 pub(super) async fn apply(
@@ -22,20 +23,15 @@ pub(super) async fn apply(
     request: pb::ApplyConnectionRequest,
 ) -> Result<pb::ApplyConnectionResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let connection: Connection = required("connection", request.connection)?;
+    let connection = validate::connection(request.connection).await?;
     let (name, object) = (connection.name.clone(), format!("connection {}", connection.name));
     let kind = CommandKind::ApplyConnection { connection: Arc::new(connection) };
     let outcome = propose(&leader, request_id, kind, &object).await?;
     let state = leader.handle().state();
     let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
-    let outcome = match outcome {
-        Outcome::Unchanged => "unchanged",
-        _ if registered.revision() == 1 => "created",
-        _ => "changed",
-    };
     Ok(pb::ApplyConnectionResponse {
         connection: Some(view(&state, registered)),
-        outcome: outcome.to_owned(),
+        outcome: apply_outcome(&outcome, registered.revision()).to_owned(),
     })
 }
 
@@ -77,16 +73,11 @@ pub(super) async fn test(
     let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
     let connection = match subject {
         Subject::Connection(connection) => {
-            let mut provided: Connection = required("connection", Some(connection))?;
-            if provided.secrets_mut().into_iter().flatten().any(|secret| secret.is_redacted()) {
-                let message = format!("the document contains a redacted secret (`{REDACTED}`)");
-                let remedy = "provide the actual secret, or test the registered connection by name";
-                return Err(error::invalid(
-                    &format!("connection {}", provided.name),
-                    &message,
-                    remedy,
-                ));
-            }
+            let mut provided = validate::connection(Some(connection)).await?;
+            validate::unredacted(
+                &format!("connection {}", provided.name),
+                &provided.secrets_mut(),
+            )?;
             provided
         }
         Subject::Name(name) => find_connection(&leader, &name).await?,

@@ -3,10 +3,11 @@
 use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
-use tidewire_shared::TaskName;
+use tidewire_shared::{RetryClass, TaskName};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
+use crate::leader::WorkError;
 use crate::raft::{Handle, ProposeError, ReadError};
 
 fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy: &str) -> Status {
@@ -15,6 +16,7 @@ fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy:
         message: message.to_owned(),
         remedy: remedy.to_owned(),
         object: object.to_owned(),
+        ..ErrorDetail::default()
     };
     status(code, &detail)
 }
@@ -43,6 +45,11 @@ pub(super) fn not_found(object: &str, remedy: &str) -> Status {
     detailed_status(Code::NotFound, "not_found", object, "does not exist", remedy)
 }
 
+/// The task does not exist.
+pub(super) fn task_not_found(object: &str) -> Status {
+    error::not_found(object, "run `tidewire task list` to see existing tasks")
+}
+
 /// The task does not exist. Suggests a task with a similar name if there is one.
 pub(super) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
     /// Names with a lower similarity are not suggested.
@@ -54,7 +61,7 @@ pub(super) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
             let remedy = format!("did you mean {nearest}? `tidewire task list` shows all tasks");
             not_found(&object, &remedy)
         }
-        _ => super::admin::task_not_found(&object),
+        _ => task_not_found(&object),
     }
 }
 
@@ -153,5 +160,30 @@ pub(super) async fn propose_failed(handle: &Handle, object: &str, error: Propose
 pub(super) async fn read_failed(handle: &Handle, error: ReadError) -> Status {
     match error {
         ReadError::NotLeader(_) | ReadError::NoQuorum => no_leader(handle).await,
+    }
+}
+
+/// Converts the failure of a work order about `object` to a status.
+pub(super) fn work_failed(object: &str, error: WorkError) -> Status {
+    let remedy = match &error {
+        WorkError::NotLeader | WorkError::ResponseLost => "retry the request".to_owned(),
+        WorkError::NoNode => "start a node: only nodes connect to sources and targets".to_owned(),
+        WorkError::Unresolved(rejection) => return rejected(rejection),
+        WorkError::Unsupported(_) => {
+            let (message, remedy) = (error.to_string(), "upgrade a node");
+            return detailed_status(Code::Unimplemented, "unimplemented", object, &message, remedy);
+        }
+        WorkError::Failed(fault) => fault.remedy.clone(),
+    };
+    let message = match &error {
+        WorkError::Failed(_) => error.to_string(),
+        _ => format!("could not run the request on a node: {error}"),
+    };
+    match &error {
+        // A retry would fail the same way.
+        WorkError::Failed(fault) if fault.kind.retry_class() != RetryClass::Connection => {
+            refused(object, &message, &remedy)
+        }
+        _ => unavailable(object, &message, &remedy),
     }
 }

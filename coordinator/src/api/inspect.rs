@@ -9,17 +9,14 @@ use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_shared::RetryClass;
 use tonic::Status;
 
-use super::admin::{read, resolve, task_not_found};
+use super::context::{read, resolve};
+use super::error::{self, task_not_found, work_failed};
+use super::validate;
 use super::waive::RequestedWaivers;
-use super::{error, lifecycle};
 use crate::clock;
-use crate::leader::{Leader, WorkError};
-
-/// How a node of release 0.1.0 answers a work order that was added later.
-const UNKNOWN_WORK: &str = "is of a kind not known here";
+use crate::leader::Leader;
 
 pub(super) async fn precheck(
     leader: Leader,
@@ -30,7 +27,7 @@ pub(super) async fn precheck(
     let decisions = RequestedWaivers::parse(request.waive)?;
     let report = match subject {
         Subject::Spec(spec) => {
-            let spec = lifecycle::validated_spec(Some(spec))?;
+            let spec = validate::task(Some(spec)).await?;
             let object = format!("task {}", spec.name());
             let state = read(&leader).await?;
             let spec = state.dry_run_apply(&Arc::new(spec));
@@ -80,29 +77,6 @@ pub(super) async fn source_end(
     match leader.run_work(Work::ReadSourceEnd(order)).await {
         Ok(Outcome::SourceEnd(end)) => Ok(end),
         Ok(_) => Err(Status::internal("the node answered a different work order")),
-        Err(WorkError::Failed(fault)) if fault.message.contains(UNKNOWN_WORK) => {
-            Err(Status::unimplemented("the node is too old to read the end of a source"))
-        }
         Err(error) => Err(work_failed(&object, error)),
-    }
-}
-
-pub(super) fn work_failed(object: &str, error: WorkError) -> Status {
-    let remedy = match &error {
-        WorkError::NotLeader | WorkError::ResponseLost => "retry the request".to_owned(),
-        WorkError::NoNode => "start a node: only nodes connect to sources and targets".to_owned(),
-        WorkError::Unresolved(rejection) => return error::rejected(rejection),
-        WorkError::Failed(fault) => fault.remedy.clone(),
-    };
-    let message = match &error {
-        WorkError::Failed(_) => error.to_string(),
-        _ => format!("could not run the request on a node: {error}"),
-    };
-    match &error {
-        // A retry would fail the same way.
-        WorkError::Failed(fault) if fault.kind.retry_class() != RetryClass::Connection => {
-            error::refused(object, &message, &remedy)
-        }
-        _ => error::unavailable(object, &message, &remedy),
     }
 }

@@ -1,70 +1,23 @@
-//! Admin API handlers for task modification, history, logs, indicators and leftovers, and for
-//! moving shards and removing nodes.
+//! Admin API handlers for a task's history, logs, indicators and leftovers, and for moving its shards.
 
-use std::pin::Pin;
-use std::sync::Arc;
-
-use tidewire_coordinator_core::{CommandKind, Outcome, Revision, RevisionVerdict, Task};
+use futures::stream::BoxStream;
+use tidewire_coordinator_core::{CommandKind, Revision, RevisionVerdict, Task};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{parsed, required};
-use tidewire_proto::task::v1 as wire;
-use tidewire_shared::spec::{AtLimit, Managed};
-use tidewire_shared::{NodeName, ShardId, TaskId, TaskSpec};
+use tidewire_proto::convert::parsed;
+use tidewire_shared::{NodeName, ShardId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::admin::{propose, read, request_id, resolve, task_not_found, view_task};
-use super::error;
+use super::context::{propose, read, request_id, resolve, with_term};
+use super::error::{self, task_not_found};
+use super::task::view_task;
 use crate::leader::Leader;
 
 /// Number of log lines buffered per client.
 const LOG_BUFFER_LINES: usize = 64;
 /// Longest key shown in the history. A path can contain a user-supplied map key of any length.
 const PATH_CHARS_MAX: usize = 1_000;
-
-/// A stream of task log lines.
-pub(super) type LogStream =
-    Pin<Box<dyn futures::Stream<Item = Result<pb::TaskLogLine, Status>> + Send>>;
-
-/// Converts a submitted spec and applies the rules that stored specs are exempt from.
-pub(super) fn validated_spec(spec: Option<wire::TaskSpec>) -> Result<TaskSpec, Status> {
-    let spec: TaskSpec = required("spec", spec)?;
-    if let Some(task) = spec.as_postgres()
-        && task.source.wal_budget.at_limit == AtLimit::DropSlot
-        && task.source.slot != Managed::Managed
-    {
-        return Err(error::invalid(
-            &format!("task {}", task.name),
-            "source.walBudget.atLimit: drop_slot requires a managed slot",
-            "set atLimit: alert, or set source.slot.mode: managed",
-        ));
-    }
-    Ok(spec)
-}
-
-/// Submits a new spec for an existing task.
-pub(super) async fn modify(
-    leader: &Leader,
-    request_id: tidewire_coordinator_core::RequestId,
-    task: TaskId,
-    spec: TaskSpec,
-    object: &str,
-) -> Result<pb::ApplyTaskResponse, Status> {
-    let kind = CommandKind::ModifyTask { task: task.clone(), spec: Arc::new(spec) };
-    let outcome = propose(leader, request_id, kind, object).await?;
-    let view = view_task(leader, &task, object)?;
-    let (created, revision) = match outcome {
-        Outcome::Modified { revision, .. } => (false, revision),
-        Outcome::Exists(_) => (false, view.revision),
-        // A retry of the request that created the task.
-        Outcome::Created(_) => (true, view.revision),
-        Outcome::Done | Outcome::Unchanged | Outcome::Epoch(_) | Outcome::Checkpointed { .. } => {
-            return Err(error::request_id_reused());
-        }
-    };
-    Ok(pb::ApplyTaskResponse { task: Some(view), created, revision })
-}
 
 pub(super) async fn history(
     leader: Leader,
@@ -136,6 +89,8 @@ pub(super) async fn move_task(
         Some(index) => shard_of(existing, index)?,
         None => only_shard(existing)?,
     };
+    with_term(&leader, |term| term.observed.check_support(&state, existing, &node))?
+        .map_err(|it| error::rejected(&it))?;
     propose(&leader, request_id, CommandKind::MoveShard { shard, node }, &object).await?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, &task, &object)?) })
 }
@@ -196,29 +151,12 @@ pub(super) async fn forget_leftovers(
     Ok(pb::ForgetLeftoversResponse { left: left.left.clone() })
 }
 
-pub(super) async fn remove_node(
-    leader: Leader,
-    request: pb::NodeRequest,
-) -> Result<pb::RemoveNodeResponse, Status> {
-    let request_id = request_id(request.request_id)?;
-    let node: NodeName = parsed("name", &request.name)?;
-    let object = format!("node {node}");
-    if leader.has_open_session(&node) {
-        let remedy = format!(
-            "stop the node first; `tidewire nodes drain {node}` moves its shards to other nodes"
-        );
-        return Err(error::refused(&object, "the node is still running", &remedy));
-    }
-    propose(&leader, request_id, CommandKind::ForgetNode { node }, &object).await?;
-    Ok(pb::RemoveNodeResponse {})
-}
-
 /// Streams a task's buffered log lines. With `follow`, also streams new lines until the task is
 /// deleted or this coordinator loses leadership.
 pub(super) async fn logs(
     leader: Leader,
     request: pb::TaskLogsRequest,
-) -> Result<LogStream, Status> {
+) -> Result<BoxStream<'static, Result<pb::TaskLogLine, Status>>, Status> {
     let (task, _) = resolve(&leader, &request.name).await?;
     let (sender, lines) = mpsc::channel(LOG_BUFFER_LINES);
     tokio::spawn(async move {

@@ -7,10 +7,11 @@ use tidewire_proto::convert::{CALLER_METADATA, detail_of};
 use tidewire_proto::transport::admin_client;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, ConnectError, Request, Status};
+use tonic::{Code, ConnectError, Request, Response, Status};
 
 use super::{ApiContext, error};
 use crate::leader::Leader;
+use crate::raft::Handle;
 use crate::raft::network::channel;
 
 /// Metadata key that marks a forwarded call.
@@ -19,34 +20,44 @@ const RELAYED_METADATA: &str = "tidewire-relayed";
 /// Maximum length of a caller's name, in characters.
 const CALLER_MAX: usize = 128;
 
-/// Where a call is handled.
-pub(super) enum Route {
-    /// This coordinator is the leader.
-    Local(Box<Leader>),
-    /// Forward to the leader at this address.
-    Forward(Box<AdminServiceClient<Channel>>, String),
+/// Whether a call has effects, which decides whether it is safe to retry after a lost response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
 }
 
-/// Decides where a call is handled.
+/// Calls `handle` if this coordinator is the leader, and otherwise `forward` with a client of the leader.
 ///
 /// # Errors
 /// Fails on a follower if no leader is known or the call has already been forwarded.
-pub(super) async fn route<T>(context: &ApiContext, request: &Request<T>) -> Result<Route, Status> {
-    let leader = context.leader()?;
-    if leader.is_leader() {
-        return Ok(Route::Local(Box::new(leader.on_behalf_of(&caller(request)))));
+pub(super) async fn at_leader<In, Out, Handled, Forwarded>(
+    context: &ApiContext,
+    access: Access,
+    mut request: Request<In>,
+    handle: impl FnOnce(Leader, In) -> Handled,
+    forward: impl FnOnce(AdminServiceClient<Channel>, Request<In>) -> Forwarded,
+) -> Result<Response<Out>, Status>
+where
+    Handled: Future<Output = Result<Out, Status>>,
+    Forwarded: Future<Output = Result<Response<Out>, Status>>,
+{
+    let local = context.leader()?;
+    if local.is_leader() {
+        let leader = local.on_behalf_of(&caller(&request));
+        return Box::pin(handle(leader, request.into_inner())).await.map(Response::new);
     }
-    let current_leader = leader.handle().leader();
-    match current_leader.filter(|member| member.name != leader.handle().identity().name) {
-        Some(member) if request.metadata().get(RELAYED_METADATA).is_none() => {
-            let channel = channel(&member.address).map_err(|_| {
-                error::unavailable("leader", "its advertised address is invalid", "")
-            })?;
-            let client = admin_client(channel);
-            Ok(Route::Forward(Box::new(client), member.address))
-        }
-        Some(_) | None => Err(error::no_leader(leader.handle()).await),
-    }
+    let raft = local.handle();
+    let relayed = request.metadata_mut().insert(RELAYED_METADATA, MetadataValue::from_static("1"));
+    let leader = raft.leader().filter(|member| member.name != raft.identity().name);
+    let (Some(leader), None) = (leader, relayed) else { return Err(error::no_leader(raft).await) };
+    let channel = channel(&leader.address)
+        .map_err(|_| error::unavailable("leader", "its advertised address is invalid", ""))?;
+    let status = match Box::pin(forward(admin_client(channel), request)).await {
+        Ok(response) => return Ok(response),
+        Err(status) => status,
+    };
+    Err(relay_failed(raft, &leader.address, access, status).await)
 }
 
 /// Returns the caller's self-reported name. It is not authenticated.
@@ -55,30 +66,18 @@ fn caller<T>(request: &Request<T>) -> String {
     claimed.unwrap_or_default().chars().take(CALLER_MAX).collect()
 }
 
-/// Marks a call as forwarded.
-pub(super) fn mark_relayed<T>(mut request: Request<T>) -> Request<T> {
-    request.metadata_mut().insert(RELAYED_METADATA, MetadataValue::from_static("1"));
-    request
-}
-
 /// Converts the failure of a forwarded call to a status for the client.
 ///
 /// If no connection was established, the call had no effect. If the connection broke during a
 /// write, the outcome is unknown.
-pub(super) async fn relay_failed(
-    context: &ApiContext,
-    address: &str,
-    writes: bool,
-    status: Status,
-) -> Status {
+async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Status) -> Status {
     if detail_of(&status).is_some() || !is_transport(status.code()) {
         return status;
     }
-    let Ok(leader) = context.leader() else { return status };
-    if writes && !never_connected(&status) {
+    if access == Access::Write && !never_connected(&status) {
         return error::unknown_outcome("cluster");
     }
-    let reachability = leader.handle().reachability().await;
+    let reachability = raft.reachability().await;
     error::unavailable(
         &format!("leader {address}"),
         &format!("not responding; {reachability}"),

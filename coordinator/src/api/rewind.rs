@@ -21,9 +21,9 @@ use tidewire_shared::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::admin::{request_id, resolve, task_not_found, view_task};
-use super::error;
-use super::inspect::work_failed;
+use super::context::{request_id, resolve};
+use super::error::{self, task_not_found, work_failed};
+use super::task::view_task;
 use crate::clock;
 use crate::leader::{Leader, WorkError, wire_generation, wire_hint};
 use crate::raft::ProposeError;

@@ -8,7 +8,7 @@ use tidewire_proto::convert::parsed;
 use tidewire_shared::SecretName;
 use tonic::Status;
 
-use super::admin::{propose, read, request_id};
+use super::context::{propose, read, request_id};
 use super::error;
 use crate::leader::Leader;
 

@@ -1,13 +1,13 @@
 //! Builds the API views of tasks and nodes from the replicated state and the latest node reports.
 
 use tidewire_coordinator_core::{
-    ClusterState, DelayBasis, Leftovers, Node, Observed, Shard, Task, node_state, phase_of,
+    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, node_state, phase_of,
 };
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::{Desired, Fault, ShardId, TaskId, TaskName};
+use tidewire_shared::{AlertRule, Desired, Fault, FaultKind, ShardId, TaskId, TaskName};
 
-use super::alert;
 use crate::clock;
 use crate::leader::Term;
 
@@ -24,10 +24,9 @@ fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
     report
 }
 
-/// Appends the resume command to a failed task's remedy, unless the remedy already mentions
-/// resuming or a task command.
+/// Appends the resume command to a failed task's remedy, unless its positions are lost.
 fn with_resume_remedy(fault: Fault, task: &TaskName) -> Fault {
-    if ["resume", "tidewire task"].iter().any(|phrase| fault.remedy.contains(phrase)) {
+    if fault.kind == FaultKind::TargetHistory {
         return fault;
     }
     let resume = format!("`tidewire task resume {task}`");
@@ -104,6 +103,7 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         created_at_ms: task.created_at_ms(),
         updated_at_ms: task.updated_at_ms(),
         error: fault_of(task)
+            .or_else(|| term.observed.awaited_upgrade(state, task, now.mono_ms))
             .or_else(outage)
             .map(Into::into)
             .or(retrying)
@@ -121,7 +121,7 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         wal_stale: term.wal_is_stale(state, task, now.mono_ms),
         delay_ms: delay.map(|delay| delay.ms),
         shards,
-        alerts: alert::task_alerts(state, task, term),
+        alerts: task_alerts(state, task, term),
     }
 }
 
@@ -151,6 +151,33 @@ pub(super) fn node(
         capacity: node.capacity(),
         last_heartbeat_ms: last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)),
         version: node.version().to_owned(),
+        supported_version: observed.session(node.name()).map(|it| it.supported_version),
         pid: node.pid(),
+    }
+}
+
+/// Returns a task's alert rules with their current states.
+pub(super) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec<Alert> {
+    let view = |rule: &AlertRule| {
+        let alert_state = state.alerts().alert_state(task.id(), &rule.name);
+        let progress = term.alerts.phase(state, task.id(), &rule.name);
+        Alert {
+            task: task.name().to_string(),
+            rule: Some(rule.clone().into()),
+            condition: rule.when.to_string(),
+            state: progress.as_str().to_owned(),
+            since_ms: alert_state.and_then(|it| it.since_ms()).unwrap_or(0),
+            held_back: alert_state.map_or(0, |it| it.suppressed()),
+        }
+    };
+    task.spec().alerts().iter().map(view).collect()
+}
+
+/// Names the result of applying a document that now has the given revision.
+pub(super) fn apply_outcome(outcome: &Outcome, revision: u64) -> &'static str {
+    match outcome {
+        Outcome::Unchanged | Outcome::Exists(_) => "unchanged",
+        _ if revision == 1 => "created",
+        _ => "changed",
     }
 }

@@ -6,7 +6,7 @@ use tidewire_shared::TaskId;
 use tidewire_shared::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
 use tonic::Status;
 
-use super::admin::propose;
+use super::context::propose;
 use super::error;
 use crate::clock;
 use crate::leader::Leader;

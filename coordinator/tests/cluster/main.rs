@@ -4,6 +4,7 @@ mod alerts;
 mod audit;
 mod channels;
 mod connections;
+mod documents;
 mod formation;
 mod group;
 mod lifecycle;

@@ -113,9 +113,10 @@ async fn errors_name_object_and_remedy() {
     let detail = detail_of(&refused).expect("detail");
     assert_eq!(detail.code, "refused");
     assert!(detail.remedy.contains("start"), "{detail:?}");
-    let nameless =
-        TaskRequest { request_id: String::new(), name: "orders".to_owned(), waive: None };
-    let invalid = group.client("c1").start_task(nameless).await.expect_err("no request id");
+    let malformed =
+        TaskRequest { request_id: "a b".to_owned(), name: "orders".to_owned(), waive: None };
+    let invalid =
+        group.client("c1").start_task(malformed).await.expect_err("an invalid request ID");
     assert_eq!(invalid.code(), Code::InvalidArgument);
     assert_eq!(detail_of(&invalid).expect("detail").object, "request_id");
     let subject = Some(precheck_task_request::Subject::Spec(spec("new")));

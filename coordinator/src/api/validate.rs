@@ -1,0 +1,108 @@
+//! Decodes submitted specs and texts, and validates them with the document library, as the CLI does.
+//!
+//! Only requests pass through here. Stored specs are never validated again, so one that predates a
+//! rule keeps running until the operator corrects it.
+
+use prost::Message;
+use tidewire_document::{Parsed, Problems, validate_channel, validate_connection, validate_task};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, Decoder, Mapped, invalid_spec};
+use tidewire_proto::{alert, connection, task};
+use tidewire_shared::connection::{
+    Endpoint, KAFKA_PORT, POSTGRES_PORT, REDACTED, with_default_port,
+};
+use tidewire_shared::{ByteSize, Channel, Connection, SecretRef, TaskSpec};
+use tonic::Status;
+
+use super::error;
+use crate::leader::SizeError;
+
+/// The largest request that release 0.1.0 accepted. `leader::limits` has a lower limit for specs that
+/// grow, so a larger spec could never be stored and is not worth validating.
+const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
+
+pub(super) async fn task(wire: Option<task::v1::TaskSpec>) -> Result<TaskSpec, Status> {
+    let mut spec = validated("spec", wire, validate_task).await?;
+    match &mut spec {
+        TaskSpec::PostgresToKafka(task) => add_ports(&mut task.source.hosts, POSTGRES_PORT),
+        TaskSpec::KafkaToKafka(task) => add_ports(&mut task.source.brokers, KAFKA_PORT),
+    }
+    add_ports(&mut spec.target_mut().brokers, KAFKA_PORT);
+    Ok(spec)
+}
+
+pub(super) async fn connection(
+    wire: Option<connection::v1::Connection>,
+) -> Result<Connection, Status> {
+    let mut connection = validated("connection", wire, validate_connection).await?;
+    match &mut connection.endpoint {
+        Endpoint::Postgres(server) => add_ports(&mut server.hosts, POSTGRES_PORT),
+        Endpoint::Kafka(cluster) => add_ports(&mut cluster.brokers, KAFKA_PORT),
+    }
+    Ok(connection)
+}
+
+pub(super) async fn channel(wire: Option<alert::v1::Channel>) -> Result<Channel, Status> {
+    validated("channel", wire, validate_channel).await
+}
+
+/// Parses documents of any kinds, and returns them in dependency order.
+pub(super) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
+    in_background(move || tidewire_document::parse_all(&text).map_err(|it| wire_problems(&it)))
+        .await
+}
+
+/// Rejects redacted secrets, for requests that cannot restore them from a stored document.
+pub(super) fn unredacted(object: &str, secrets: &[Option<&mut SecretRef>]) -> Result<(), Status> {
+    if secrets.iter().flatten().any(|secret| secret.is_redacted()) {
+        let message = format!("the document contains a redacted secret (`{REDACTED}`)");
+        let remedy = format!("provide the actual secret, or test the registered {object} by name");
+        return Err(error::invalid(object, &message, &remedy));
+    }
+    Ok(())
+}
+
+/// Decodes a request field, and reports its decoding and validation problems together.
+async fn validated<W: Message + 'static, T: Mapped<W> + Send + 'static>(
+    field: &'static str,
+    wire: Option<W>,
+    validate: fn(&T) -> Result<(), Problems>,
+) -> Result<T, Status> {
+    let wire = wire.ok_or_else(|| ConvertError::new(field, "is missing"))?;
+    let bytes = wire.encoded_len() as u64;
+    if bytes > SPEC_BYTES_MAX.0 {
+        let too_large = SizeError::Document(bytes);
+        return Err(error::invalid(field, &too_large.to_string(), too_large.remedy()));
+    }
+    in_background(move || {
+        let mut decoder = Decoder::default();
+        let value: Option<T> = decoder.field(field, wire);
+        let mut problems: Vec<_> = decoder.into_errors().into_iter().map(Into::into).collect();
+        if let Some(Err(more)) = value.as_ref().map(validate) {
+            problems.extend(wire_problems(&more));
+        }
+        value.filter(|_| problems.is_empty()).ok_or(problems)
+    })
+    .await
+}
+
+/// Runs `check` on the blocking pool, so that a large document does not delay Raft heartbeats.
+async fn in_background<T: Send + 'static>(
+    check: impl FnOnce() -> Result<T, Vec<pb::Problem>> + Send + 'static,
+) -> Result<T, Status> {
+    let checked = tokio::task::spawn_blocking(|| check().map_err(invalid_spec)).await;
+    checked.map_err(|_| Status::internal("validation did not finish; see the coordinator's log"))?
+}
+
+fn wire_problems(problems: &Problems) -> Vec<pb::Problem> {
+    let convert = |tidewire_document::Problem { line, column, path, problem, remedy }| {
+        pb::Problem { path, message: problem, remedy, line, column }
+    };
+    problems.iter().cloned().map(convert).collect()
+}
+
+fn add_ports(addresses: &mut [String], port: u16) {
+    for address in addresses {
+        *address = with_default_port(address, port);
+    }
+}
