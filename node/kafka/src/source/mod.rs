@@ -14,9 +14,11 @@ mod fetcher;
 mod fetcher_pool;
 mod leaders;
 mod load;
+mod scan;
 mod slots;
 
 pub use fetched::{Fetched, Item, Items, SourceRecord};
+pub use scan::scan;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

@@ -3,12 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
-use tidewire_kafka::{
-    Consumer, Item, Settings, SourceLimits, SourcePartition, SourceRecord, Timestamp,
-};
+use tidewire_kafka::{Item, Settings, SourcePartition, SourceRecord, Timestamp};
 use tidewire_node_core::copy::{RecordFingerprint, TranslationBounds, UnreadSample};
 use tidewire_shared::Fault;
 
@@ -16,8 +15,6 @@ use super::{PartitionPair, REQUEST_TIMEOUT};
 
 /// Time limit for reading from one cluster. An unfinished search continues at the next poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for records before checking for cancellation.
-const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Finds the target offsets that correspond to source offsets.
 pub(crate) struct OffsetSearch {
@@ -114,7 +111,8 @@ impl OffsetSearch {
             (number, partition(at.topic, at.partition, *group))
         });
         let (numbers, from): (Vec<usize>, Vec<_>) = from.unzip();
-        let read = self.source.read(&from, is_cancelled, |position, item| {
+        let source = &self.source.settings;
+        let read = scan(source, &from, READ_TIMEOUT, is_cancelled, |position, item| {
             let PartitionSearch { request: open, unread, outcome: found } =
                 &mut search[numbers[position]];
             match item {
@@ -171,7 +169,7 @@ impl OffsetSearch {
             let start = by_timestamp.max(open.floor).max(open.searched);
             from.push(partition(open.at.target_topic, open.at.partition, start));
         }
-        self.target.read(&from, is_cancelled, |position, item| {
+        scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
             let PartitionSearch { request: open, unread, outcome: found } = &mut *search[position];
             let (until, is_end) = match item {
                 Item::Record(SourceRecord { timestamp: Timestamp::LogAppend(_), .. }) => {
@@ -207,51 +205,6 @@ impl SearchRequest<'_> {
 impl PartitionSearch<'_, '_> {
     fn is_pending(&self) -> bool {
         matches!(self.outcome, SearchOutcome::Pending(_))
-    }
-}
-
-impl ClusterClient {
-    /// Reads partitions concurrently, passing records and end-of-partition events to `wants_more`
-    /// until it returns `false`. Returns the indexes of the partitions that finished.
-    fn read(
-        &self,
-        from: &[SourcePartition],
-        is_cancelled: &dyn Fn() -> bool,
-        mut wants_more: impl FnMut(usize, Item<'_>) -> bool,
-    ) -> Result<BTreeSet<usize>, Fault> {
-        let mut done = BTreeSet::new();
-        if from.is_empty() {
-            return Ok(done);
-        }
-        let mut consumer = Consumer::open(&self.settings, limits())?;
-        consumer.assign(from, REQUEST_TIMEOUT)?;
-        let started = Instant::now();
-        while done.len() < from.len() && started.elapsed() < READ_TIMEOUT && !is_cancelled() {
-            let Some(fetched) = consumer.next(POLL_TIMEOUT)? else { continue };
-            for item in &fetched {
-                let slot = match &item {
-                    Item::Record(record) => record.slot,
-                    Item::EndOfPartition { slot, .. } => *slot,
-                };
-                if !done.contains(&slot) && !wants_more(slot, item) {
-                    done.insert(slot);
-                    consumer.remove(&[slot]);
-                }
-            }
-        }
-        Ok(done)
-    }
-}
-
-/// Returns small prefetch limits, because a search usually needs only a few records.
-fn limits() -> SourceLimits {
-    SourceLimits {
-        queue_bytes: 4 << 20,
-        queue_records: 10_000,
-        fetch_bytes: 1 << 20,
-        partition_bytes: 256 << 10,
-        fetch_wait: Duration::from_millis(50),
-        ..SourceLimits::default()
     }
 }
 
