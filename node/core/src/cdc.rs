@@ -9,10 +9,12 @@
 //! * [`change`], [`batch`]: row changes and the arena that holds them.
 //! * [`decode`]: parsing of the replication stream.
 //! * [`encode`]: Kafka record values, keys and partitioning.
+//! * [`avro_reader`]: decoding of delivered `dts_avro` records.
 //! * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
 //! * [`progress`]: durable and confirmed positions.
 //! * [`precheck`]: checks that run before a task starts.
 
+pub mod avro_reader;
 pub mod batch;
 pub mod change;
 pub mod decode;

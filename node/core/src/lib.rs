@@ -8,9 +8,11 @@
 //! * [`delivery`]: the startup sequence, Kafka commits and rate limits.
 //! * [`facts`]: observed state of Kafka clusters, as plain values.
 //! * [`precheck`]: findings, and the target checks that both routes run.
+//! * [`record_merge`]: ordering of records read back from the target.
 
 pub mod cdc;
 pub mod copy;
 pub mod delivery;
 pub mod facts;
 pub mod precheck;
+pub mod record_merge;

@@ -5,6 +5,7 @@ mod dead_letters;
 mod debezium_json;
 mod dropped;
 mod partitions;
+mod read_back;
 mod schema_changes;
 
 use crate::reader::RecordReader;

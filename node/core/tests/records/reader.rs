@@ -41,7 +41,7 @@ impl RecordReader {
     }
 
     fn with(change: impl FnOnce(&mut Value)) -> Self {
-        let text = include_str!("../schemas/Record.avsc");
+        let text = include_str!("../../schemas/Record.avsc");
         let mut schemas: Vec<Value> = serde_json::from_str(text).expect("JSON");
         change(schemas.last_mut().expect("record"));
         let texts: Vec<String> = schemas.iter().map(Value::to_string).collect();

@@ -1,0 +1,128 @@
+//! Decodes `dts_avro` record values back into row changes with named columns.
+
+use std::sync::LazyLock;
+
+use apache_avro::Schema;
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::types::Value;
+
+/// Limits what a length prefix in another producer's record can make the reader allocate.
+const ALLOCATION_BYTES_MAX: usize = 16 << 20;
+
+/// The published schema: a union of named types, the last of which is `Record`.
+static SCHEMA: LazyLock<Option<Schema>> =
+    LazyLock::new(|| Schema::parse_str(include_str!("../../schemas/Record.avsc")).ok());
+
+static READER: LazyLock<Option<GenericDatumReader<'static>>> = LazyLock::new(|| {
+    apache_avro::util::max_allocation_bytes(ALLOCATION_BYTES_MAX);
+    let Schema::Union(types) = SCHEMA.as_ref()? else { return None };
+    let builder = GenericDatumReader::builder(types.variants().last()?);
+    builder.writer_schemata(types.variants().iter().collect()).ok()?.build().ok()
+});
+
+/// Column names and values in table order, without the columns that the source did not send. A
+/// value is text that PostgreSQL accepts, or `None` for NULL.
+pub type Row = Vec<(String, Option<String>)>;
+
+/// A decoded record value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowChange {
+    /// `INSERT`, `UPDATE`, `DELETE`, or `DDL` for a truncate.
+    pub operation: String,
+    /// `DATABASE.SCHEMA.TABLE`.
+    pub table: String,
+    /// `COMMIT_LSN@NUMBER`.
+    pub position: String,
+    /// The old row.
+    pub before: Row,
+    /// The new row.
+    pub after: Row,
+    /// The statement of a DDL operation.
+    pub statement: Option<String>,
+}
+
+/// Decodes a record value. Returns `None` if Tidewire's encoder could not have written it, or if a
+/// column exceeds 16 MiB. The cause is discarded because it may quote row values.
+#[must_use]
+pub fn read(mut bytes: &[u8]) -> Option<RowChange> {
+    let record = READER.as_ref()?.read_value(&mut bytes).ok()?;
+    bytes.is_empty().then_some(RowChange {
+        operation: text(&record, "operation")?,
+        table: text(&record, "objectName")?,
+        position: text(&record, "sourcePosition")?,
+        before: row(&record, "beforeImages")?,
+        after: row(&record, "afterImages")?,
+        statement: text(&record, "afterImages"),
+    })
+}
+
+fn row(record: &Value, image: &str) -> Option<Row> {
+    let Value::Array(values) = field(record, image)? else { return Some(Row::new()) };
+    let Value::Array(columns) = field(record, "fields")? else { return None };
+    let mut row = Row::new();
+    for (column, value) in columns.iter().zip(values) {
+        let value = match branch(value) {
+            Value::Enum(_, symbol) if symbol == "NONE" => continue,
+            Value::Null => None,
+            value => Some(column_text(value)?),
+        };
+        row.push((text(column, "name")?, value));
+    }
+    (columns.len() == values.len()).then_some(row)
+}
+
+fn column_text(column: &Value) -> Option<String> {
+    // `DateTime` is the only column type without a `value` field that the encoder writes.
+    let Some(value) = field(column, "value") else { return date_time(column) };
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Double(number) => Some(format!("{number:?}").replace("inf", "Infinity")),
+        Value::Bytes(bytes) if text(column, "type").as_deref() == Some("BYTEA") => {
+            let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+            let digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
+            Some("\\x".chars().chain(digits).collect())
+        }
+        Value::Bytes(bytes) => String::from_utf8(bytes.clone()).ok(),
+        _ => Some(date_time(value)? + text(column, "timezone")?.as_str()),
+    }
+}
+
+/// Formats a date, a time or both.
+fn date_time(value: &Value) -> Option<String> {
+    let part = |name| match field(value, name)? {
+        Value::Int(number) => Some(*number),
+        _ => None,
+    };
+    let date = || Some(format!("{:04}-{:02}-{:02}", part("year")?, part("month")?, part("day")?));
+    let time = || {
+        // Despite its name, `millis` holds microseconds.
+        let fraction = format!(".{:06}", part("millis")?);
+        let fraction = fraction.trim_end_matches(['0', '.']);
+        Some(format!(
+            "{:02}:{:02}:{:02}{fraction}",
+            part("hour")?,
+            part("minute")?,
+            part("second")?
+        ))
+    };
+    date().into_iter().chain(time()).reduce(|date, time| format!("{date} {time}"))
+}
+
+fn text(record: &Value, name: &str) -> Option<String> {
+    match field(record, name)? {
+        Value::String(text) | Value::Enum(_, text) => Some(text.clone()),
+        _ => None,
+    }
+}
+
+fn field<'v>(record: &'v Value, name: &str) -> Option<&'v Value> {
+    let Value::Record(fields) = record else { return None };
+    fields.iter().find(|(field, _)| field == name).map(|(_, value)| branch(value))
+}
+
+fn branch(value: &Value) -> &Value {
+    match value {
+        Value::Union(_, inner) => inner,
+        other => other,
+    }
+}

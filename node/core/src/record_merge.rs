@@ -1,0 +1,69 @@
+//! Merges the records of several partitions: by offset within a partition, and by timestamp across
+//! partitions. Sorting by timestamp would not do, because timestamps can decrease in a partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A record with the attributes that order and limit it.
+#[derive(Debug)]
+pub struct Entry<T> {
+    /// The caller's index for the partition.
+    pub partition: usize,
+    /// The record's offset.
+    pub offset: i64,
+    /// The record's timestamp.
+    pub timestamp: i64,
+    /// The record's size.
+    pub bytes: usize,
+    /// The record.
+    pub record: T,
+}
+
+/// A buffer that accepts records in any order and returns the oldest first.
+#[derive(Debug, Default)]
+pub struct RecordMerge<T> {
+    /// Keyed by partition and offset.
+    entries: BTreeMap<(usize, i64), Entry<T>>,
+    /// The timestamp, partition and offset of each partition's first entry.
+    heads: BTreeSet<(i64, usize, i64)>,
+    bytes: usize,
+}
+
+impl<T> RecordMerge<T> {
+    /// Returns the number of buffered records.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns the total size of the buffered records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds a record that is not buffered yet.
+    pub fn push(&mut self, entry: Entry<T>) {
+        let partition = entry.partition;
+        if let Some(head) = self.head(partition) {
+            self.heads.remove(&head);
+        }
+        self.bytes += entry.bytes;
+        self.entries.insert((partition, entry.offset), entry);
+        self.heads.extend(self.head(partition));
+    }
+
+    /// Removes the oldest record.
+    pub fn pop(&mut self) -> Option<Entry<T>> {
+        let (_, partition, offset) = self.heads.pop_first()?;
+        let entry = self.entries.remove(&(partition, offset))?;
+        self.bytes -= entry.bytes;
+        self.heads.extend(self.head(partition));
+        Some(entry)
+    }
+
+    fn head(&self, partition: usize) -> Option<(i64, usize, i64)> {
+        let (_, first) =
+            self.entries.range((partition, i64::MIN)..=(partition, i64::MAX)).next()?;
+        Some((first.timestamp, partition, first.offset))
+    }
+}

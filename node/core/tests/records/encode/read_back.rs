@@ -1,0 +1,104 @@
+//! Tests decoding the encoder's output, and the order of records read back from several partitions.
+
+use tidewire_node_core::cdc::avro_reader::{Row, read};
+use tidewire_node_core::record_merge::{Entry, RecordMerge};
+
+use super::*;
+
+fn values(kind: FormatKind, batch: &ChangeBatch) -> Vec<Vec<u8>> {
+    let out = encode(EncodeConfig { partitions: vec![1], ..config(kind) }, batch);
+    out.records.iter().map(|record| out.value(record).to_vec()).collect()
+}
+
+fn row(columns: &[(&str, Option<&str>)]) -> Row {
+    columns.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect()
+}
+
+fn every_operation() -> ChangeBatch {
+    let mut tables = TaskTables::new(&rules(&[("public", "orders", "orders")])).expect("rules");
+    tables.set_operations(&name("public", "orders"), |operations| operations.truncate = true);
+    batch_of(Options { hold: true, ..Options::new(tables, Lsn::ZERO) }, 'd', |stream| {
+        stream
+            .insert(OID, &[text("1"), text("a"), Cell::Null])
+            .update(OID, None, &[text("1"), Cell::Unchanged, text("2.50")])
+            .delete(OID, b'K', &[text("1"), Cell::Null, Cell::Null])
+            .truncate(&[OID]);
+    })
+}
+
+#[test]
+fn reads_every_operation_and_distinguishes_null_from_missing() {
+    let values = values(FormatKind::DtsAvro, &every_operation());
+    let changes: Vec<_> = values.iter().map(|value| read(value).expect("decodes")).collect();
+    let rows =
+        changes.iter().map(|it| (it.operation.as_str(), it.before.clone(), it.after.clone()));
+    let id = ("id", Some("1"));
+    let expected = [
+        ("INSERT", row(&[]), row(&[id, ("note", Some("a")), ("amount", None)])),
+        ("UPDATE", row(&[id]), row(&[id, ("amount", Some("2.50"))])),
+        ("DELETE", row(&[id]), row(&[])),
+        ("DDL", row(&[]), row(&[])),
+    ];
+    assert_eq!(rows.collect::<Vec<_>>(), expected);
+    assert_eq!(changes[1].table, "shop.public.orders");
+    assert_eq!(changes[1].position, "0/16B3748@2");
+    assert_eq!(changes[3].statement.as_deref(), Some(r#"TRUNCATE TABLE "public"."orders""#));
+}
+
+#[test]
+fn column_text_survives_a_round_trip() {
+    for (type_oid, value) in [
+        (16, "t"),
+        (17, r"\x00ff1a"),
+        (20, "-9223372036854775808"),
+        (25, "é\n"),
+        (701, "1.5e-300"),
+        (701, "-Infinity"),
+        (701, "NaN"),
+        (1007, "{1,NULL}"),
+        (1082, "0099-01-02"),
+        (1082, "infinity"),
+        (1083, "10:00:00"),
+        (1114, "2026-08-10 06:15:50.00012"),
+        (1184, "2026-08-10 06:15:59.5+00:00"),
+        (1266, "01:02:03-05:30"),
+        (1700, "12.50"),
+        (3802, r#"{"a": 1}"#),
+    ] {
+        let columns = [described(true, "c", type_oid)];
+        let mut stream = Stream::default();
+        stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'f', &columns);
+        stream.insert(OID, &[text(value)]).commit(LSN, LSN + 48);
+        let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+        decoder.provide(OID, Some(facts(OID, name("public", "orders"), &columns, Vec::new())));
+        let encoded = values(FormatKind::DtsAvro, &decode_all(&mut decoder, &stream.bytes)[0]);
+        assert_eq!(read(&encoded[0]).expect(value).after, row(&[("c", Some(value))]));
+    }
+}
+
+#[test]
+fn json_formats_and_damaged_records_are_not_read_as_avro() {
+    let batch = every_operation();
+    for kind in [FormatKind::CanalJson, FormatKind::ShareplexJson, FormatKind::DebeziumJson] {
+        assert_eq!(read(&values(kind, &batch)[0]), None, "{kind:?}");
+    }
+    let mut value = values(FormatKind::DtsAvro, &batch).remove(0);
+    for length in 0..value.len() {
+        assert_eq!(read(&value[..length]), None, "the first {length} bytes");
+    }
+    value.push(0);
+    assert_eq!(read(&value), None, "a trailing byte");
+}
+
+#[test]
+fn merge_keeps_offset_order_when_timestamps_decrease() {
+    let mut merge = RecordMerge::default();
+    for (partition, offset, timestamp, record) in
+        [(0, 9, 5, 'd'), (1, 0, 20, 'b'), (1, 1, 40, 'e'), (0, 2, 10, 'a'), (0, 3, 30, 'c')]
+    {
+        merge.push(Entry { partition, offset, timestamp, bytes: 2, record });
+    }
+    assert_eq!((merge.count(), merge.bytes()), (5, 10));
+    let order: String = std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect();
+    assert_eq!((order.as_str(), merge.bytes()), ("abcde", 0));
+}
