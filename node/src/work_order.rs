@@ -1,8 +1,9 @@
-//! Executes work orders from the leader: prechecks, cleanups, rewinds, connection tests and source
-//! queries.
+//! Executes work orders from the leader: prechecks, cleanups, rewinds, connection tests, and reads
+//! of a source or target.
 
 mod connection;
 mod source_end;
+mod tail;
 
 use std::time::Duration;
 
@@ -64,7 +65,10 @@ pub(crate) async fn run(
         Some(pb::work_order::Work::ReadSourceEnd(order)) => {
             source_end::read(cluster, order).await.map(pb::work_done::Outcome::SourceEnd)
         }
-        None => Err(Fault::new(FaultKind::Internal, "work order", "is of a kind not known here")
+        Some(pb::work_order::Work::Tail(order)) => {
+            tail::read(order).await.map(pb::work_done::Outcome::Tail)
+        }
+        None => Err(Fault::new(FaultKind::Internal, "work order", "is not supported by this node")
             .remedy("run the same release on all coordinators and nodes")),
     };
     outcome.unwrap_or_else(|fault| {
@@ -84,6 +88,7 @@ fn task_of(work: &pb::work_order::Work) -> Option<TaskName> {
         Work::RewindLog(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
+        Work::Tail(order) => &order.spec,
         Work::Test(_) | Work::Discover(_) => return None,
     };
     parse(spec.clone()).ok().map(|spec| spec.name().clone())

@@ -132,6 +132,35 @@ fn neighbour(spec: &TaskSpec) -> Neighbour {
     }
 }
 
+/// Returns rules that select a task's topics by their names at the target.
+pub(crate) fn target_topic_rules(spec: &TaskSpec) -> Vec<TopicRule> {
+    match spec {
+        TaskSpec::PostgresToKafka(task) => vec![selecting(topics(task), [])],
+        TaskSpec::KafkaToKafka(task) => task.topics.iter().map(copy_target_rule).collect(),
+    }
+}
+
+fn copy_target_rule(rule: &TopicRule) -> TopicRule {
+    // With a fixed target name, a renamed exclusion would match the rule's only topic.
+    let exclude = rule.exclude.iter().filter(|_| rule.rename.contains(TopicRule::SAME_NAME));
+    selecting(copy_topics(rule), exclude.map(|topic| rule.renamed(&topic.to_string())))
+}
+
+fn selecting(
+    topics: impl IntoIterator<Item = String>,
+    exclude: impl IntoIterator<Item = String>,
+) -> TopicRule {
+    let pattern = |name: String| match name.contains(['*', '?']) {
+        true => NamePattern::Glob(name),
+        false => NamePattern::Exact(name),
+    };
+    TopicRule {
+        topics: topics.into_iter().map(pattern).collect(),
+        exclude: exclude.into_iter().map(pattern).collect(),
+        rename: TopicRule::SAME_NAME.to_owned(),
+    }
+}
+
 /// Returns the target topics of a copy rule. Patterns keep their `*` and `?` wildcards.
 fn copy_topics(rule: &TopicRule) -> Vec<String> {
     if rule.topics.is_empty() {

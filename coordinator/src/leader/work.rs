@@ -15,7 +15,8 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{CleanUp, Precheck, ShardAtRest, ShardPlace, WorkDone, WorkOrder};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
-use tidewire_shared::{Fault, FaultKind, NodeName, TaskId, TaskSpec};
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Connection, Fault, FaultKind, NodeName, TaskId, TaskSpec};
 use tokio::sync::{mpsc, oneshot};
 
 use super::neighbours::WorkContext;
@@ -58,6 +59,9 @@ pub(crate) enum WorkError {
     /// No node could accept the order.
     #[error("no node is connected")]
     NoNode,
+    /// All connected nodes run a release that is too old for the order.
+    #[error("no connected node supports {0}")]
+    Unsupported(Feature),
     /// The spec references a missing or incompatible connection or secret.
     #[error(transparent)]
     Unresolved(Box<Rejection>),
@@ -170,6 +174,7 @@ impl Leader {
                 | Outcome::Discovered(_)
                 | Outcome::WalWeighed(_)
                 | Outcome::SourceEnd(_)
+                | Outcome::Tail(_)
                 | Outcome::Rewind(_)),
                 Purpose::Call(call),
             ) => {
@@ -264,8 +269,10 @@ impl Leader {
     /// local prerequisite, tries the next node.
     ///
     /// # Errors
-    /// Fails if this coordinator is not the leader, no node is connected, or the work fails.
+    /// Fails if this coordinator is not the leader, no connected node supports the order, or the
+    /// work fails.
     pub(crate) async fn run_work(&self, work: Work) -> Result<Outcome, WorkError> {
+        let feature = newest_feature(&work);
         let mut tried = BTreeSet::new();
         let mut local_error = None;
         loop {
@@ -273,8 +280,10 @@ impl Leader {
             {
                 let mut term = self.lock();
                 let term = term.as_mut().ok_or(WorkError::NotLeader)?;
-                let Some(node) = term.worker(&tried) else {
-                    return Err(local_error.map_or(WorkError::NoNode, WorkError::Failed));
+                let Some(node) = term.worker(&tried, feature) else {
+                    let unsupported = feature.filter(|_| term.worker(&tried, None).is_some());
+                    let no_node = unsupported.map_or(WorkError::NoNode, WorkError::Unsupported);
+                    return Err(local_error.map_or(no_node, WorkError::Failed));
                 };
                 if !term.send_order(&node, work.clone(), Purpose::Call(call)) {
                     return Err(WorkError::NoNode);
@@ -361,11 +370,12 @@ impl Term {
         }
     }
 
-    /// Returns a live node that has a work stream and is not in `tried`.
-    fn worker(&self, tried: &BTreeSet<NodeName>) -> Option<NodeName> {
+    /// Returns a live node that has a work stream, supports `feature` and is not in `tried`.
+    fn worker(&self, tried: &BTreeSet<NodeName>, feature: Option<Feature>) -> Option<NodeName> {
         let now_ms = clock::mono_ms();
         let is_live = |node: &NodeName| self.observed.liveness(node, now_ms) == NodeLiveness::Live;
-        self.workers.keys().find(|node| is_live(node) && !tried.contains(*node)).cloned()
+        let mut capable = self.workers.keys().filter(|node| self.observed.supports(node, feature));
+        capable.find(|node| is_live(node) && !tried.contains(*node)).cloned()
     }
 
     /// Sends a task lifecycle step to a node. Returns `false` if it could not be sent.
@@ -423,6 +433,23 @@ impl Term {
         }
         sent
     }
+}
+
+/// Returns the newest feature that a node must support to run `work`.
+fn newest_feature(work: &Work) -> Option<Feature> {
+    let (feature, spec) = match work {
+        Work::Precheck(order) => (None, &order.spec),
+        Work::CleanUp(order) => (None, &order.spec),
+        Work::WeighWal(order) => (None, &order.spec),
+        Work::RewindLog(order) => (None, &order.spec),
+        Work::RewindCopy(order) => (None, &order.spec),
+        Work::ReadSourceEnd(order) => (Some(Feature::READ_SOURCE_END), &order.spec),
+        Work::Tail(order) => (Some(Feature::TAIL), &order.spec),
+        Work::Test(order) | Work::Discover(order) => {
+            return Connection::try_from(order.connection.clone()?).ok()?.newest_feature();
+        }
+    };
+    feature.max(spec.clone().and_then(|spec| TaskSpec::try_from(spec).ok()?.newest_feature()))
 }
 
 /// The input that a node needs for a task lifecycle step.

@@ -73,25 +73,40 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
         Layout::new(&task.topics, &list_topics_without_ids(&topics, REQUEST_TIMEOUT)?, (0, 1))?;
     let partitions: Vec<_> =
         layout.partitions().map(|it| (it.copied.source.name.as_str(), it.partition)).collect();
-    let latest = |isolation| -> Result<Vec<i64>, Fault> {
-        let offsets =
-            topics.offsets(&partitions, OffsetSpec::Latest(isolation), REQUEST_TIMEOUT)?;
-        offsets.into_iter().map(|offset| offset.map(Option::unwrap_or_default)).collect()
-    };
-    let written = latest(Isolation::Uncommitted)?;
-    let deadline = Instant::now() + MARKER_TIMEOUT;
-    let stable = loop {
-        let expired = Instant::now() >= deadline;
-        let stable = latest(Isolation::Committed)?;
-        if expired || stable.iter().zip(&written).all(|(stable, written)| stable >= written) {
-            break stable;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    };
+    let (stable, _) = stable_ends(&topics, &partitions)?;
     let ends = partitions.iter().zip(stable).map(|(&(topic, partition), offset)| PartitionEnd {
         topic: topic.to_owned(),
         partition,
         offset,
     });
     Ok(ends.collect())
+}
+
+/// Returns the last stable offsets after waiting for pending transaction markers, and whether a
+/// transaction that is still open holds any of them back.
+pub(super) fn stable_ends(
+    topics: &Topics,
+    partitions: &[(&str, u32)],
+) -> Result<(Vec<i64>, bool), Fault> {
+    let written = offsets(topics, partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+    let deadline = Instant::now() + MARKER_TIMEOUT;
+    loop {
+        let expired = Instant::now() >= deadline;
+        let stable = offsets(topics, partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let held_back = stable.iter().zip(&written).any(|(stable, written)| stable < written);
+        if expired || !held_back {
+            return Ok((stable, held_back));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns one offset per partition, or the first error.
+pub(super) fn offsets(
+    topics: &Topics,
+    partitions: &[(&str, u32)],
+    at: OffsetSpec,
+) -> Result<Vec<i64>, Fault> {
+    let offsets = topics.offsets(partitions, at, REQUEST_TIMEOUT)?;
+    offsets.into_iter().map(|offset| offset.map(Option::unwrap_or_default)).collect()
 }

@@ -1,0 +1,109 @@
+//! Serves `task tail`: selects the task's target partitions, reads a page of records and decodes it.
+//!
+//! The node keeps no state between pages, so any node can continue from a cursor. Errors and
+//! warnings never contain record contents.
+
+mod page;
+
+use std::time::Duration;
+
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::{ListedTopic, Topics};
+use tidewire_node_core::cdc::avro_reader::{self, Row};
+use tidewire_proto::node::v1::Tail;
+use tidewire_proto::tail::v1::{self as pb, record::Value};
+use tidewire_shared::spec::{FormatKind, NamePattern, TopicRule};
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::Semaphore;
+
+use crate::runtime::target::blocking;
+use crate::runtime::work_order::parse;
+use page::PageReader;
+
+const PARTITIONS_MAX: usize = 1_000;
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for one of the [`READERS`].
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+const ACL_REMEDY: &str = "grant the task's user Describe and Read on its target topics";
+
+/// Limits the memory and threads that concurrent requests take from replication.
+static READERS: Semaphore = Semaphore::const_new(4);
+
+pub(super) async fn read(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
+    let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, READERS.acquire()).await else {
+        return Err(Fault::new(FaultKind::TargetBusy, "task tail", "too many concurrent requests")
+            .remedy("stop other `tidewire task tail` commands, or try again later"));
+    };
+    let page = blocking(move || {
+        let _permit = permit;
+        read_page(order)
+    });
+    page.await.map_err(|fault| match fault.kind {
+        FaultKind::TargetDenied => fault.remedy(ACL_REMEDY),
+        _ => fault,
+    })
+}
+
+fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
+    let spec = parse(order.spec)?;
+    let request = order.request.unwrap_or_default();
+    let rules: Result<Vec<_>, _> = order.topics.into_iter().map(TopicRule::try_from).collect();
+    let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
+    let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+    let topics = Topics::new(&settings)?;
+    let mut listed = topics.list_basic(METADATA_TIMEOUT)?;
+    listed.retain(|topic| rules.iter().any(|rule| rule.selects(&topic.name)));
+
+    let partitions = select_partitions(&listed, &request.topic)?;
+    let reader = PageReader::new(&settings, &topics, &partitions, request.limit as usize);
+    let mut page = match &request.cursor {
+        Some(cursor) => reader.after(cursor)?,
+        None => reader.last()?,
+    };
+    if listed.is_empty() && request.cursor.is_none() {
+        page.warnings.push(format!("found no target topic; if one exists, {ACL_REMEDY}"));
+    }
+    if spec.as_postgres().is_some_and(|task| task.format.kind == FormatKind::DtsAvro) {
+        page.records.iter_mut().for_each(decode_avro);
+    }
+    Ok(page)
+}
+
+/// Returns the partitions of the topics that match `filter`, or of all topics if it is empty.
+fn select_partitions<'t>(
+    topics: &'t [ListedTopic],
+    filter: &str,
+) -> Result<Vec<(&'t str, u32)>, Fault> {
+    let pattern = NamePattern::Glob(filter.to_owned());
+    let partitions: Vec<_> = topics
+        .iter()
+        .filter(|topic| filter.is_empty() || pattern.matches(&topic.name))
+        .flat_map(|topic| (0..topic.partitions).map(|partition| (topic.name.as_str(), partition)))
+        .collect();
+    let refuse = |reason: String| Fault::new(FaultKind::Configuration, "target topics", reason);
+    match (partitions.len(), topics.first()) {
+        (0, Some(example)) => Err(refuse(format!("none matches {filter:?}"))
+            .remedy(format!("pass one of the task's topics to --topic, such as {}", example.name))),
+        (0..=PARTITIONS_MAX, _) => Ok(partitions),
+        (count, _) => {
+            Err(refuse(format!("{count} partitions exceed the limit of {PARTITIONS_MAX}"))
+                .remedy("select fewer topics with --topic"))
+        }
+    }
+}
+
+/// Replaces the value with its row change. Values that do not decode, such as dead letters, stay raw.
+fn decode_avro(record: &mut pb::Record) {
+    let Some(Value::Raw(bytes)) = &record.value else { return };
+    let Some(change) = avro_reader::read(bytes) else { return };
+    let columns =
+        |row: Row| row.into_iter().map(|(name, value)| pb::ColumnValue { name, value }).collect();
+    record.value = Some(Value::Change(pb::RowChange {
+        operation: change.operation,
+        table: change.table,
+        position: change.position,
+        before: columns(change.before),
+        after: columns(change.after),
+        statement: change.statement,
+    }));
+}

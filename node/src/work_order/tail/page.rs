@@ -1,0 +1,202 @@
+//! Reads one page of committed records, within limits on their number, their size and the time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tidewire_kafka::source::scan;
+use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord};
+use tidewire_node_core::record_merge::{Entry, RecordMerge};
+use tidewire_proto::tail::v1::{self as pb, record::Value};
+use tidewire_shared::{ByteSize, Fault, FaultKind};
+
+use crate::work_order::source_end::{offsets, stable_ends};
+
+const PAGE_BYTES_MAX: usize = 16 << 20;
+/// The contents of a larger record are omitted.
+const RECORD_BYTES_MAX: usize = 4 << 20;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The factor by which each step of the backward search is longer than the previous one.
+const STEP_GROWTH: i64 = 8;
+
+/// Reads one page from a fixed list of partitions.
+pub(super) struct PageReader<'a> {
+    settings: &'a Settings,
+    topics: &'a Topics,
+    partitions: &'a [(&'a str, u32)],
+    limit: usize,
+    deadline: Instant,
+}
+
+impl<'a> PageReader<'a> {
+    pub(super) fn new(
+        settings: &'a Settings,
+        topics: &'a Topics,
+        partitions: &'a [(&'a str, u32)],
+        limit: usize,
+    ) -> Self {
+        Self { settings, topics, partitions, limit, deadline: Instant::now() + PAGE_TIMEOUT }
+    }
+
+    /// Returns the last records. Transaction markers, aborted records and compaction leave offsets
+    /// without a record, so this searches backwards in growing steps. A partition is finished at its
+    /// start, or when one of its records is too old for the page.
+    pub(super) fn last(&self) -> Result<pb::TailTaskResponse, Fault> {
+        let (ends, held_back) = stable_ends(self.topics, self.partitions)?;
+        let mut unread = self.retained(&ends)?;
+        let (mut merge, mut exceeded_bytes) = (RecordMerge::default(), false);
+        // One step is enough even if a marker follows every record.
+        let mut step = i64::try_from(2 * (self.limit + 1)).unwrap_or(i64::MAX);
+        while self.limit > 0 && unread.iter().any(|range| !range.is_empty()) {
+            let split_off = |range: &mut Range<i64>| {
+                let end = range.end;
+                range.end = range.start.max(end.saturating_sub(step));
+                range.end..end
+            };
+            let mut ranges: Vec<_> = unread.iter_mut().map(split_off).collect();
+            self.read(&mut ranges, |entry| {
+                // Skipping records before an evicted one keeps the page free of gaps.
+                if entry.offset >= unread[entry.partition].start {
+                    merge.push(entry);
+                }
+                exceeded_bytes |= merge.bytes() > PAGE_BYTES_MAX;
+                while (merge.count() > self.limit || merge.bytes() > PAGE_BYTES_MAX)
+                    && let Some(evicted) = merge.pop()
+                {
+                    unread[evicted.partition].start = evicted.offset + 1;
+                }
+                true
+            })?;
+            step = step.saturating_mul(STEP_GROWTH);
+        }
+        let mut warnings = Vec::new();
+        if held_back {
+            warnings.push("an open transaction hides later records until it ends".to_owned());
+        }
+        if exceeded_bytes && merge.count() < self.limit {
+            let limit = ByteSize(PAGE_BYTES_MAX as u64);
+            warnings.push(format!("older records are omitted because of the {limit} limit"));
+        }
+        Ok(response(merge, self.partitions.iter().copied().zip(ends).collect(), warnings))
+    }
+
+    /// Returns the first records after `cursor`.
+    pub(super) fn after(&self, cursor: &pb::Cursor) -> Result<pb::TailTaskResponse, Fault> {
+        // Entries of other partitions are kept, because a broker may briefly omit a topic.
+        let entries = cursor.partitions.iter();
+        let mut next: BTreeMap<_, _> =
+            entries.map(|at| ((at.topic.as_str(), at.partition), at.offset)).collect();
+        let ends = offsets(self.topics, self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let mut unread = self.retained(&ends)?;
+        let mut warnings = Vec::new();
+        for (key @ (topic, partition), range) in self.partitions.iter().zip(&mut unread) {
+            let Some(&offset) = next.get(key) else { continue };
+            range.start = offset.min(range.end).max(range.start);
+            if range.start != offset {
+                warnings.push(format!(
+                    "topic {topic}, partition {partition} no longer has offset {offset}; \
+                     continuing at {}",
+                    range.start
+                ));
+            }
+        }
+        let mut merge = RecordMerge::default();
+        self.read(&mut unread, |entry| {
+            let fits = merge.count() < self.limit && merge.bytes() + entry.bytes <= PAGE_BYTES_MAX;
+            if fits {
+                merge.push(entry);
+            }
+            fits
+        })?;
+        next.extend(self.partitions.iter().copied().zip(unread.iter().map(|range| range.start)));
+        let more = unread.iter().any(|range| !range.is_empty());
+        Ok(pb::TailTaskResponse { more, ..response(merge, next, warnings) })
+    }
+
+    /// Returns each partition's offsets from its start to the given end.
+    fn retained(&self, ends: &[i64]) -> Result<Vec<Range<i64>>, Fault> {
+        let starts = offsets(self.topics, self.partitions, OffsetSpec::Earliest)?;
+        Ok(starts.into_iter().zip(ends).map(|(start, end)| start..*end).collect())
+    }
+
+    /// Offers the records in each partition's range to `accept` until it declines one, and shrinks
+    /// the range to what remains.
+    fn read(
+        &self,
+        ranges: &mut [Range<i64>],
+        mut accept: impl FnMut(Entry<pb::Record>) -> bool,
+    ) -> Result<(), Fault> {
+        let indexes: Vec<_> =
+            (0..ranges.len()).filter(|index| !ranges[*index].is_empty()).collect();
+        let start_of = |&index: &usize| {
+            let ((topic, partition), offset) = (self.partitions[index], ranges[index].start);
+            SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
+        };
+        let from: Vec<_> = indexes.iter().map(start_of).collect();
+        let timeout = self.deadline.saturating_duration_since(Instant::now());
+        let finished = scan(self.settings, &from, timeout, &|| false, |slot, item| {
+            let range = &mut ranges[indexes[slot]];
+            range.start = match item {
+                Item::EndOfPartition { offset, .. } => offset.min(range.end),
+                Item::Record(record) if record.offset >= range.end => range.end,
+                Item::Record(record) if accept(self.entry(indexes[slot], &record)) => {
+                    record.offset + 1
+                }
+                Item::Record(_) => return false,
+            };
+            range.start < range.end
+        })?;
+        if finished.len() < from.len() {
+            let reason = format!("could not be read within {PAGE_TIMEOUT:?}");
+            return Err(Fault::new(FaultKind::TargetBusy, "target topics", reason)
+                .remedy("check the brokers, or read less with -n or --topic"));
+        }
+        Ok(())
+    }
+
+    fn entry(&self, index: usize, source: &SourceRecord<'_>) -> Entry<pb::Record> {
+        let (topic, partition) = self.partitions[index];
+        let (offset, timestamp) = (source.offset, source.timestamp.millis());
+        let mut record = pb::Record {
+            topic: topic.to_owned(),
+            partition,
+            offset,
+            timestamp_ms: timestamp,
+            ..pb::Record::default()
+        };
+        let headers = source.headers.iter().flat_map(|(name, value)| [Some(name), value]);
+        let size: usize =
+            headers.chain([source.key, source.value]).flatten().map(<[u8]>::len).sum();
+        if size > RECORD_BYTES_MAX {
+            record.value = Some(Value::OmittedBytes(size as u64));
+        } else {
+            record.key = source.key.map(<[u8]>::to_vec);
+            record.value = source.value.map(|value| Value::Raw(value.to_vec()));
+            record.headers.extend(source.headers.iter().map(|(name, value)| pb::Header {
+                name: String::from_utf8_lossy(name).into_owned(),
+                value: value.map(<[u8]>::to_vec),
+            }));
+        }
+        Entry { partition: index, offset, timestamp, bytes: record.encoded_len(), record }
+    }
+}
+
+fn response(
+    mut merge: RecordMerge<pb::Record>,
+    next: BTreeMap<(&str, u32), i64>,
+    warnings: Vec<String>,
+) -> pb::TailTaskResponse {
+    let partitions = next.into_iter().map(|((topic, partition), offset)| pb::PartitionOffset {
+        topic: topic.to_owned(),
+        partition,
+        offset,
+    });
+    pb::TailTaskResponse {
+        records: std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect(),
+        cursor: Some(pb::Cursor { partitions: partitions.collect() }),
+        more: false,
+        warnings,
+    }
+}
