@@ -1,0 +1,45 @@
+//! `tidewire task tail`: prints a task's delivered records.
+
+use std::time::Duration;
+
+use tidewire_proto::tail::v1::TailTaskRequest;
+
+use crate::args::TailArgs;
+use crate::client::{Admin, Client};
+use crate::failure::Failure;
+use crate::output::{Format, note, tail, try_write, warn};
+
+/// Delay before asking for new records. Each request makes a node connect to the brokers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Result<(), Failure> {
+    let object = format!("task {}", args.name);
+    let mut request = TailTaskRequest {
+        name: args.name.to_string(),
+        topic: args.topic.clone().unwrap_or_default(),
+        limit: args.records,
+        cursor: None,
+    };
+    let mut page = client.call(&object, request.clone(), Admin::tail_task).await?;
+    if page.records.is_empty() && args.records > 0 && format != Format::Json {
+        let topics = args.topic.as_deref().unwrap_or("its target topics");
+        let next = if args.follow { "waiting for new ones" } else { "use -f to wait for new ones" };
+        note(&format!("{object} has no delivered records in {topics}; {next}"));
+    }
+    loop {
+        page.warnings.iter().for_each(|warning| warn(format, warning));
+        for record in &page.records {
+            if !try_write(&tail::line(record, format))? {
+                return Ok(());
+            }
+        }
+        if !args.follow {
+            return Ok(());
+        }
+        if !page.more {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        request = TailTaskRequest { limit: TailArgs::RECORDS_MAX, cursor: page.cursor, ..request };
+        page = client.call(&object, request.clone(), Admin::tail_task).await?;
+    }
+}
