@@ -13,17 +13,18 @@ use tidewire_testbed::cluster::{Cluster, binary};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running `tidewire task logs -f -o json` process.
-struct LogTail {
+/// A running `tidewire ARGUMENTS -f -o json` process.
+pub(crate) struct LogTail {
     process: Child,
     lines: Receiver<Value>,
-    received: Vec<Value>,
+    pub(crate) received: Vec<Value>,
 }
 
 impl LogTail {
-    fn start(cluster: &Cluster) -> Self {
+    pub(crate) fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         let mut process = Command::new(binary().unwrap())
-            .args(["task", "logs", TASK, "-f", "-o", "json"])
+            .args(arguments)
+            .args(["-f", "-o", "json"])
             .env("TIDEWIRE_ENDPOINT", cluster.endpoints.join(","))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -42,7 +43,7 @@ impl LogTail {
     }
 
     /// Waits for the next line that contains all of `fragments`.
-    fn wait_for_line(&mut self, fragments: &[&str]) {
+    pub(crate) fn wait_for_line(&mut self, fragments: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -71,7 +72,7 @@ fn log_stream_survives_owner_and_leader_failover() {
         Ok(client.batch_execute("CREATE TABLE public.t (id int PRIMARY KEY, note text)")?)
     };
     let mut fixture = Fixture::with_tables("followed", 2, kafka(), &["public.t"], create).unwrap();
-    let mut tail = LogTail::start(&fixture.cluster);
+    let mut tail = LogTail::start(&fixture.cluster, &["task", "logs", TASK]);
     let owner = fixture.settled_owner().unwrap();
     tail.wait_for_line(&[&format!("assigned to {}", owner.name)]);
     tail.wait_for_line(&["streaming from"]);
