@@ -30,6 +30,7 @@ use tidewire_coordinator_core::Timing;
 use tidewire_shared::NodeName;
 use tokio::sync::{Notify, Semaphore};
 
+pub(crate) use limits::SizeError;
 pub(crate) use neighbours::target_topic_rules;
 pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
