@@ -2,7 +2,7 @@
 //!
 //! Start with these functions:
 //!
-//! 1. [`apply()`]: `(state, command) → outcome and events`, the Raft state machine.
+//! 1. [`apply()`]: `(state, command) → outcome`, the Raft state machine.
 //! 2. [`reconcile()`]: `(state, observed, now) → actions`, the leader's control loop.
 //! 3. [`phase_of`] and [`allowed_actions`]: a task's phase and the user actions that it allows.
 //! 4. [`liveness::node_liveness`]: node failure detection.
@@ -61,7 +61,7 @@ pub use lifecycle::{
 };
 pub use liveness::{NodeLiveness, NodeState, Timing, admit, may_renew, node_state};
 pub use observed::{Now, Observed, Session, ShardObservation, ShardPhase, WorkKind};
-pub use outcome::{Applied, Event, Outcome, Rejection, RejectionCode};
+pub use outcome::{Outcome, Rejection, RejectionCode};
 pub use reconcile::{Action, Directive, reconcile};
 pub use revision::{
     Change, Draft, Revision, RevisionVerdict, TaskHistoryEntry, changed_immutable_key, difference,

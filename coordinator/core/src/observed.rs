@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TaskId};
 
-use crate::command::{CommandKind, PositionHint};
+use crate::command::{Command, CommandKind, PositionHint};
 use crate::health::ShardHealth;
 use crate::lifecycle::is_missing_resource;
 use crate::liveness::{NodeLiveness, Timing, lease_expired, node_liveness};
@@ -275,73 +275,30 @@ impl Observed {
     /// Records an executed action. Call this for every action, so that the next round does not
     /// repeat it.
     pub fn record_action(&mut self, action: &Action, now_ms: u64) {
-        let to = match action {
-            Action::Propose(command) => {
-                if let CommandKind::Checkpoints { .. } = command.kind {
-                    self.checkpointed_ms = now_ms;
-                }
-                None
+        match action {
+            Action::Propose(Command { kind: CommandKind::Checkpoints { .. }, .. }) => {
+                self.checkpointed_ms = now_ms;
             }
-            Action::Send(node, directive) => {
-                if let Directive::Prepare { shard, .. } = directive {
-                    self.prepared.insert(shard.clone(), (node.clone(), now_ms));
-                }
-                Some(node.clone())
+            Action::Send(node, Directive::Prepare { shard, .. }) => {
+                self.prepared.insert(shard.clone(), (node.clone(), now_ms));
             }
-            Action::OrderPrecheck { task, node, instance } => {
-                self.record_work_order(task, WorkKind::Precheck, node, *instance, now_ms);
-                Some(node.clone())
+            Action::Order { kind, task, node, instance, .. } => {
+                let attempts = self.work.entry((task.clone(), *kind)).or_default();
+                attempts.running = Some((node.clone(), *instance, now_ms));
             }
-            Action::OrderCleanUp { task, node, instance } => {
-                self.record_work_order(task, WorkKind::CleanUp, node, *instance, now_ms);
-                Some(node.clone())
-            }
-            Action::OrderRevision { task, node, instance, .. } => {
-                self.record_work_order(task, WorkKind::Revision, node, *instance, now_ms);
-                Some(node.clone())
-            }
-            Action::OrderSweep { task, node, instance } => {
-                self.record_work_order(task, WorkKind::Sweep, node, *instance, now_ms);
-                Some(node.clone())
-            }
-        };
-        self.recent_actions.insert((to, action.to_string()), now_ms);
+            Action::Propose(_) | Action::Send(..) => {}
+        }
+        self.recent_actions.insert(action.key(), now_ms);
     }
 
     /// Returns whether the same action was executed too recently for its effect to be visible.
     pub(crate) fn was_recently_executed(&self, action: &Action, now_ms: u64) -> bool {
-        let to = match action {
-            Action::Propose(_) => None,
-            Action::Send(node, _)
-            | Action::OrderPrecheck { node, .. }
-            | Action::OrderRevision { node, .. }
-            | Action::OrderSweep { node, .. }
-            | Action::OrderCleanUp { node, .. } => Some(node.clone()),
-        };
         let hold_ms = match action {
             Action::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
-            Action::Propose(_)
-            | Action::Send(..)
-            | Action::OrderPrecheck { .. }
-            | Action::OrderRevision { .. }
-            | Action::OrderSweep { .. }
-            | Action::OrderCleanUp { .. } => self.timing.repeat_ms,
+            Action::Propose(_) | Action::Send(..) | Action::Order { .. } => self.timing.repeat_ms,
         };
-        self.recent_actions
-            .get(&(to, action.to_string()))
-            .is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)
-    }
-
-    fn record_work_order(
-        &mut self,
-        task: &TaskId,
-        kind: WorkKind,
-        node: &NodeName,
-        instance: u64,
-        now_ms: u64,
-    ) {
-        let attempts = self.work.entry((task.clone(), kind)).or_default();
-        attempts.running = Some((node.clone(), instance, now_ms));
+        let executed_ms = self.recent_actions.get(&action.key());
+        executed_ms.is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)
     }
 
     /// Returns a node's session.

@@ -1,4 +1,4 @@
-//! The results of applying a command: an outcome or a rejection, and events.
+//! The results of applying a command: an outcome or a rejection.
 
 use std::fmt;
 
@@ -6,15 +6,6 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::{ConnectionName, Epoch, NodeName, ShardId, TaskId};
 
 use crate::lifecycle::TaskAction;
-
-/// The result of applying one command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// The response to the proposer.
-    pub outcome: Result<Outcome, Rejection>,
-    /// Hints that let the leader react immediately. [`crate::reconcile()`] does not depend on them.
-    pub events: Vec<Event>,
-}
 
 /// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,40 +152,4 @@ impl RejectionCode {
             Self::NotBootstrapped => "not_bootstrapped",
         }
     }
-}
-
-/// A notification that the state has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// The cluster ID or version changed.
-    ClusterChanged,
-    /// A node was registered, updated or removed.
-    NodeChanged {
-        /// The node name.
-        node: NodeName,
-    },
-    /// A task changed. Not emitted for checkpoints.
-    TaskChanged {
-        /// The task.
-        task: TaskId,
-    },
-    /// A shard was assigned under a new epoch.
-    ShardAssigned {
-        /// The shard.
-        shard: ShardId,
-        /// The owner.
-        node: NodeName,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// A shard was unassigned.
-    ShardReleased {
-        /// The shard.
-        shard: ShardId,
-    },
-    /// A task was removed.
-    TaskRemoved {
-        /// The task.
-        task: TaskId,
-    },
 }

@@ -48,17 +48,8 @@ pub(super) fn dispatch(
                 }
                 Err(fault) => withhold(term, directive, fault),
             },
-            Action::OrderPrecheck { task, node, .. } => {
-                send_order(term, context, task, WorkKind::Precheck, node, now_ms)
-            }
-            Action::OrderCleanUp { task, node, .. } => {
-                send_order(term, context, task, WorkKind::CleanUp, node, now_ms)
-            }
-            Action::OrderRevision { task, node, .. } => {
-                send_order(term, context, task, WorkKind::Revision, node, now_ms)
-            }
-            Action::OrderSweep { task, node, .. } => {
-                send_order(term, context, task, WorkKind::Sweep, node, now_ms)
+            Action::Order { kind, task, node, .. } => {
+                send_order(term, context, task, *kind, node, now_ms)
             }
         };
         if executed {

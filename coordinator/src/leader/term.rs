@@ -126,7 +126,7 @@ mod tests {
             pid: 1,
         };
         for kind in [CommandKind::Bootstrap { cluster }, CommandKind::RegisterNode { node }] {
-            apply(&mut state, &Command::internal(0, kind)).outcome.expect("applied");
+            apply(&mut state, &Command::internal(0, kind)).expect("applied");
         }
         let mut term = term(1);
         let inboxes = names.clone().map(|name| {

@@ -181,7 +181,7 @@ mod tests {
         let mut state = ClusterState::default();
         let cluster = "c1".parse().expect("a cluster id");
         let bootstrap = Command::internal(0, CommandKind::Bootstrap { cluster });
-        apply(&mut state, &bootstrap).outcome.expect("done");
+        apply(&mut state, &bootstrap).expect("done");
         // The encoding used by releases without stored secrets.
         let body = b"\x01\x02c1\x01\0\0\0\0\0\0\0\x01\0\0\0\x0acluster c1\x09bootstrap\0\0\0\0\0\0";
         let before = write_envelope(VERSION, body).expect("an envelope");
@@ -191,7 +191,7 @@ mod tests {
         let sealed = Arc::new(Sealed { text: "sealed".to_owned() });
         let name = "shop".parse().expect("a secret name");
         let set = Command::internal(0, CommandKind::SetSecret { name, sealed });
-        apply(&mut state, &set).outcome.expect("set");
+        apply(&mut state, &set).expect("set");
         let bytes = encode_state(&state).expect("an envelope");
         assert_eq!(decode_state(&bytes).expect("a state"), state);
         let refused = decode::<ClusterState>(&bytes).expect_err("another format");
@@ -213,7 +213,7 @@ mod tests {
             CommandKind::CreateTask { task: task.clone(), spec },
             CommandKind::RecordClusters { task, clusters },
         ] {
-            apply(&mut state, &Command::internal(0, kind)).outcome.expect("done");
+            apply(&mut state, &Command::internal(0, kind)).expect("done");
         }
         let bytes = encode_state(&state).expect("an envelope");
         assert_eq!(decode_state(&bytes).expect("a state"), state);

@@ -54,8 +54,7 @@ impl StateMachine {
                 Applied::Nothing
             }
             EntryPayload::Normal(Proposal::Command(command)) => {
-                let applied = apply(Arc::make_mut(&mut self.state), &command);
-                Applied::Command(applied.outcome)
+                Applied::Command(apply(Arc::make_mut(&mut self.state), &command))
             }
         }
     }

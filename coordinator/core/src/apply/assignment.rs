@@ -5,7 +5,7 @@ use tidewire_shared::{Epoch, NodeName, ShardId};
 use super::ApplyResult;
 use super::task::refused;
 use crate::lifecycle::{allowed_actions, settled_phase};
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::{Assignment, ClusterState, Shard};
 
 /// No cluster issues this many epochs, so a claim with a higher epoch was not written by Tidewire.
@@ -16,7 +16,6 @@ pub(super) fn assign(
     id: &ShardId,
     mut to: Assignment,
     expect: Epoch,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let node = state.nodes.get(&to.node).ok_or_else(|| Rejection::no_node(&to.node))?;
     // A draining node may still be reassigned its own shard, to receive a newer spec.
@@ -36,7 +35,6 @@ pub(super) fn assign(
     expect_epoch(id, shard, expect)?;
     let epoch = next_epoch(id, shard.epoch)?;
     shard.epoch = epoch;
-    events.push(Event::ShardAssigned { shard: id.clone(), node: to.node.clone(), epoch });
     shard.assignment = Some(to);
     // Reassigning the shard to its owner with a newer spec does not cancel a pending move.
     if !same_owner {
@@ -50,7 +48,6 @@ pub(super) fn raise_epoch(
     id: &ShardId,
     observed_epoch: Epoch,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let revisions = state.task(&id.task).map(|task| state.revisions_of(task)).unwrap_or_default();
     let shard = shard_mut(state, id)?;
@@ -62,34 +59,22 @@ pub(super) fn raise_epoch(
     if let Some(owner) = &mut shard.assignment {
         owner.since_ms = at_ms;
         owner.given = revisions;
-        events.push(Event::ShardAssigned { shard: id.clone(), node: owner.node.clone(), epoch });
     }
     Ok(Outcome::Epoch(epoch))
 }
 
-pub(super) fn release(
-    state: &mut ClusterState,
-    id: &ShardId,
-    epoch: Epoch,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn release(state: &mut ClusterState, id: &ShardId, epoch: Epoch) -> ApplyResult {
     let shard = shard_mut(state, id)?;
     expect_epoch(id, shard, epoch)?;
     if shard.assignment.take().is_none() {
         return Ok(Outcome::Unchanged);
     }
-    events.push(Event::ShardReleased { shard: id.clone() });
     Ok(Outcome::Done)
 }
 
 /// Records the destination of a shard move. The owner keeps the shard until the destination node is
 /// ready.
-pub(super) fn move_shard(
-    state: &mut ClusterState,
-    id: &ShardId,
-    to: &NodeName,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) -> ApplyResult {
     let node = state.nodes.get(to).ok_or_else(|| Rejection::no_node(to))?;
     let object = format!("node {to}");
     if node.is_draining() {
@@ -126,20 +111,14 @@ pub(super) fn move_shard(
         shard.crashed_on.remove(to);
     }
     shard.wanted_on = destination;
-    events.push(Event::TaskChanged { task: id.task.clone() });
     Ok(Outcome::Done)
 }
 
 /// Records that an unassigned shard was rewound.
-pub(super) fn record_rewind(
-    state: &mut ClusterState,
-    id: &ShardId,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn record_rewind(state: &mut ClusterState, id: &ShardId) -> ApplyResult {
     if shard_mut(state, id)?.assignment.is_some() {
         return Err(stale(id, "the shard has been assigned to a node again"));
     }
-    events.push(Event::TaskChanged { task: id.task.clone() });
     Ok(Outcome::Done)
 }
 

@@ -3,17 +3,13 @@
 use tidewire_shared::ClusterId;
 
 use super::ApplyResult;
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::ClusterState;
 
 /// The cluster version of a newly bootstrapped cluster.
 const FIRST_VERSION: u32 = 1;
 
-pub(super) fn bootstrap(
-    state: &mut ClusterState,
-    cluster: &ClusterId,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyResult {
     match &state.cluster_id {
         Some(current) if current == cluster => Ok(Outcome::Unchanged),
         Some(current) => Err(Rejection::new(
@@ -24,21 +20,15 @@ pub(super) fn bootstrap(
         None => {
             state.cluster_id = Some(cluster.clone());
             state.cluster_version = FIRST_VERSION;
-            events.push(Event::ClusterChanged);
             Ok(Outcome::Done)
         }
     }
 }
 
-pub(super) fn raise_version(
-    state: &mut ClusterState,
-    version: u32,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn raise_version(state: &mut ClusterState, version: u32) -> ApplyResult {
     if version <= state.cluster_version {
         return Ok(Outcome::Unchanged);
     }
     state.cluster_version = version;
-    events.push(Event::ClusterChanged);
     Ok(Outcome::Done)
 }

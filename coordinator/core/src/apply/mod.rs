@@ -1,4 +1,4 @@
-//! The state machine's transition function: `(state, command) → outcome and events`.
+//! The state machine's transition function: `(state, command) → outcome`.
 //!
 //! An exhaustive match dispatches to one module per resource. Each handler validates before it
 //! writes, so that a rejected command leaves the state unchanged.
@@ -20,7 +20,7 @@ mod task;
 mod vault;
 
 use crate::command::{Command, CommandKind};
-use crate::outcome::{Applied, Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::ClusterState;
 
 pub(crate) use checkpoint::advances_checkpoint;
@@ -32,27 +32,29 @@ pub(crate) type ApplyResult = Result<Outcome, Rejection>;
 ///
 /// This function is deterministic and total. A rejection is stored under its request ID and written
 /// to the audit log, and changes nothing else. A repeated request ID returns the original outcome.
-pub fn apply(state: &mut ClusterState, command: &Command) -> Applied {
+///
+/// # Errors
+/// Returns the rejection if the state does not allow the command.
+pub fn apply(state: &mut ClusterState, command: &Command) -> ApplyResult {
     if let Some(id) = &command.request_id
         && let Some(outcome) = state.requests.outcome(id)
     {
-        return Applied { outcome: outcome.clone(), events: Vec::new() };
+        return outcome.clone();
     }
     let audit_entry = audit::prepare_entry(state, command);
-    let mut events = Vec::new();
-    let outcome = dispatch(state, command, &mut events);
+    let outcome = dispatch(state, command);
     audit::record(state, audit_entry, command, &outcome);
     if let Some(id) = &command.request_id {
         state.requests.record(id.clone(), outcome.clone());
     }
-    Applied { outcome, events }
+    outcome
 }
 
 #[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
-fn dispatch(state: &mut ClusterState, command: &Command, events: &mut Vec<Event>) -> ApplyResult {
+fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
     let at_ms = command.at_ms;
     if let CommandKind::Bootstrap { cluster } = &command.kind {
-        return cluster::bootstrap(state, cluster, events);
+        return cluster::bootstrap(state, cluster);
     }
     if state.cluster_id.is_none() {
         return Err(Rejection::new(
@@ -62,23 +64,19 @@ fn dispatch(state: &mut ClusterState, command: &Command, events: &mut Vec<Event>
         ));
     }
     match &command.kind {
-        CommandKind::Bootstrap { cluster } => cluster::bootstrap(state, cluster, events),
-        CommandKind::RaiseClusterVersion { version } => {
-            cluster::raise_version(state, *version, events)
-        }
-        CommandKind::RegisterNode { node } => node::register(state, node, at_ms, events),
-        CommandKind::ForgetNode { node } => node::forget(state, node, events),
-        CommandKind::DrainNode { node, cause } => node::drain(state, node, *cause, events),
-        CommandKind::ResumeNode { node } => node::resume(state, node, events),
+        CommandKind::Bootstrap { cluster } => cluster::bootstrap(state, cluster),
+        CommandKind::RaiseClusterVersion { version } => cluster::raise_version(state, *version),
+        CommandKind::RegisterNode { node } => node::register(state, node, at_ms),
+        CommandKind::ForgetNode { node } => node::forget(state, node),
+        CommandKind::DrainNode { node, cause } => node::drain(state, node, *cause),
+        CommandKind::ResumeNode { node } => node::resume(state, node),
         CommandKind::CreateTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
-            task::create(state, task, spec, request, events)
+            task::create(state, task, spec, request)
         }
-        CommandKind::SetDesired { task, wish } => {
-            task::set_desired(state, task, *wish, at_ms, events)
-        }
+        CommandKind::SetDesired { task, wish } => task::set_desired(state, task, *wish, at_ms),
         CommandKind::RecordPrecheck { task, revision, report } => {
-            task::record_precheck(state, task, *revision, report, at_ms, events)
+            task::record_precheck(state, task, *revision, report, at_ms)
         }
         CommandKind::Assign { shard, node, instance, expect_epoch } => {
             let to = crate::state::Assignment {
@@ -87,16 +85,16 @@ fn dispatch(state: &mut ClusterState, command: &Command, events: &mut Vec<Event>
                 since_ms: at_ms,
                 given: crate::connection::SpecRevisions::default(),
             };
-            assignment::assign(state, shard, to, *expect_epoch, events)
+            assignment::assign(state, shard, to, *expect_epoch)
         }
         CommandKind::RaiseEpoch { shard, above } => {
-            assignment::raise_epoch(state, shard, *above, at_ms, events)
+            assignment::raise_epoch(state, shard, *above, at_ms)
         }
-        CommandKind::Release { shard, epoch } => assignment::release(state, shard, *epoch, events),
+        CommandKind::Release { shard, epoch } => assignment::release(state, shard, *epoch),
         CommandKind::Checkpoints { reports } => Ok(checkpoint::record(state, reports)),
         CommandKind::TaskFailed { shard, epoch, node, fault, last_node } => {
             let failed = task::FailedShard { shard, epoch: *epoch, node, fault };
-            task::fail(state, &failed, *last_node, at_ms, events)
+            task::fail(state, &failed, *last_node, at_ms)
         }
         CommandKind::ApplyConnection { connection } => connection::apply(state, connection, at_ms),
         CommandKind::DeleteConnection { name } => connection::delete(state, name),
@@ -106,31 +104,29 @@ fn dispatch(state: &mut ClusterState, command: &Command, events: &mut Vec<Event>
         CommandKind::RecordPush { message, channel, push } => {
             Ok(alert::record_push(state, *message, channel, push))
         }
-        CommandKind::ClearFault { task } => task::clear_fault(state, task, at_ms, events),
-        CommandKind::RemoveTask { task, left } => task::remove(state, task, left, at_ms, events),
+        CommandKind::ClearFault { task } => task::clear_fault(state, task, at_ms),
+        CommandKind::RemoveTask { task, left } => task::remove(state, task, left, at_ms),
         CommandKind::Waive { task, ignore, overrides } => {
             let decisions = task::WaiverRequest { ignore, overrides, by: &command.by };
-            task::waive(state, task, &decisions, at_ms, events)
+            task::waive(state, task, &decisions, at_ms)
         }
         CommandKind::ModifyTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
-            modify::modify(state, task, spec, request, events)
+            modify::modify(state, task, spec, request)
         }
         CommandKind::RecordRevision { task, revision, report } => {
-            modify::record_revision(state, task, *revision, report, at_ms, events)
+            modify::record_revision(state, task, *revision, report, at_ms)
         }
         CommandKind::RecordLeftovers { task, left } => leftovers::record(state, task, left),
         CommandKind::ForgetLeftovers { task } => leftovers::forget(state, task),
-        CommandKind::MoveShard { shard, node } => {
-            assignment::move_shard(state, shard, node, events)
-        }
+        CommandKind::MoveShard { shard, node } => assignment::move_shard(state, shard, node),
         CommandKind::SlotDropped { shard, node, fault } => {
-            task::slot_dropped(state, shard, node, fault, at_ms, events)
+            task::slot_dropped(state, shard, node, fault, at_ms)
         }
-        CommandKind::RecordRewind { shard, .. } => assignment::record_rewind(state, shard, events),
-        CommandKind::RecordMove { task, .. } => task::record_partition_rewind(state, task, events),
+        CommandKind::RecordRewind { shard, .. } => assignment::record_rewind(state, shard),
+        CommandKind::RecordMove { task, .. } => task::record_partition_rewind(state, task),
         CommandKind::RecordIndicators { minutes } => Ok(indicators::record(state, minutes)),
-        CommandKind::Reshard { task } => reshard::reshard(state, task, at_ms, events),
+        CommandKind::Reshard { task } => reshard::reshard(state, task, at_ms),
         CommandKind::SetSecret { name, sealed } => vault::set(state, name, sealed, at_ms),
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordClusters { task, clusters } => {

@@ -8,9 +8,9 @@ use tidewire_shared::{Desired, Phase, TaskId, TaskSpec};
 use super::ApplyResult;
 use super::reshard::{check_reshard_allowed, resize_if_never_run};
 use super::secrets::restore_task_secrets;
-use super::task::{refused, touch};
+use super::task::refused;
 use crate::lifecycle::{allowed_actions, settled_phase};
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::revision::{Document, Draft, Revision, RevisionVerdict};
 use crate::revision::{changed_immutable_key, difference, push_revision};
 use crate::state::{ClusterState, PrecheckState, Task};
@@ -38,7 +38,6 @@ pub(super) fn modify(
     id: &TaskId,
     spec: &Arc<TaskSpec>,
     origin: RequestOrigin<'_>,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     state.check_channels_exist(spec)?;
     let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
@@ -87,7 +86,7 @@ pub(super) fn modify(
         task.draft = Some(Draft { revision: number, document, refused: None });
     }
     push_revision(&mut task.revisions, revision);
-    touch(task, origin.at_ms, events);
+    task.updated_at_ms = origin.at_ms;
     resize_if_never_run(state, id);
     Ok(Outcome::Modified { task: id.clone(), revision: number })
 }
@@ -101,7 +100,7 @@ impl ClusterState {
     pub fn dry_run_apply(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, Rejection> {
         if let Some(task) = self.task_named(spec.name()) {
             let origin = RequestOrigin { by: "", at_ms: 0 };
-            modify(&mut self.clone(), task.id(), spec, origin, &mut Vec::new())?;
+            modify(&mut self.clone(), task.id(), spec, origin)?;
         }
         self.with_restored_secrets(spec)
     }
@@ -170,7 +169,6 @@ pub(super) fn record_revision(
     number: u64,
     report: &PrecheckReport,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     let Some(draft) = task.unchecked_draft().filter(|draft| draft.revision == number).cloned()
@@ -189,7 +187,7 @@ pub(super) fn record_revision(
         set_verdict(task, number, RevisionVerdict::Refused(items));
         task.draft = Some(Draft { refused: Some(report), ..draft });
     }
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 

@@ -4,14 +4,13 @@ use tidewire_shared::NodeName;
 
 use super::ApplyResult;
 use crate::command::{DrainCause, NodeRegistration};
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::{ClusterState, Node};
 
 pub(super) fn register(
     state: &mut ClusterState,
     node: &NodeRegistration,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let existing = state.nodes.get(&node.name);
     let same_process = existing.is_some_and(|existing| existing.instance == node.instance);
@@ -32,15 +31,10 @@ pub(super) fn register(
         return Ok(Outcome::Unchanged);
     }
     state.nodes.insert(node.name.clone(), registered);
-    events.push(Event::NodeChanged { node: node.name.clone() });
     Ok(Outcome::Done)
 }
 
-pub(super) fn forget(
-    state: &mut ClusterState,
-    name: &NodeName,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn forget(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
     if !state.nodes.contains_key(name) {
         return Err(Rejection::no_node(name));
     }
@@ -54,16 +48,10 @@ pub(super) fn forget(
     }
     state.nodes.remove(name);
     cancel_moves_to(state, name);
-    events.push(Event::NodeChanged { node: name.clone() });
     Ok(Outcome::Done)
 }
 
-pub(super) fn drain(
-    state: &mut ClusterState,
-    name: &NodeName,
-    cause: DrainCause,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn drain(state: &mut ClusterState, name: &NodeName, cause: DrainCause) -> ApplyResult {
     if !state.nodes.contains_key(name) {
         return Err(Rejection::no_node(name));
     }
@@ -73,16 +61,12 @@ pub(super) fn drain(
         DrainCause::Asked => &mut node.asked_to_drain,
         DrainCause::Leaving => &mut node.leaving,
     };
-    set_flag(flag, true, name, events)
+    set_flag(flag, true)
 }
 
-pub(super) fn resume(
-    state: &mut ClusterState,
-    name: &NodeName,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn resume(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
     let node = state.nodes.get_mut(name).ok_or_else(|| Rejection::no_node(name))?;
-    set_flag(&mut node.asked_to_drain, false, name, events)
+    set_flag(&mut node.asked_to_drain, false)
 }
 
 /// Cancels pending moves to a node that no longer accepts shards. They could never complete, and
@@ -94,11 +78,10 @@ fn cancel_moves_to(state: &mut ClusterState, name: &NodeName) {
     }
 }
 
-fn set_flag(flag: &mut bool, value: bool, name: &NodeName, events: &mut Vec<Event>) -> ApplyResult {
+fn set_flag(flag: &mut bool, value: bool) -> ApplyResult {
     if *flag == value {
         return Ok(Outcome::Unchanged);
     }
     *flag = value;
-    events.push(Event::NodeChanged { node: name.clone() });
     Ok(Outcome::Done)
 }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::{Epoch, TaskId};
 
 use super::ApplyResult;
-use super::task::{refused, touch};
+use super::task::refused;
 use crate::generation::{Generation, PREDECESSORS_MAX};
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::{ClusterState, Shard, Task};
 
 /// Creates unassigned shards with the given numbers.
@@ -73,12 +73,7 @@ pub(super) fn check_reshard_allowed(task: &Task, count: u32) -> Result<(), Rejec
 
 /// Replaces a task's shards with a new generation sized by its spec. Shard numbers are never
 /// reused.
-pub(super) fn reshard(
-    state: &mut ClusterState,
-    id: &TaskId,
-    at_ms: i64,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn reshard(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> ApplyResult {
     let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
     let stale =
         |message| Rejection::new(RejectionCode::Stale, format!("task {}", task.name()), message);
@@ -102,6 +97,6 @@ pub(super) fn reshard(
         task.retired.extend(old.iter().map(|(number, shard)| (*number, shard.ordinal)));
         task.predecessors.insert(0, Generation::retire(old));
     }
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }

@@ -13,7 +13,7 @@ use super::secrets::restore_task_secrets;
 use super::{ApplyResult, leftovers};
 use crate::connection::SpecRevisions;
 use crate::lifecycle::{TaskAction, allowed_actions, is_crash, settled_phase};
-use crate::outcome::{Event, Outcome, Rejection, RejectionCode};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::revision::push_revision;
 use crate::ring::Ring;
 use crate::state::{
@@ -25,7 +25,6 @@ pub(super) fn create(
     id: &TaskId,
     spec: &Arc<TaskSpec>,
     request: RequestOrigin<'_>,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     if let Some(existing) = state.task_named(spec.name()) {
         if existing.spec == *spec && existing.desired != Desired::Deleted {
@@ -77,7 +76,6 @@ pub(super) fn create(
         retired: BTreeMap::new(),
     };
     state.tasks.insert(id.clone(), task);
-    events.push(Event::TaskChanged { task: id.clone() });
     Ok(Outcome::Created(id.clone()))
 }
 
@@ -86,7 +84,6 @@ pub(super) fn set_desired(
     id: &TaskId,
     request: TaskAction,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     if task.desired == Desired::Deleted {
@@ -116,7 +113,7 @@ pub(super) fn set_desired(
         TaskAction::Pause => {}
         TaskAction::Terminate | TaskAction::Delete => abandon_draft(task),
     }
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
@@ -161,18 +158,12 @@ fn clear_failure(task: &mut Task) {
     }
 }
 
-pub(super) fn touch(task: &mut Task, at_ms: i64, events: &mut Vec<Event>) {
-    task.updated_at_ms = at_ms;
-    events.push(Event::TaskChanged { task: task.id.clone() });
-}
-
 pub(super) fn record_precheck(
     state: &mut ClusterState,
     id: &TaskId,
     revision: u64,
     report: &PrecheckReport,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     // A delayed report for an earlier revision must not allow the current revision to start.
@@ -196,7 +187,7 @@ pub(super) fn record_precheck(
         (Desired::Stopped | Desired::Running | Desired::Paused, _) => task.clearance = verdict,
     }
     task.precheck = Some(report);
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
@@ -213,7 +204,6 @@ pub(super) fn waive(
     id: &TaskId,
     request: &WaiverRequest<'_>,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     if matches!(task.desired, Desired::Terminated | Desired::Deleted) {
@@ -229,7 +219,7 @@ pub(super) fn waive(
         task.waivers.add(item, Waiver { kind, by: request.by.to_owned(), at_ms });
     }
     task.precheck = task.precheck.take().map(|report| report.waived(&task.waivers));
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
@@ -248,7 +238,6 @@ pub(super) fn fail(
     failed: &FailedShard<'_>,
     last_node: bool,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let id = failed.shard;
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
@@ -274,7 +263,7 @@ pub(super) fn fail(
             at_ms,
         });
     }
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
@@ -285,7 +274,6 @@ pub(super) fn slot_dropped(
     node: &NodeName,
     fault: &Fault,
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
     task.failure = Some(Failure {
@@ -295,34 +283,24 @@ pub(super) fn slot_dropped(
         quarantined: false,
         at_ms,
     });
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
 /// Records that partitions of a copy task were rewound. A shard assigned in the meantime is safe:
 /// its owner either read the new offsets or fenced the rewind.
-pub(super) fn record_partition_rewind(
-    state: &mut ClusterState,
-    id: &TaskId,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn record_partition_rewind(state: &mut ClusterState, id: &TaskId) -> ApplyResult {
     state.task(id).ok_or_else(|| Rejection::no_task(id))?;
-    events.push(Event::TaskChanged { task: id.clone() });
     Ok(Outcome::Done)
 }
 
-pub(super) fn clear_fault(
-    state: &mut ClusterState,
-    id: &TaskId,
-    at_ms: i64,
-    events: &mut Vec<Event>,
-) -> ApplyResult {
+pub(super) fn clear_fault(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     if task.failure.is_none() {
         return Ok(Outcome::Unchanged);
     }
     clear_failure(task);
-    touch(task, at_ms, events);
+    task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
 
@@ -331,7 +309,6 @@ pub(super) fn remove(
     id: &TaskId,
     left: &[String],
     at_ms: i64,
-    events: &mut Vec<Event>,
 ) -> ApplyResult {
     let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
     if task.desired != Desired::Deleted {
@@ -348,7 +325,6 @@ pub(super) fn remove(
     if let Some(task) = state.tasks.remove(id) {
         leftovers::insert(state, &task, left, at_ms);
     }
-    events.push(Event::TaskRemoved { task: id.clone() });
     Ok(Outcome::Done)
 }
 

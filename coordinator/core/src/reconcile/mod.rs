@@ -19,7 +19,7 @@ pub(crate) use self::balance::STABLE_INTERVAL_MS;
 use self::plan::Plan;
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::generation::Generation;
-use crate::observed::{Now, Observed};
+use crate::observed::{Now, Observed, WorkKind};
 use crate::state::ClusterState;
 
 /// An action for the leader to execute.
@@ -29,8 +29,12 @@ pub enum Action {
     Propose(Command),
     /// Send a directive over a node's session.
     Send(NodeName, Directive),
-    /// Run a task's precheck on a node, then propose `RecordPrecheck`.
-    OrderPrecheck {
+    /// Send a work order to a node, then propose its result.
+    Order {
+        /// The work to do.
+        kind: WorkKind,
+        /// The revision of the pending draft, or 0. Tells the orders for successive drafts apart.
+        draft: u64,
         /// The task.
         task: TaskId,
         /// The node.
@@ -38,35 +42,18 @@ pub enum Action {
         /// The instance ID of the node process.
         instance: u64,
     },
-    /// Run the precheck of a task's draft on a node, then propose `RecordRevision`.
-    OrderRevision {
-        /// The task.
-        task: TaskId,
-        /// The revision of the draft.
-        revision: u64,
-        /// The node.
-        node: NodeName,
-        /// The instance ID of the node process.
-        instance: u64,
-    },
-    /// Ask a node to drop a removed task's leftovers, then propose `RecordLeftovers`.
-    OrderSweep {
-        /// The task.
-        task: TaskId,
-        /// The node.
-        node: NodeName,
-        /// The instance ID of the node process.
-        instance: u64,
-    },
-    /// Ask a node to drop the objects that a deleted task created, then propose `RemoveTask`.
-    OrderCleanUp {
-        /// The task.
-        task: TaskId,
-        /// The node.
-        node: NodeName,
-        /// The instance ID of the node process.
-        instance: u64,
-    },
+}
+
+impl Action {
+    /// Returns the key by which repetitions are recognized: the destination and the description.
+    pub(crate) fn key(&self) -> (Option<NodeName>, String) {
+        match self {
+            Self::Propose(_) => (None, self.to_string()),
+            Self::Send(node, _) | Self::Order { node, .. } => {
+                (Some(node.clone()), self.to_string())
+            }
+        }
+    }
 }
 
 /// An instruction sent to a node over its session.
@@ -138,12 +125,14 @@ impl fmt::Display for Action {
         match self {
             Self::Propose(command) => write!(f, "propose {}", CommandSummary(&command.kind)),
             Self::Send(node, directive) => write!(f, "send to {node}: {directive}"),
-            Self::OrderPrecheck { task, node, .. } => write!(f, "ask {node} to precheck {task}"),
-            Self::OrderCleanUp { task, node, .. } => write!(f, "ask {node} to clean up {task}"),
-            Self::OrderRevision { task, revision, node, .. } => {
-                write!(f, "ask {node} to precheck {task} with revision {revision}")
-            }
-            Self::OrderSweep { task, node, .. } => write!(f, "ask {node} to sweep {task}"),
+            Self::Order { kind, draft, task, node, .. } => match kind {
+                WorkKind::Precheck => write!(f, "ask {node} to precheck {task}"),
+                WorkKind::CleanUp => write!(f, "ask {node} to clean up {task}"),
+                WorkKind::Revision => {
+                    write!(f, "ask {node} to precheck {task} with revision {draft}")
+                }
+                WorkKind::Sweep => write!(f, "ask {node} to sweep {task}"),
+            },
         }
     }
 }

@@ -60,7 +60,8 @@ fn sweep(plan: &mut Plan<'_>) {
         }
         let turn = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
         if let Some((node, instance)) = plan.worker(&attempts.failed_on, turn) {
-            plan.push(Action::OrderSweep { task: id.clone(), node, instance });
+            let (kind, task) = (WorkKind::Sweep, id.clone());
+            plan.push(Action::Order { kind, draft: 0, task, node, instance });
         }
     }
 }
@@ -91,14 +92,8 @@ fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind) {
     let failures = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
     let skip = failures.saturating_sub(attempts.failed_on.len());
     let Some((node, instance)) = plan.worker(&attempts.failed_on, skip) else { return };
-    let revision = task.unchecked_draft().map_or(0, |draft| draft.revision);
-    let task = task.id().clone();
-    plan.push(match kind {
-        WorkKind::Precheck => Action::OrderPrecheck { task, node, instance },
-        WorkKind::Revision => Action::OrderRevision { task, revision, node, instance },
-        WorkKind::Sweep => Action::OrderSweep { task, node, instance },
-        WorkKind::CleanUp => Action::OrderCleanUp { task, node, instance },
-    });
+    let draft = task.unchecked_draft().map_or(0, |draft| draft.revision);
+    plan.push(Action::Order { kind, draft, task: task.id().clone(), node, instance });
 }
 
 fn is_in_progress(plan: &Plan<'_>, attempts: &WorkAttempts) -> bool {

@@ -74,7 +74,7 @@ impl Fixture {
 
     fn submit(&mut self, kind: CommandKind) -> Result<Outcome, Rejection> {
         let command = Command::internal(self.cluster.now.wall_ms, kind);
-        apply(&mut self.cluster.state, &command).outcome
+        apply(&mut self.cluster.state, &command)
     }
 
     /// Advances `count` seconds and evaluates the alerts after each.

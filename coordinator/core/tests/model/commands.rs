@@ -11,9 +11,9 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use tidewire_coordinator_core::alert::{ResolveReason, TransitionKind};
 use tidewire_coordinator_core::{
-    AlertTransition, Applied, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind,
-    DrainCause, NodeRegistration, PositionHint, PushStatus, Sealed, Shard, Task, TaskAction, apply,
-    check, check_step,
+    AlertTransition, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, DrainCause,
+    NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,
+    TaskAction, apply, check, check_step,
 };
 use tidewire_shared::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
 use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, ShardId, TaskSpec};
@@ -365,10 +365,10 @@ fn align(state: &ClusterState, command: &Command) -> Command {
 /// its result and the new state.
 fn run(
     commands: &[(Command, bool)],
-    mut inspect: impl FnMut(&ClusterState, &Command, &Applied, &ClusterState),
+    mut inspect: impl FnMut(&ClusterState, &Command, &Result<Outcome, Rejection>, &ClusterState),
 ) -> ClusterState {
     let mut state = ClusterState::default();
-    apply(&mut state, &bootstrap());
+    apply(&mut state, &bootstrap()).expect("bootstrap");
     for (command, aligned) in commands {
         let command = if *aligned { align(&state, command) } else { command.clone() };
         let before = state.clone();
@@ -404,8 +404,7 @@ proptest! {
         run(&commands, |before, command, applied, after| {
             assert_eq!(check(after), Vec::new(), "after {command:?}");
             assert_eq!(check_step(before, after), Vec::new(), "by {command:?}");
-            if applied.outcome.is_err() {
-                assert!(applied.events.is_empty());
+            if applied.is_err() {
                 assert!(equal_ignoring_audit(before, after), "refused {command:?}");
             }
         });
@@ -441,8 +440,7 @@ proptest! {
             if command.request_id.is_some() {
                 let mut state = after.clone();
                 let again = apply(&mut state, command);
-                assert_eq!(again.outcome, applied.outcome);
-                assert!(again.events.is_empty());
+                assert_eq!(again, *applied);
                 assert_eq!(state, *after);
             }
         });
@@ -459,7 +457,7 @@ fn generators_cover_important_transitions() {
     for _ in 0..300 {
         let commands = vec(command(), 250).new_tree(&mut runner).expect("commands").current();
         run(&commands, |before, command, applied, after| {
-            let done = u32::from(applied.outcome.is_ok() && !applied.events.is_empty());
+            let done = u32::from(applied.is_ok() && !before.tasks().eq(after.tasks()));
             match &command.kind {
                 CommandKind::Assign { shard, .. } => {
                     moved += before.shard(shard).and_then(Shard::assignment).map_or(0, |_| done);

@@ -55,7 +55,7 @@ fn spec() -> Arc<TaskSpec> {
 }
 
 fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<Outcome, Rejection> {
-    apply(&mut cluster.state, &Command::internal(0, kind)).outcome
+    apply(&mut cluster.state, &Command::internal(0, kind))
 }
 
 fn register(cluster: &mut Cluster, connection: Connection) -> Result<Outcome, Rejection> {

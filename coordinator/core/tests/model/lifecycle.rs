@@ -35,7 +35,7 @@ type CommandResult = Result<Outcome, (RejectionCode, String, String)>;
 impl Cluster {
     fn command(&mut self, kind: CommandKind) -> CommandResult {
         let command = Command::internal(self.now.wall_ms, kind).requested_by("ann@laptop");
-        let outcome = apply(&mut self.state, &command).outcome;
+        let outcome = apply(&mut self.state, &command);
         outcome.map_err(|it| (it.code, it.message.clone(), it.remedy()))
     }
 
@@ -498,7 +498,7 @@ fn newest_task_is_responsible_for_reused_slot() {
         let mut at_ms = 0;
         let mut command = |kind| {
             at_ms += 1;
-            apply(&mut state, &Command::internal(at_ms, kind)).outcome.expect("taken");
+            apply(&mut state, &Command::internal(at_ms, kind)).expect("taken");
             state.tasks().map(|task| state.is_slot_taken_over(task)).collect::<Vec<_>>()
         };
         command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });

@@ -31,7 +31,7 @@ impl Cluster {
 
     fn rejection_of(&mut self, action: TaskAction) -> Option<(RejectionCode, String)> {
         let kind = CommandKind::SetDesired { task: self.task(0), wish: action };
-        let outcome = apply(&mut self.state, &Command::internal(0, kind)).outcome;
+        let outcome = apply(&mut self.state, &Command::internal(0, kind));
         outcome.err().map(|rejection| (rejection.code, rejection.remedy()))
     }
 
@@ -302,7 +302,7 @@ fn deletion_cleans_up_and_frees_name_and_ordinal() {
     let shard = cluster.state.shard(&cluster.shard_id()).expect("the shard");
     assert_eq!((shard.ordinal(), shard.epoch()), (0, Epoch(0)));
     let reused = CommandKind::CreateTask { task: id, spec: sample::spec("another") };
-    let outcome = apply(&mut cluster.state, &Command::internal(0, reused)).outcome;
+    let outcome = apply(&mut cluster.state, &Command::internal(0, reused));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::AlreadyExists));
 }
 
@@ -342,7 +342,7 @@ fn higher_claim_in_target_raises_epoch() {
     cluster.propose(CommandKind::RaiseEpoch { shard: shard.clone(), above: Epoch(8) });
     assert_eq!(cluster.epoch(), Epoch(8), "the shard's own claim does not raise the epoch");
     let absurd = CommandKind::RaiseEpoch { shard, above: Epoch(u64::MAX) };
-    let outcome = apply(&mut cluster.state, &Command::internal(0, absurd)).outcome;
+    let outcome = apply(&mut cluster.state, &Command::internal(0, absurd));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::Invalid));
 }
 
@@ -352,7 +352,7 @@ fn creating_identical_task_returns_exists() {
     let mut create = |name: &str, spec| {
         let task = name.parse().expect("an id");
         let kind = CommandKind::CreateTask { task, spec };
-        apply(&mut cluster.state, &Command::internal(0, kind)).outcome
+        apply(&mut cluster.state, &Command::internal(0, kind))
     };
     let same = create("fresh", sample::spec("task-0"));
     assert!(matches!(same, Ok(Outcome::Exists(_))), "{same:?}");

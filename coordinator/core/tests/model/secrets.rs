@@ -13,7 +13,7 @@ use crate::sample;
 use crate::simulation::Cluster;
 
 fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<Outcome, Rejection> {
-    apply(&mut cluster.state, &Command::internal(0, kind)).outcome
+    apply(&mut cluster.state, &Command::internal(0, kind))
 }
 
 fn set(cluster: &mut Cluster, name: &str, text: &str) -> Result<Outcome, Rejection> {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{
-    Action, ClusterState, Command, CommandKind, Directive, DrainCause, Event, NodeRegistration,
-    Now, Observed, PositionHint, ShardObservation, ShardPhase, Timing, WorkKind, admit, apply,
+    Action, ClusterState, Command, CommandKind, Directive, DrainCause, NodeRegistration, Now,
+    Observed, PositionHint, Shard, ShardObservation, ShardPhase, Timing, WorkKind, admit, apply,
     check, check_step, reconcile,
 };
 use tidewire_shared::precheck::PrecheckReport;
@@ -87,14 +87,18 @@ impl Cluster {
 
     fn apply(&mut self, command: &Command) {
         let before = self.state.clone();
-        let applied = apply(&mut self.state, command);
+        // Stale proposals are rejected, as in a real cluster.
+        drop(apply(&mut self.state, command));
         assert_eq!(check(&self.state), Vec::new(), "after {command:?}");
         assert_eq!(check_step(&before, &self.state), Vec::new(), "by {command:?}");
-        for event in applied.events {
-            if let Event::ShardAssigned { shard, node, epoch } = event {
-                let owner = self.state.shard(&shard).and_then(|it| it.assignment()).expect("owner");
+        for (shard, _, after) in self.state.shards() {
+            let (epoch, old) = (after.epoch(), before.shard(&shard));
+            let process = |it: &Shard| (it.epoch(), it.assignment().map(|owner| owner.instance));
+            if let Some(owner) = after.assignment()
+                && old.map(process) != Some(process(after))
+            {
                 self.assert_exclusive(&shard, owner.instance);
-                let owner = (node, owner.instance);
+                let owner = (owner.node.clone(), owner.instance);
                 let other = self.owners.insert((shard.clone(), epoch), owner);
                 assert_eq!(other, None, "{shard} was already assigned under {epoch}");
             }
@@ -250,25 +254,12 @@ impl Cluster {
                 assert!(process.connected, "{node} has no session for {directive}");
                 process.inbox.push(directive);
             }
-            Action::OrderPrecheck { task, node, instance } => {
-                self.order(&node, instance, task, WorkKind::Precheck);
-            }
-            Action::OrderCleanUp { task, node, instance } => {
-                self.order(&node, instance, task, WorkKind::CleanUp);
-            }
-            Action::OrderRevision { task, node, instance, .. } => {
-                self.order(&node, instance, task, WorkKind::Revision);
-            }
-            Action::OrderSweep { task, node, instance } => {
-                self.order(&node, instance, task, WorkKind::Sweep);
+            Action::Order { task, kind, node, instance, .. } => {
+                let process = self.processes.get_mut(&node).expect("the node exists");
+                assert_eq!(process.instance, instance);
+                process.work.push((task, kind));
             }
         }
-    }
-
-    fn order(&mut self, node: &NodeName, instance: u64, task: TaskId, kind: WorkKind) {
-        let process = self.processes.get_mut(node).expect("the node exists");
-        assert_eq!(process.instance, instance);
-        process.work.push((task, kind));
     }
 
     fn step_node(&mut self, name: &NodeName, round: u64) {

@@ -26,7 +26,7 @@ fn snapshot(index: u32) -> StoredSnapshot {
         CommandKind::Bootstrap { cluster: "c1".parse().expect("cluster ID") },
         CommandKind::RaiseClusterVersion { version: index },
     ] {
-        apply(&mut state, &Command::internal(0, kind)).outcome.expect("applied");
+        apply(&mut state, &Command::internal(0, kind)).expect("applied");
     }
     let last_log_id = Some(entry(index.into()).log_id);
     let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };

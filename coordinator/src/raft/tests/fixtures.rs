@@ -103,7 +103,7 @@ fn generate_state(release: &str, version: u16) -> Vec<u8> {
     let mut state = ClusterState::default();
     let mut newest = BTreeMap::new();
     for command in commands(release) {
-        apply(&mut state, &command);
+        drop(apply(&mut state, &command));
         let bytes = codec::encode_state(&state).expect("encode");
         newest.insert(u16::from_le_bytes([bytes[4], bytes[5]]), bytes);
     }
