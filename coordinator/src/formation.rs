@@ -11,11 +11,12 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use tidewire_proto::convert::LEADER_METADATA;
+use tidewire_proto::convert::{LEADER_METADATA, detail_of};
 use tidewire_proto::raft::v1::JoinRequest;
 use tidewire_proto::transport::raft_client;
-use tidewire_shared::{ClusterId, Fault, FaultKind};
-use tonic::{Code, Status};
+use tidewire_shared::{ClusterId, Fault, FaultKind, version};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Status};
 
 use crate::config::Config;
 use crate::raft::Identity;
@@ -33,23 +34,32 @@ const REDIRECTS_MAX: usize = 3;
 /// The result of a join attempt at one address.
 enum JoinOutcome {
     Admitted(Identity),
-    /// The peer does not belong to a cluster.
-    NoCluster,
+    /// The peer does not belong to a cluster. Holds the newest version that it supports.
+    NoCluster(u32),
     /// The peer is unreachable, or its cluster cannot admit members at the moment.
     Unavailable,
+}
+
+/// Returns the newest cluster version that the sender of a request or an error supports.
+pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
+    let reported =
+        metadata.get(version::METADATA_KEY).and_then(|it| it.to_str().ok()?.parse().ok());
+    reported.unwrap_or(version::OLDEST)
 }
 
 /// Joins or creates a cluster, retrying indefinitely. The Raft service sets `contacted_by` when an
 /// existing cluster sends a message to this address.
 ///
+/// Also returns the version to bootstrap with: for a new cluster, the newest that all peers support.
+///
 /// # Errors
-/// Fails if no cluster is configured, the name is taken, or bootstrapping would create a second
-/// cluster.
+/// Fails if no cluster is configured, the leader rejects this coordinator, or bootstrapping would
+/// create a second cluster.
 pub(crate) async fn join_or_create(
     config: &Config,
     address: &str,
     contacted_by: &OnceLock<ClusterId>,
-) -> Result<Identity, Fault> {
+) -> Result<(Identity, u32), Fault> {
     let others: Vec<&String> = if config.peers.is_empty() {
         config.join.iter().collect()
     } else {
@@ -69,20 +79,21 @@ pub(crate) async fn join_or_create(
         tracing::info!(?wait, "checking for an existing cluster before creating one");
     }
     for round in 0_u64.. {
-        let mut without_cluster = 0;
+        let mut without_cluster = Vec::new();
         for other in &others {
             match try_join(config, address, other).await? {
-                JoinOutcome::Admitted(identity) => return Ok(identity),
-                JoinOutcome::NoCluster => without_cluster += 1,
+                JoinOutcome::Admitted(identity) => return Ok((identity, version::OLDEST)),
+                JoinOutcome::NoCluster(version) => without_cluster.push(version),
                 JoinOutcome::Unavailable => {}
             }
         }
-        if first && without_cluster == others.len() {
+        if first && without_cluster.len() == others.len() {
             if let Some(cluster) = contacted_by.get().filter(|_| !wait.is_zero()) {
                 return Err(already_a_member(config, address, cluster));
             }
             if started.elapsed() >= wait {
-                return create_cluster(config);
+                let version = without_cluster.into_iter().fold(version::NEWEST, u32::min);
+                return Ok((create_cluster(config)?, version));
             }
         } else if round % 40 == 39 {
             tracing::warn!(asked = ?others, "still waiting to join a cluster");
@@ -125,14 +136,16 @@ async fn try_join(config: &Config, address: &str, other: &str) -> Result<JoinOut
         };
         match status.code() {
             // A peer that redirects has a cluster, even if the leader it names has lost its data.
-            Code::NotFound if redirects == 0 => return Ok(JoinOutcome::NoCluster),
+            Code::NotFound if redirects == 0 => {
+                return Ok(JoinOutcome::NoCluster(supported_version(status.metadata())));
+            }
             Code::AlreadyExists => {
                 return Err(Fault::new(
                     FaultKind::Configuration,
                     format!("coordinator {}", config.name),
                     status.message(),
                 )
-                .remedy("choose another name, or stop the other coordinator first"));
+                .remedy(detail_of(&status).unwrap_or_default().remedy));
             }
             _ => {}
         }
@@ -150,7 +163,9 @@ async fn try_join(config: &Config, address: &str, other: &str) -> Result<JoinOut
 
 async fn request(config: &Config, address: &str, at: &str) -> Result<Identity, Status> {
     let channel = channel(at).map_err(|error| Status::unavailable(error.to_string()))?;
-    let join = JoinRequest { address: address.to_owned(), name: config.name.clone() };
+    let mut join =
+        Request::new(JoinRequest { address: address.to_owned(), name: config.name.clone() });
+    join.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
     let mut client = raft_client(channel);
     let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(join)).await;
     let response = response

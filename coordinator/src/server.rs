@@ -12,7 +12,7 @@ use tidewire_proto::node::v1::node_service_server::NodeServiceServer;
 use tidewire_proto::raft::v1::member_service_server::MemberServiceServer;
 use tidewire_proto::raft::v1::raft_service_server::RaftServiceServer;
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, version};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -111,14 +111,15 @@ async fn run_member(
     let directory = config.data_dir.clone();
     let opened = tokio::task::spawn_blocking(move || Stores::open(&directory)).await;
     let mut stores = opened.map_err(|error| Fault::new(FaultKind::Internal, "disk", error))??;
-    let identity = match stores.identity().cloned() {
-        Some(identity) => identity,
+    let (identity, initial_version) = match stores.identity().cloned() {
+        Some(identity) => (identity, version::OLDEST),
         None => {
             let contacted_by = Arc::default();
             startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
-            let identity = formation::join_or_create(config, address, &contacted_by).await?;
+            let (identity, version) =
+                formation::join_or_create(config, address, &contacted_by).await?;
             stores.become_member(identity.clone()).await?;
-            identity
+            (identity, version)
         }
     };
     if identity.name != config.name {
@@ -133,7 +134,7 @@ async fn run_member(
     startup_state.send_replace(StartupState::Member(Box::new(leader.clone())));
     // Dropping the set aborts these tasks when this function ends.
     let mut tasks = JoinSet::new();
-    tasks.spawn(handle.clone().maintain_membership(address.to_owned()));
+    tasks.spawn(handle.clone().maintain_membership(address.to_owned(), initial_version));
     tasks.spawn(leader.clone().run());
     tasks.spawn(leader.clone().monitor_idle_wal());
     tasks.spawn(leader.clone().record_indicators());

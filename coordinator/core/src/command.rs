@@ -63,6 +63,7 @@ pub enum CommandKind {
         cluster: ClusterId,
     },
     /// Allows members to write the data formats of this version. The version never decreases.
+    /// Precedes `Bootstrap` in a new cluster, so that no client sees a lower version.
     RaiseClusterVersion {
         /// The new version.
         version: u32,

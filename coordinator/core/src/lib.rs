@@ -19,13 +19,13 @@
 //! ```
 //!
 //! The crate is deterministic. It reads no clock and uses no randomness: commands carry their
-//! timestamps, and ordered maps serialize identically on every member. A snapshot is the state
-//! itself, encoded by the coordinator crate, and needs no self-describing format. [`invariant`]
-//! lists the properties that must always hold.
+//! timestamps, and ordered maps serialize identically on every member. [`stored`] holds the snapshot
+//! layouts of earlier releases. [`invariant`] lists the properties that must always hold.
 
 mod ring;
 mod slot;
 mod spec_text;
+mod upgrade;
 
 pub mod alert;
 pub mod apply;
@@ -43,6 +43,7 @@ pub mod reconcile;
 pub mod revision;
 pub mod schedule;
 pub mod state;
+pub mod stored;
 pub mod vault;
 
 pub use alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};

@@ -223,6 +223,7 @@ mod tests {
     fn session(last_heartbeat_ms: u64, closed_ms: Option<u64>) -> Session {
         Session {
             instance: 1,
+            supported_version: 1,
             opened_ms: 0,
             flapping_since_ms: 0,
             closed_ms,

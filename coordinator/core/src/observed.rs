@@ -63,6 +63,8 @@ pub struct ShardObservation {
 pub struct Session {
     /// The instance ID of the node process.
     pub instance: u64,
+    /// The newest cluster version that the process supports.
+    pub supported_version: u32,
     /// When the session opened.
     pub opened_ms: u64,
     /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous
@@ -189,7 +191,13 @@ impl Observed {
     }
 
     /// Records a new session. Call this after `RegisterNode` has been applied.
-    pub fn session_opened(&mut self, node: NodeName, instance: u64, now_ms: u64) {
+    pub fn session_opened(
+        &mut self,
+        node: NodeName,
+        instance: u64,
+        supported_version: u32,
+        now_ms: u64,
+    ) {
         let flapping_since_ms = self
             .sessions
             .get(&node)
@@ -197,6 +205,7 @@ impl Observed {
             .map_or(now_ms, |last| last.flapping_since_ms);
         let session = Session {
             instance,
+            supported_version,
             opened_ms: now_ms,
             flapping_since_ms,
             closed_ms: None,

@@ -54,11 +54,8 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    pub(crate) fn new(
-        code: RejectionCode,
-        object: impl fmt::Display,
-        message: impl fmt::Display,
-    ) -> Self {
+    /// Creates a rejection with the default remedy for its code.
+    pub fn new(code: RejectionCode, object: impl fmt::Display, message: impl fmt::Display) -> Self {
         Self {
             code,
             object: object.to_string(),
@@ -68,7 +65,9 @@ impl Rejection {
         }
     }
 
-    pub(crate) fn with_remedy(mut self, advice: impl fmt::Display) -> Self {
+    /// Replaces the default remedy.
+    #[must_use]
+    pub fn with_remedy(mut self, advice: impl fmt::Display) -> Self {
         self.advice = advice.to_string();
         self
     }

@@ -57,12 +57,12 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
 /// Returns the best node for a shard, or `None` if all are full or in `avoid`.
 #[must_use]
 pub fn choose<'c>(
-    candidates: &'c [Candidate],
+    candidates: impl IntoIterator<Item = &'c Candidate>,
     shard: &ShardId,
     avoid: &BTreeSet<NodeName>,
 ) -> Option<&'c Candidate> {
     candidates
-        .iter()
+        .into_iter()
         .filter(|candidate| candidate.load < candidate.capacity && !avoid.contains(&candidate.node))
         .min_by(|a, b| {
             let weight = |candidate: &Candidate| Reverse(weight(shard, &candidate.node));

@@ -38,8 +38,7 @@ pub const MAX_REMOVED_TASKS: usize = 1_000;
 /// Maximum number of removed tasks whose cleanup is retried. On overflow the oldest is abandoned.
 pub const MAX_LEFTOVERS: usize = 1_000;
 
-/// The complete replicated state. New fields must be appended and must be initially empty
-/// collections, so that snapshots of earlier releases remain readable.
+/// The complete replicated state. See [`crate::stored`] before changing a field at any depth.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
     pub(crate) cluster_id: Option<ClusterId>,
@@ -63,7 +62,7 @@ impl ClusterState {
         self.cluster_id.as_ref()
     }
 
-    /// Returns the data format version that every member can read, or 0 before bootstrap.
+    /// Returns the [version](tidewire_shared::version) that every coordinator supports.
     #[must_use]
     pub fn cluster_version(&self) -> u32 {
         self.cluster_version
@@ -154,12 +153,6 @@ impl ClusterState {
     #[must_use]
     pub fn clusters_of(&self, id: &TaskId) -> Option<&ClusterIds> {
         self.clusters.get(id)
-    }
-
-    /// Returns whether cluster IDs are stored for any task.
-    #[must_use]
-    pub fn has_cluster_ids(&self) -> bool {
-        !self.clusters.is_empty()
     }
 
     /// Returns the audit log, oldest first.

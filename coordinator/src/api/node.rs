@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{ApiContext, error};
 use crate::clock;
+use crate::formation::supported_version;
 use crate::leader::{Leader, OpenError, SessionKey};
 use crate::raft::{ProposeError, ReadError};
 
@@ -47,6 +48,7 @@ impl NodeService for Service {
         request: Request<Streaming<FromNode>>,
     ) -> Result<Response<ToClient<ToNode>>, Status> {
         let leader = require_leader(self.context.leader()?)?;
+        let supported = supported_version(request.metadata());
         let mut messages = request.into_inner();
         let register = match first_message(&mut messages).await?.message {
             Some(Message::Register(register)) => registration(register)?,
@@ -54,7 +56,7 @@ impl NodeService for Service {
                 return Err(ConvertError::new("register", "must be the first message").into());
             }
         };
-        let opened = leader.open_session(register).await;
+        let opened = leader.open_session(register, supported).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
             if let Err(status) = listen(&leader, &key, messages).await {

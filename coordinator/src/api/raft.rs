@@ -4,11 +4,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidewire_proto::raft::v1::raft_service_server::RaftService;
 use tidewire_proto::raft::v1::{Envelope, JoinRequest, JoinResponse, Member as WireMember};
-use tidewire_shared::NodeName;
+use tidewire_shared::{NodeName, version};
 use tonic::{Request, Response, Status};
 
 use super::error;
 use super::{ApiContext, StartupState};
+use crate::formation::supported_version;
 use crate::raft::codec;
 use crate::raft::{Addressed, Handle, JoinError, Member};
 
@@ -83,7 +84,9 @@ impl RaftService for Service {
         let leader = match self.context.startup_state() {
             StartupState::Member(leader) => leader,
             StartupState::Unjoined(_) => {
-                return Err(error::not_found("cluster", "bootstrap one coordinator first"));
+                let mut status = error::not_found("cluster", "bootstrap one coordinator first");
+                status.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
+                return Err(status);
             }
             StartupState::Opening => {
                 return Err(error::unavailable(
@@ -94,10 +97,11 @@ impl RaftService for Service {
             }
         };
         let handle = leader.handle();
+        let supported = supported_version(request.metadata());
         let JoinRequest { address, name } = request.into_inner();
         name.parse::<NodeName>()
             .map_err(|error| error::invalid("name", &error.to_string(), "choose a name like c2"))?;
-        let joined = handle.admit(Member { name: name.clone(), address }).await;
+        let joined = handle.admit(Member { name: name.clone(), address }, supported).await;
         let id = joined.map_err(|error| match error {
             JoinError::NotLeader(Some(leader)) => error::not_leader(Some(&leader)),
             JoinError::NotLeader(None) => {
@@ -107,6 +111,12 @@ impl RaftService for Service {
                 &format!("coordinator {name}"),
                 &error.to_string(),
                 "choose another name, or stop the other coordinator first",
+            ),
+            // ALREADY_EXISTS is the only code on which release 0.1.0 exits instead of retrying.
+            JoinError::TooOld(_) => error::already_exists(
+                &format!("coordinator {name}"),
+                &error.to_string(),
+                "install the release that the other coordinators run",
             ),
             JoinError::NotCommitted(reason) => {
                 error::unavailable("cluster", &reason, "retry the request")

@@ -67,6 +67,7 @@ impl Leader {
     pub(crate) async fn open_session(
         &self,
         node: NodeRegistration,
+        supported_version: u32,
     ) -> Result<(SessionKey, Inbox<ToNode>), OpenError> {
         let (name, instance) = (node.name.clone(), node.instance);
         self.check_admission(&name, instance)?;
@@ -91,7 +92,7 @@ impl Leader {
         let mut term = self.lock();
         let term = term.as_mut().ok_or(OpenError::NotLeader)?;
         let serial = term.next_serial();
-        term.observed.session_opened(name.clone(), instance, clock::mono_ms());
+        term.observed.session_opened(name.clone(), instance, supported_version, clock::mono_ms());
         term.sessions.insert(name.clone(), Outbox { serial, instance, sender });
         tracing::info!(node = %name, "session opened");
         self.wake();

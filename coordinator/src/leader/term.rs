@@ -131,7 +131,7 @@ mod tests {
         let mut term = term(1);
         let inboxes = names.clone().map(|name| {
             let (sender, inbox) = mpsc::channel(1);
-            term.observed.session_opened(name.clone(), 1, 0);
+            term.observed.session_opened(name.clone(), 1, 1, 0);
             term.sessions.insert(name, Outbox { serial: 1, instance: 1, sender });
             inbox
         });

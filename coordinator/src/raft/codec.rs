@@ -4,27 +4,24 @@
 //!   "TDWR" | version u16 LE | length u32 LE | crc32c u32 LE of (version, length, body) | body
 //! ```
 //!
-//! bincode cannot read a value with added fields, so a format change needs a new version and a
-//! reader for the old one. Readers and writers are at most one release apart.
-//!
-//! The replicated state evolves by appending collections, and bincode encodes an empty collection
-//! as one zero byte. Decoding adds a zero for each missing collection. Encoding omits trailing
-//! empty ones so that the previous release can still read the state.
+//! Each cluster version has one format version, and a release rejects formats that it does not
+//! know. Two things are written in the format of a cluster version: its snapshots, and the log
+//! entry that raises the cluster to it. An older coordinator can therefore neither receive that
+//! entry nor start from a directory that holds either. Everything else is in [`OLDEST_FORMAT`].
 
+use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::ClusterState;
+use tidewire_coordinator_core::stored::{StateV5, StateV6, StateV7};
+use tidewire_coordinator_core::{ClusterState, CommandKind};
+use tidewire_shared::version;
+
+use super::types::{Entry, Proposal};
 
 const MAGIC: [u8; 4] = *b"TDWR";
 const HEADER_BYTES: usize = 14;
-/// The format version that this release reads and writes. Versions 1 to 4 predate the first release
-/// and are not supported.
-const VERSION: u16 = 5;
-/// Version of a state that has secrets but no later collections. Without secrets, [`VERSION`] is
-/// used.
-const VERSION_WITH_SECRETS: u16 = 6;
-/// Version of a state that records the Kafka cluster IDs of tasks.
-const VERSION_WITH_CLUSTERS: u16 = 7;
+/// Formats 1 to 4 predate the first release and are not supported.
+pub(super) const OLDEST_FORMAT: u16 = 5;
 /// Maximum body size, so that a corrupt or malicious length cannot exhaust memory. The largest
 /// tested state (2,000 shards) is a few MiB.
 const BODY_BYTES_MAX: usize = 256 << 20;
@@ -39,7 +36,7 @@ pub(crate) enum CodecError {
     #[error("checksum does not match")]
     Checksum,
     /// The data was written by an incompatible release.
-    #[error("written in format {0}; this release reads format {VERSION}")]
+    #[error("written in format {0}; this release reads formats {OLDEST_FORMAT} to {newest}", newest = format_of(version::NEWEST))]
     OtherFormat(u16),
     /// The value exceeds the size limit or cannot be serialized.
     #[error("encoding failed: {0}")]
@@ -49,36 +46,43 @@ pub(crate) enum CodecError {
     Decode(#[from] bincode::error::DecodeError),
 }
 
-/// Encodes a value in an envelope.
+/// Returns the format of a cluster version: 7 for version 1, and one more for each later version.
+fn format_of(cluster_version: u32) -> u16 {
+    u16::try_from(cluster_version.max(version::OLDEST)).unwrap_or(u16::MAX).saturating_add(6)
+}
+
+/// Returns the format in which log entries must be stored and sent.
+pub(super) fn format_of_entries<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u16 {
+    let raised = entries.into_iter().filter_map(|entry| {
+        let EntryPayload::Normal(Proposal::Command(command)) = &entry.payload else { return None };
+        let CommandKind::RaiseClusterVersion { version } = command.kind else { return None };
+        Some(version)
+    });
+    raised.max().map_or(OLDEST_FORMAT, format_of)
+}
+
+/// Encodes a value in an envelope that every release can read.
 ///
 /// # Errors
 /// Fails if the value cannot be serialized or exceeds 256 MiB.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let body = bincode::serde::encode_to_vec(value, bincode::config::standard())?;
-    write_envelope(VERSION, &body)
+    encode_as(OLDEST_FORMAT, value)
 }
 
-/// Encodes the replicated state in an envelope.
+/// Encodes the replicated state in the format of its cluster version.
 ///
 /// # Errors
 /// Same as [`encode`].
 pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> {
-    let mut body = bincode::serde::encode_to_vec(state, bincode::config::standard())?;
-    let version = match (state.has_cluster_ids(), state.secrets().next()) {
-        (true, _) => VERSION_WITH_CLUSTERS,
-        (false, Some(_)) => VERSION_WITH_SECRETS,
-        (false, None) => VERSION,
-    };
-    body.truncate(body.len() - omitted_collections(version));
-    write_envelope(version, &body)
+    match format_of(state.cluster_version()) {
+        7 => encode_as(7, &StateV7::from(state.clone())),
+        newest => encode_as(newest, state),
+    }
 }
 
-/// How many collections were appended to the state after this version.
-fn omitted_collections(version: u16) -> usize {
-    usize::from(VERSION_WITH_CLUSTERS.saturating_sub(version))
-}
-
-fn write_envelope(version: u16, body: &[u8]) -> Result<Vec<u8>, CodecError> {
+/// Encodes a value in an envelope of the given format version.
+pub(super) fn encode_as<T: Serialize>(version: u16, value: &T) -> Result<Vec<u8>, CodecError> {
+    let body = &bincode::serde::encode_to_vec(value, bincode::config::standard())?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= BODY_BYTES_MAX);
     let length = length.ok_or(bincode::error::EncodeError::Other("value over 256 MiB"))?;
     let mut envelope = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -95,22 +99,19 @@ fn write_envelope(version: u16, body: &[u8]) -> Result<Vec<u8>, CodecError> {
 /// # Errors
 /// Fails if the data is corrupt, has an unsupported version, or holds a different type.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    match read_envelope(bytes)? {
-        (VERSION, body) => decode_body(body),
-        (other, _) => Err(CodecError::OtherFormat(other)),
-    }
+    decode_body(read_envelope(bytes)?.1)
 }
 
-/// Decodes the replicated state from an envelope.
+/// Decodes the replicated state from an envelope, migrating it from an older format.
 ///
 /// # Errors
 /// Same as [`decode`].
 pub(crate) fn decode_state(bytes: &[u8]) -> Result<ClusterState, CodecError> {
     match read_envelope(bytes)? {
-        (version @ VERSION..=VERSION_WITH_CLUSTERS, body) => {
-            decode_body(&[body, &vec![0; omitted_collections(version)]].concat())
-        }
-        (other, _) => Err(CodecError::OtherFormat(other)),
+        (5, body) => decode_body::<StateV5>(body).map(Into::into),
+        (6, body) => decode_body::<StateV6>(body).map(Into::into),
+        (7, body) => decode_body::<StateV7>(body).map(Into::into),
+        (_newest, body) => decode_body(body),
     }
 }
 
@@ -129,6 +130,9 @@ fn read_envelope(bytes: &[u8]) -> Result<(u16, &[u8]), CodecError> {
     {
         return Err(CodecError::Checksum);
     }
+    if !(OLDEST_FORMAT..=format_of(version::NEWEST)).contains(&version) {
+        return Err(CodecError::OtherFormat(version));
+    }
     Ok((version, body))
 }
 
@@ -145,12 +149,7 @@ fn checksum(version: u16, length: u32, body: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use tidewire_coordinator_core::{Command, CommandKind, Sealed, apply};
-    use tidewire_shared::precheck::ClusterIds;
-    use tidewire_shared::spec::KafkaTask;
-    use tidewire_shared::{TaskId, TaskSpec};
+    use tidewire_coordinator_core::{Command, apply};
 
     use super::*;
 
@@ -177,57 +176,23 @@ mod tests {
     }
 
     #[test]
-    fn state_uses_oldest_sufficient_format() {
+    fn state_format_follows_the_cluster_version() {
         let mut state = ClusterState::default();
-        let cluster = "c1".parse().expect("a cluster id");
-        let bootstrap = Command::internal(0, CommandKind::Bootstrap { cluster });
-        apply(&mut state, &bootstrap).expect("done");
-        // The encoding used by releases without stored secrets.
-        let body = b"\x01\x02c1\x01\0\0\0\0\0\0\0\x01\0\0\0\x0acluster c1\x09bootstrap\0\0\0\0\0\0";
-        let before = write_envelope(VERSION, body).expect("an envelope");
-        assert_eq!(decode_state(&before).expect("a state"), state);
-        assert_eq!(encode_state(&state).expect("an envelope"), before);
-
-        let sealed = Arc::new(Sealed { text: "sealed".to_owned() });
-        let name = "shop".parse().expect("a secret name");
-        let set = Command::internal(0, CommandKind::SetSecret { name, sealed });
-        apply(&mut state, &set).expect("set");
-        let bytes = encode_state(&state).expect("an envelope");
-        assert_eq!(decode_state(&bytes).expect("a state"), state);
-        let refused = decode::<ClusterState>(&bytes).expect_err("another format");
-        assert!(matches!(refused, CodecError::OtherFormat(VERSION_WITH_SECRETS)), "{refused}");
-
-        let spec = r#"{
-            "name": "dr", "source": {"brokers": ["w:1"], "properties": {}},
-            "target": {"brokers": ["e:1"], "compression": "keep", "properties": {}},
-            "start": "earliest", "existingData": "stop",
-            "topics": [{"topics": [], "exclude": [], "rename": "{topic}"}],
-            "syncConfigs": {"enabled": true, "exclude": []}, "shards": {"count": 1},
-            "retry": {"connection": "720m", "other": "10m"}, "limits": {"recordBytes": "1MiB"}
-        }"#;
-        let spec: KafkaTask = serde_json::from_str(spec).expect("a document");
-        let task: TaskId = "t1".parse().expect("a task id");
-        let spec = Arc::new(TaskSpec::KafkaToKafka(spec));
-        let clusters = ClusterIds { source: Some("w".to_owned()), target: None };
-        for kind in [
-            CommandKind::CreateTask { task: task.clone(), spec },
-            CommandKind::RecordClusters { task, clusters },
+        for (kind, format) in [
+            (CommandKind::Bootstrap { cluster: "c1".parse().expect("a cluster ID") }, 7),
+            (CommandKind::RaiseClusterVersion { version: 2 }, 8),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
+            let bytes = encode_state(&state).expect("encode");
+            assert_eq!(read_envelope(&bytes).expect("an envelope").0, format);
+            assert_eq!(decode_state(&bytes).expect("decode"), state);
         }
-        let bytes = encode_state(&state).expect("an envelope");
-        assert_eq!(decode_state(&bytes).expect("a state"), state);
     }
 
     #[test]
     fn unsupported_version_is_reported() {
-        let body = [0_u8];
-        for other in [VERSION - 1, VERSION + 1] {
-            let mut bytes = MAGIC.to_vec();
-            bytes.extend_from_slice(&other.to_le_bytes());
-            bytes.extend_from_slice(&1_u32.to_le_bytes());
-            bytes.extend_from_slice(&checksum(other, 1, &body).to_le_bytes());
-            bytes.extend_from_slice(&body);
+        for other in [OLDEST_FORMAT - 1, format_of(version::NEWEST + 1)] {
+            let bytes = encode_as(other, &0_u8).expect("encode");
             let named =
                 matches!(decode::<u8>(&bytes), Err(CodecError::OtherFormat(it)) if it == other);
             assert!(named, "{other}");

@@ -15,6 +15,8 @@ use redb::{
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
 
+use super::codec::CodecError;
+
 /// Capacity of the write queue. openraft has at most one append and one snapshot in flight.
 const JOBS_MAX: usize = 16;
 /// How long to wait for a previous process to release the file lock.
@@ -151,6 +153,18 @@ fn open_when_free(path: &Path) -> Result<Database, DatabaseError> {
             }
             result => return result,
         }
+    }
+}
+
+/// Returns the error for a file that is corrupt or was written by an incompatible release.
+pub(super) fn unreadable(path: &Path, error: &DiskError) -> Fault {
+    match error.downcast_ref() {
+        Some(CodecError::OtherFormat(_)) => {
+            Fault::new(FaultKind::Configuration, object(path), error).remedy(
+                "start the release that wrote it: a finalized upgrade cannot be rolled back",
+            )
+        }
+        _ => damaged(path, error),
     }
 }
 

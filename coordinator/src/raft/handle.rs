@@ -26,7 +26,7 @@ pub(crate) enum ProposeError {
     /// address if known.
     #[error("not the leader")]
     NotLeader(Option<String>),
-    /// The state machine rejected the command.
+    /// The state machine rejected the command, or the cluster version does not allow it.
     #[error(transparent)]
     Rejected(Box<Rejection>),
     /// No result arrived in time. The command may have been applied, or may still be.
@@ -56,6 +56,8 @@ pub(crate) struct MemberStatus {
     pub(crate) healthy: bool,
     /// Entries behind the leader.
     pub(crate) lag: u64,
+    /// The newest cluster version that the member supports, if it answered a probe.
+    pub(crate) supported_version: Option<u32>,
 }
 
 /// The Raft group as one coordinator sees it.
@@ -95,6 +97,8 @@ impl std::fmt::Debug for Handle {
 impl Handle {
     /// Proposes a command and returns the result of applying it.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+        let allowed = self.state().check_version(&command.kind);
+        allowed.map_err(|rejection| ProposeError::Rejected(Box::new(rejection)))?;
         let write = self.raft.client_write(Proposal::Command(Box::new(command)));
         let result = tokio::time::timeout(self.propose_timeout, write).await;
         match result {
@@ -213,6 +217,7 @@ impl Handle {
             healthy: *id == metrics.id
                 || self.contacts.age(*id).is_some_and(|age| age < self.health_timeout),
             lag: matched(id).map_or(0, |index| last.saturating_sub(index)),
+            supported_version: None,
         });
         GroupStatus {
             leader: leader.map(|(_, member)| member.name),

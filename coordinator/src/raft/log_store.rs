@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
-use super::codec;
-use super::disk::{Disk, DiskError, damaged};
+use super::codec::{self, CodecError};
+use super::disk::{Disk, DiskError, damaged, unreadable};
 use super::identity::Identity;
 use super::snapshot::SnapshotStore;
 use super::types::{Entry, LogId, StorageError, StorageIOError, TypeConfig, Vote};
@@ -50,7 +50,7 @@ impl LogStore {
     /// Fails if a record is corrupt or missing. The remedy explains how to rejoin.
     pub(crate) fn open(path: &Path) -> Result<Self, Fault> {
         let store = Self { disk: Disk::open(path)?, path: path.into(), snapshot: None };
-        store.verify().map_err(|error| damaged(path, error))?;
+        store.verify().map_err(|error| unreadable(path, &error))?;
         Ok(store)
     }
 
@@ -98,8 +98,10 @@ impl LogStore {
             if expected.is_some_and(|next| next != index) {
                 return Err(format!("log entries before {index} are missing").into());
             }
-            let entry: Entry =
-                codec::decode(bytes.value()).map_err(|e| format!("log entry {index}: {e}"))?;
+            let entry: Entry = codec::decode(bytes.value()).map_err(|error| match error {
+                CodecError::OtherFormat(_) => DiskError::from(error),
+                _ => format!("log entry {index}: {error}").into(),
+            })?;
             if entry.log_id.index != index {
                 return Err(format!("log entry {index} has a mismatched index").into());
             }
@@ -261,7 +263,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut records = Vec::new();
         for entry in entries {
-            let bytes = codec::encode(&entry).map_err(|error| write_error(error.into()))?;
+            let bytes = codec::encode_as(codec::format_of_entries([&entry]), &entry)
+                .map_err(|error| write_error(error.into()))?;
             records.push((entry.log_id.index, bytes));
         }
         // openraft 0.9 waits for the callback before continuing, so returning before the flush

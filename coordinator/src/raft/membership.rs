@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{Command, CommandKind, Outcome};
+use tidewire_shared::version;
 
-use super::handle::{Handle, MemberStatus, is_leader};
+use super::handle::{Handle, MemberStatus, ProposeError, is_leader};
 use super::types::{Member, MemberId, Metrics, Proposal};
 use crate::clock;
 
@@ -33,6 +34,9 @@ pub(crate) enum JoinError {
         /// The existing coordinator's address.
         address: String,
     },
+    /// The coordinator could not read the log.
+    #[error("its release is too old for cluster version {0}; upgrade it before it joins")]
+    TooOld(u32),
     /// The membership change did not commit in time. Retrying is safe.
     #[error("could not commit the membership change: {0}")]
     NotCommitted(String),
@@ -40,9 +44,17 @@ pub(crate) enum JoinError {
 
 impl Handle {
     /// Adds a coordinator as a learner and returns its member ID.
-    pub(crate) async fn admit(&self, member: Member) -> Result<MemberId, JoinError> {
+    pub(crate) async fn admit(
+        &self,
+        member: Member,
+        supported_version: u32,
+    ) -> Result<MemberId, JoinError> {
         if self.leader_term().is_none() {
             return Err(JoinError::NotLeader(self.leader().map(|leader| leader.address)));
+        }
+        let cluster_version = self.state().cluster_version();
+        if supported_version < cluster_version {
+            return Err(JoinError::TooOld(cluster_version));
         }
         let taken = self.status().members.into_iter().find(|other: &MemberStatus| {
             other.name == member.name && other.address != member.address && other.healthy
@@ -64,8 +76,8 @@ impl Handle {
     }
 
     /// Maintains the membership whenever this coordinator is the leader. `address` is its
-    /// advertised address.
-    pub(crate) async fn maintain_membership(self, address: String) {
+    /// advertised address. A cluster without an ID is bootstrapped at `initial_version`.
+    pub(crate) async fn maintain_membership(self, address: String, initial_version: u32) {
         let mut period = tokio::time::interval(CHECK_INTERVAL);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -74,8 +86,10 @@ impl Handle {
             if !is_leader(&metrics) {
                 continue;
             }
-            if self.state().cluster_id().is_none() {
-                self.record_cluster_id().await;
+            if self.state().cluster_id().is_none()
+                && let Err(error) = self.bootstrap(initial_version).await
+            {
+                tracing::warn!(%error, "could not record the cluster ID; will retry");
             }
             if let Some((changes, retain)) = next_change(&metrics, &address) {
                 tracing::info!(?changes, "changing the Raft membership");
@@ -89,12 +103,12 @@ impl Handle {
         }
     }
 
-    async fn record_cluster_id(&self) {
-        let cluster = self.identity.cluster.clone();
-        let command = Command::internal(clock::wall_ms(), CommandKind::Bootstrap { cluster });
-        if let Err(error) = self.propose(command).await {
-            tracing::warn!(%error, "could not record the cluster ID; will retry");
+    async fn bootstrap(&self, version: u32) -> Result<Outcome, ProposeError> {
+        let propose = |kind| self.propose(Command::internal(clock::wall_ms(), kind));
+        if version > version::OLDEST {
+            propose(CommandKind::RaiseClusterVersion { version }).await?;
         }
+        propose(CommandKind::Bootstrap { cluster: self.identity.cluster.clone() }).await
     }
 }
 

@@ -135,7 +135,8 @@ impl Connection {
         timeout: Duration,
     ) -> AppendResult {
         let sent_ms = Some(clock::mono_ms());
-        let response = self.call(RPCTypes::AppendEntries, request, timeout).await?;
+        let format = codec::format_of_entries(&request.entries);
+        let response = self.call(RPCTypes::AppendEntries, format, request, timeout).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.network.contacts.update(self.target, |it| it.acked_ms = it.acked_ms.max(sent_ms));
         }
@@ -146,12 +147,14 @@ impl Connection {
     pub(super) async fn call<T: Serialize, R: DeserializeOwned, E: std::error::Error>(
         &self,
         action: RPCTypes,
+        format: u16,
         message: T,
         timeout: Duration,
     ) -> Result<R, RPCError<MemberId, Member, E>> {
         let cluster = self.network.cluster.clone();
         let addressed = Addressed { cluster, to: self.target, message };
-        let body = codec::encode(&addressed).map_err(|error| NetworkError::new(&error))?;
+        let body =
+            codec::encode_as(format, &addressed).map_err(|error| NetworkError::new(&error))?;
         let timeout = timeout + Duration::from_millis(body.len() as u64 / SLOW_LINK_BYTES_PER_MS);
         let mut client = self.client().map_err(|error| Unreachable::new(&error))?;
         let request = async {

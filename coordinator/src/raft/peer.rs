@@ -15,6 +15,7 @@ use openraft::raft::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
+use super::codec::OLDEST_FORMAT;
 use super::network::{AppendResult, Connection, InstallResult, Network, RpcError};
 use super::types::{LogId, Member, MemberId, TypeConfig, Vote};
 
@@ -136,7 +137,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         // The other half is left for the transfer of the chunk.
         let timeout = option.hard_ttl() / 2;
         let response: InstallResult =
-            self.data.call(RPCTypes::InstallSnapshot, request, timeout).await?;
+            self.data.call(RPCTypes::InstallSnapshot, OLDEST_FORMAT, request, timeout).await?;
         response
             .map_err(|error| RemoteError::new(self.data.target, RaftError::APIError(error)).into())
     }
@@ -146,7 +147,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         request: VoteRequest<MemberId>,
         option: RPCOption,
     ) -> Result<VoteResponse<MemberId>, RpcError> {
-        self.control.call(RPCTypes::Vote, request, option.soft_ttl()).await
+        self.control.call(RPCTypes::Vote, OLDEST_FORMAT, request, option.soft_ttl()).await
     }
 
     fn backoff(&self) -> Backoff {

@@ -11,7 +11,7 @@ use tidewire_shared::Fault;
 use tokio::sync::watch;
 
 use super::codec;
-use super::disk::{Disk, DiskError, damaged};
+use super::disk::{Disk, DiskError, unreadable};
 use super::identity::Identity;
 use super::types::{LogId, SnapshotMeta};
 
@@ -48,7 +48,7 @@ impl SnapshotStore {
     ) -> Result<(Self, Option<(StoredSnapshot, ClusterState)>), Fault> {
         let store = Self { disk: Disk::open(path)?, durable: watch::Sender::new(None) };
         let verified = store.identity().and_then(|_| store.newest_with_state());
-        let newest = verified.map_err(|error| damaged(path, error))?;
+        let newest = verified.map_err(|error| unreadable(path, &error))?;
         store.durable.send_replace(newest.as_ref().and_then(|(stored, _)| stored.meta.last_log_id));
         Ok((store, newest))
     }

@@ -3,6 +3,7 @@
 mod crash;
 mod fixtures;
 mod slow_link;
+mod upgrade;
 mod variants;
 
 use std::os::unix::fs::FileExt;
@@ -181,7 +182,7 @@ async fn older_snapshot_does_not_replace_newer() {
     for index in [20, 30, 25] {
         let last_log_id = Some(entry(index).log_id);
         let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
-        let bytes = codec::encode(&ClusterState::default()).expect("a state");
+        let bytes = codec::encode_state(&ClusterState::default()).expect("a state");
         store.save(StoredSnapshot { meta, bytes }).await.expect("save");
     }
     let newest = store.newest().expect("readable").expect("one");

@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::convert::LEADER_METADATA;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::transport::node_client;
-use tidewire_shared::{ClusterId, Fault};
+use tidewire_shared::{ClusterId, Fault, version};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,8 +33,6 @@ const OUTGOING_CAPACITY: usize = 64;
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Applies until the leader sets the interval in its registration response.
 const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// The gRPC metadata key in which a follower returns the leader's endpoint.
-const LEADER_METADATA: &str = "tidewire-leader";
 
 /// Registers with a coordinator and runs the session until it ends or fails.
 pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<SessionEnd, String> {
@@ -46,7 +45,8 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
     let (out, outgoing) = mpsc::channel(OUTGOING_CAPACITY);
     let sent = VecDeque::from([(0, mono_ms())]);
     send(&out, pb::from_node::Message::Register(registration(agent))).await?;
-    let request = request_for(expected_cluster.as_ref(), ReceiverStream::new(outgoing));
+    let mut request = request_for(expected_cluster.as_ref(), ReceiverStream::new(outgoing));
+    request.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
     let opened = node_client(channel.clone()).session(request).await;
     let inbound = match opened {
         Ok(response) => response.into_inner(),

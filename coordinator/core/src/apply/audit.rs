@@ -16,10 +16,10 @@ const MAX_LISTED_PARTITIONS: usize = 50;
 /// matches one of them.
 const MAX_ACKNOWLEDGED_ERRORS: usize = 8;
 
-/// Prefix of the history entry for a rewind.
+/// Prefix of the history entry for a rewind. Stored entries are parsed, so it must not change.
 const REWIND_PREFIX: &str = "rewind ";
 
-/// Prefix of the history entry for a failure.
+/// Prefix of the history entry for a failure. Stored entries are parsed, so it must not change.
 const FAILURE_PREFIX: &str = "failed on ";
 
 impl Task {
@@ -113,6 +113,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
     };
     let description = match kind {
         CommandKind::Bootstrap { cluster } => (format!("cluster {cluster}"), "bootstrap".into()),
+        CommandKind::RaiseClusterVersion { .. } if state.cluster_id.is_none() => return None,
         CommandKind::RaiseClusterVersion { version } => {
             ("cluster".into(), format!("raise version to {version}"))
         }

@@ -1,13 +1,10 @@
 //! Applies commands that set the cluster ID and version.
 
-use tidewire_shared::ClusterId;
+use tidewire_shared::{ClusterId, version};
 
 use super::ApplyResult;
 use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::ClusterState;
-
-/// The cluster version of a newly bootstrapped cluster.
-const FIRST_VERSION: u32 = 1;
 
 pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyResult {
     match &state.cluster_id {
@@ -19,7 +16,7 @@ pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyR
         )),
         None => {
             state.cluster_id = Some(cluster.clone());
-            state.cluster_version = FIRST_VERSION;
+            state.cluster_version = state.cluster_version.max(version::OLDEST);
             Ok(Outcome::Done)
         }
     }

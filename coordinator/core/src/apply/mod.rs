@@ -53,19 +53,12 @@ pub fn apply(state: &mut ClusterState, command: &Command) -> ApplyResult {
 #[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
 fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
     let at_ms = command.at_ms;
-    if let CommandKind::Bootstrap { cluster } = &command.kind {
-        return cluster::bootstrap(state, cluster);
-    }
-    if state.cluster_id.is_none() {
-        return Err(Rejection::new(
-            RejectionCode::NotBootstrapped,
-            "cluster",
-            "not bootstrapped yet",
-        ));
-    }
     match &command.kind {
         CommandKind::Bootstrap { cluster } => cluster::bootstrap(state, cluster),
         CommandKind::RaiseClusterVersion { version } => cluster::raise_version(state, *version),
+        _ if state.cluster_id.is_none() => {
+            Err(Rejection::new(RejectionCode::NotBootstrapped, "cluster", "not bootstrapped yet"))
+        }
         CommandKind::RegisterNode { node } => node::register(state, node, at_ms),
         CommandKind::ForgetNode { node } => node::forget(state, node),
         CommandKind::DrainNode { node, cause } => node::drain(state, node, *cause),

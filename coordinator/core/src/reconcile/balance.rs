@@ -54,7 +54,9 @@ fn shard_to_move(plan: &Plan<'_>, to: &Candidate) -> Option<ShardId> {
         (from.load >= to.load.saturating_add(MIN_IMBALANCE)).then_some(from.load)
     };
     let since = |shard: &Shard| shard.assignment().map(|owner| owner.since_ms);
-    let shards = plan.state.shards().filter(|(id, _, shard)| may_move(plan, id, shard, &to.node));
+    let shards = plan.state.shards().filter(|(id, task, shard)| {
+        plan.supports(&to.node, task.spec()) && may_move(plan, id, shard, &to.node)
+    });
     let first = shards
         .filter_map(|(id, _, shard)| Some((Reverse(load_at(shard)?), since(shard), id)))
         .min()?;

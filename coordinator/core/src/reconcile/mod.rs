@@ -17,6 +17,7 @@ use tidewire_shared::{Epoch, NodeName, ShardId, TaskId, TaskSpec};
 
 pub(crate) use self::balance::STABLE_INTERVAL_MS;
 use self::plan::Plan;
+pub(crate) use self::work::due_work;
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::generation::Generation;
 use crate::observed::{Now, Observed, WorkKind};

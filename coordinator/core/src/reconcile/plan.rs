@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::{NodeName, ShardId, TaskSpec};
 
 use super::{Action, Directive};
 use crate::command::{Command, CommandKind};
@@ -86,9 +86,14 @@ impl<'r> Plan<'r> {
         true
     }
 
-    /// Returns whether a node currently accepts shards.
-    pub(super) fn accepts_shards(&self, node: &NodeName) -> bool {
-        self.candidates.iter().any(|candidate| candidate.node == *node)
+    /// Returns whether a node is known to support everything that a spec uses.
+    pub(super) fn supports(&self, node: &NodeName, spec: &TaskSpec) -> bool {
+        self.observed.supports(node, self.state.newest_feature(spec))
+    }
+
+    /// Returns whether a node currently accepts shards with this spec.
+    pub(super) fn accepts(&self, node: &NodeName, spec: &TaskSpec) -> bool {
+        self.supports(node, spec) && self.candidates.iter().any(|candidate| candidate.node == *node)
     }
 
     /// Returns the nodes that accept shards, with their planned load.
@@ -102,22 +107,24 @@ impl<'r> Plan<'r> {
     /// A node in [`Self::avoided`] is chosen only if the cluster has no other node or a user
     /// requested it.
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
+        let spec = self.state.task(&id.task)?.spec();
+        let capable = || self.candidates.iter().filter(|it| self.supports(&it.node, spec));
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
         let prepared = prepared.filter(|node| !avoided.contains(*node));
         let first = [shard.move_target(), prepared]
             .into_iter()
             .flatten()
-            .find_map(|node| self.candidates.iter().find(|candidate| candidate.node == *node));
+            .find_map(|node| capable().find(|candidate| candidate.node == *node));
         if let Some(ready) = first {
             return Some(ready.clone());
         }
         let fallback = || {
             let anywhere = BTreeSet::new();
-            let no_other = !self.has_untried_node(avoided);
-            no_other.then(|| choose(&self.candidates, id, &anywhere)).flatten()
+            let no_other = !self.has_untried_node(spec, avoided);
+            no_other.then(|| choose(capable(), id, &anywhere)).flatten()
         };
-        choose(&self.candidates, id, avoided).or_else(fallback).cloned()
+        choose(capable(), id, avoided).or_else(fallback).cloned()
     }
 
     /// Returns the nodes on which the shard crashed or that are missing a resource required by its
@@ -131,11 +138,13 @@ impl<'r> Plan<'r> {
             .collect()
     }
 
-    /// Returns whether a node outside `tried` accepts shards or may soon do so again.
-    pub(super) fn has_untried_node(&self, tried: &BTreeSet<NodeName>) -> bool {
+    /// Returns whether a node outside `tried` accepts shards with this spec, or may soon do so.
+    pub(super) fn has_untried_node(&self, spec: &TaskSpec, tried: &BTreeSet<NodeName>) -> bool {
         self.state.nodes().any(|node| {
             !tried.contains(node.name())
                 && !node.is_draining()
+                && (self.observed.session(node.name()).is_none()
+                    || self.supports(node.name(), spec))
                 && self.liveness(node.name()) != NodeLiveness::Gone
         })
     }
@@ -147,6 +156,7 @@ impl<'r> Plan<'r> {
     /// best node.
     pub(super) fn worker(
         &self,
+        spec: &TaskSpec,
         failed: &BTreeSet<NodeName>,
         skip: usize,
     ) -> Option<(NodeName, u64)> {
@@ -156,6 +166,7 @@ impl<'r> Plan<'r> {
             .filter(|node| {
                 self.liveness(node.name()) == NodeLiveness::Live
                     && self.is_reachable(node.name(), node.instance())
+                    && self.supports(node.name(), spec)
             })
             .collect();
         live.sort_by_cached_key(|node| {

@@ -8,7 +8,7 @@
 //! | node is missing a secret | move the shard |
 //! | owner is draining | prepare the next owner, then revoke |
 //! | spec changed | reassign to the same owner under the next epoch |
-//! | task must not run | revoke |
+//! | task must not run, or uses a feature that the owner does not support | revoke |
 //! | shard count changed | revoke; reshard once all shards are released |
 //! | revoked and stopped | assign or release |
 
@@ -73,7 +73,7 @@ impl OwnedShard<'_> {
         }
         let report = plan.observed.owner_report(&self.id, self.shard);
         match report {
-            _ if !wanted => self.revoke(plan),
+            _ if !wanted || !plan.supports(&self.owner.node, self.task.spec()) => self.revoke(plan),
             _ if self.owner.given == SpecRevisions::default() => self.reassign_to_owner(plan),
             Some(report) if report.phase == ShardPhase::Failed => self.handle_failure(plan, report),
             _ if self.hand_over(plan) => {}
@@ -157,7 +157,7 @@ impl OwnedShard<'_> {
         });
         let mut tried = plan.avoided(&self.id, self.shard);
         tried.insert(self.owner.node.clone());
-        let last_node = !plan.has_untried_node(&tried);
+        let last_node = !plan.has_untried_node(self.task.spec(), &tried);
         let recorded = is_crash(&fault) && self.shard.crashed_on().contains(&self.owner.node);
         if (recorded || is_missing_resource(&fault)) && !last_node {
             if plan.choose_node(&self.id, self.shard).is_some() {
@@ -181,7 +181,8 @@ impl OwnedShard<'_> {
     /// by an operator keeps running it.
     fn hand_over(&self, plan: &mut Plan<'_>) -> bool {
         let drain = plan.state.node(&self.owner.node).and_then(|node| node.drain());
-        let wanted = self.shard.move_target().is_some_and(|node| plan.accepts_shards(node));
+        let wanted =
+            self.shard.move_target().is_some_and(|node| plan.accepts(node, self.task.spec()));
         let Some(cause) = drain.or(if wanted { Some(DrainCause::Asked) } else { None }) else {
             return false;
         };

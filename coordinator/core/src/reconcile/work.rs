@@ -5,8 +5,10 @@
 //! that a start or removal cannot wait forever. Leftovers are retried indefinitely with exponential
 //! backoff.
 
+use std::sync::Arc;
+
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Fault};
+use tidewire_shared::{Desired, Fault, TaskSpec};
 
 use super::Action;
 use super::plan::Plan;
@@ -27,28 +29,34 @@ const SWEEP_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
     for task in plan.tasks() {
-        if task.unchecked_draft().is_some() {
-            order(plan, task, WorkKind::Revision);
-        }
-        if task.shards().any(|(_, shard)| shard.assignment().is_some()) {
-            continue;
-        }
-        match task.desired() {
-            Desired::Running if task.precheck_state() == PrecheckState::Wanted => {
-                order(plan, task, WorkKind::Precheck);
+        for (kind, spec) in due_work(task) {
+            match kind {
+                WorkKind::CleanUp if !task.has_run() => remove(plan, task, Vec::new()),
+                _ => order(plan, task, kind, spec),
             }
-            Desired::Deleted if !task.has_run() => remove(plan, task, Vec::new()),
-            Desired::Deleted => order(plan, task, WorkKind::CleanUp),
-            Desired::Stopped | Desired::Running | Desired::Paused | Desired::Terminated => {}
         }
     }
     sweep(plan);
 }
 
+/// Returns the work that a task is waiting for, each with the spec that a node needs for it.
+pub(crate) fn due_work(task: &Task) -> impl Iterator<Item = (WorkKind, &Arc<TaskSpec>)> {
+    let revision = task.unchecked_draft().map(|draft| (WorkKind::Revision, &draft.document.spec));
+    let step = match task.desired() {
+        _ if task.shards().any(|(_, shard)| shard.assignment().is_some()) => None,
+        Desired::Running if task.precheck_state() == PrecheckState::Wanted => {
+            Some(WorkKind::Precheck)
+        }
+        Desired::Deleted => Some(WorkKind::CleanUp),
+        Desired::Stopped | Desired::Running | Desired::Paused | Desired::Terminated => None,
+    };
+    revision.into_iter().chain(step.map(|kind| (kind, task.spec())))
+}
+
 /// Retries dropping the leftovers of each removed task, with backoff, on any live node.
 fn sweep(plan: &mut Plan<'_>) {
     let no_attempts = WorkAttempts::default();
-    for (id, _) in plan.state.leftovers() {
+    for (id, leftovers) in plan.state.leftovers() {
         let attempts =
             plan.observed.work.get(&(id.clone(), WorkKind::Sweep)).unwrap_or(&no_attempts);
         let (first_ms, longest_ms) = SWEEP_BACKOFF_MS;
@@ -59,14 +67,16 @@ fn sweep(plan: &mut Plan<'_>) {
             continue;
         }
         let turn = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
-        if let Some((node, instance)) = plan.worker(&attempts.failed_on, turn) {
+        if let Some((node, instance)) =
+            plan.worker(&leftovers.document.spec, &attempts.failed_on, turn)
+        {
             let (kind, task) = (WorkKind::Sweep, id.clone());
             plan.push(Action::Order { kind, draft: 0, task, node, instance });
         }
     }
 }
 
-fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind) {
+fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
     let no_attempts = WorkAttempts::default();
     let attempts = plan.observed.work.get(&(task.id().clone(), kind)).unwrap_or(&no_attempts);
     if is_in_progress(plan, attempts) {
@@ -77,7 +87,7 @@ fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind) {
         // trying all of them.
         let missing_resource = is_missing_resource(fault);
         let gives_up = match missing_resource {
-            true => !plan.has_untried_node(&attempts.missing_resource),
+            true => !plan.has_untried_node(spec, &attempts.missing_resource),
             false => attempts.failures >= MAX_ATTEMPTS,
         };
         if gives_up {
@@ -91,7 +101,7 @@ fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind) {
     }
     let failures = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
     let skip = failures.saturating_sub(attempts.failed_on.len());
-    let Some((node, instance)) = plan.worker(&attempts.failed_on, skip) else { return };
+    let Some((node, instance)) = plan.worker(spec, &attempts.failed_on, skip) else { return };
     let draft = task.unchecked_draft().map_or(0, |draft| draft.revision);
     plan.push(Action::Order { kind, draft, task: task.id().clone(), node, instance });
 }

@@ -10,6 +10,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptes
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use tidewire_coordinator_core::alert::{ResolveReason, TransitionKind};
+use tidewire_coordinator_core::stored::StateV7;
 use tidewire_coordinator_core::{
     AlertTransition, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, DrainCause,
     NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,
@@ -432,6 +433,22 @@ proptest! {
         prop_assert_eq!(&again[1..], &outcomes[..]);
         prop_assert_eq!(&live, &replayed);
         prop_assert_eq!(bincode_round_trip(&live), replayed);
+    }
+
+    #[test]
+    fn previous_format_holds_the_whole_state_until_the_version_rises(
+        commands in vec(command(), 1..200),
+    ) {
+        let mut state = run(&[], |_, _, _, _| {});
+        for (command, _) in &commands {
+            let raises = matches!(command.kind, CommandKind::RaiseClusterVersion { .. });
+            if !raises && state.check_version(&command.kind).is_ok() {
+                let command = align(&state, command);
+                drop(apply(&mut state, &command));
+            }
+        }
+        let stored = bincode_round_trip(&StateV7::from(state.clone()));
+        prop_assert_eq!(ClusterState::from(stored), state);
     }
 
     #[test]

@@ -30,7 +30,7 @@ fn shop_db(password: &str) -> Connection {
     }
 }
 
-fn kafka(name: &str) -> Connection {
+pub(crate) fn kafka(name: &str) -> Connection {
     Connection {
         name: name.parse().expect("a name"),
         display_name: String::new(),

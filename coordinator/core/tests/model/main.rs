@@ -13,3 +13,4 @@ mod sample;
 mod scenarios;
 mod secrets;
 mod simulation;
+mod upgrade;

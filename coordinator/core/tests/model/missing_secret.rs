@@ -21,16 +21,16 @@ fn started(nodes: u8, first: u8, tasks: u64) -> Cluster {
     cluster
 }
 
-fn start(cluster: &mut Cluster, task: u64) {
+pub(crate) fn start(cluster: &mut Cluster, task: u64) {
     cluster.propose(CommandKind::SetDesired { task: cluster.task(task), wish: TaskAction::Start });
 }
 
-fn phase(cluster: &Cluster, task: u64) -> Phase {
+pub(crate) fn phase(cluster: &Cluster, task: u64) -> Phase {
     let task = cluster.state.task(&cluster.task(task)).expect("the task");
     phase_of(task, &cluster.observed)
 }
 
-fn owner(cluster: &Cluster, task: u64) -> Option<NodeName> {
+pub(crate) fn owner(cluster: &Cluster, task: u64) -> Option<NodeName> {
     let shard = ShardId { task: cluster.task(task), index: 0 };
     cluster.state.shard(&shard)?.assignment().map(|owner| owner.node.clone())
 }

@@ -13,7 +13,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TaskId, TaskSpec, version};
 
 use crate::sample;
 
@@ -22,6 +22,7 @@ const STEP_MS: u64 = 100;
 /// A model of a node process.
 pub(crate) struct Process {
     pub(crate) instance: u64,
+    pub(crate) supported_version: u32,
     pub(crate) frozen: bool,
     pub(crate) connected: bool,
     pub(crate) leaving: bool,
@@ -159,6 +160,7 @@ impl Cluster {
         self.instances += 1;
         let process = Process {
             instance: self.instances,
+            supported_version: version::NEWEST,
             frozen: false,
             connected: false,
             leaving: false,
@@ -252,6 +254,14 @@ impl Cluster {
             Action::Send(node, directive) => {
                 let process = self.processes.get_mut(&node).expect("the node exists");
                 assert!(process.connected, "{node} has no session for {directive}");
+                if let Directive::Assign { spec, .. } | Directive::Prepare { spec, .. } = &directive
+                {
+                    let required = spec.newest_feature().map_or(0, |feature| feature.version);
+                    assert!(
+                        required <= process.supported_version,
+                        "{node} is too old to {directive}"
+                    );
+                }
                 process.inbox.push(directive);
             }
             Action::Order { task, kind, node, instance, .. } => {
@@ -322,8 +332,13 @@ impl Cluster {
                 pid: 1,
             },
         });
-        self.observed.session_opened(name.clone(), instance, self.now.mono_ms);
         let process = self.processes.get_mut(name).expect("it connects");
+        self.observed.session_opened(
+            name.clone(),
+            instance,
+            process.supported_version,
+            self.now.mono_ms,
+        );
         (process.connected, process.last_heartbeat_ms) = (true, self.now.mono_ms);
     }
 

@@ -1,11 +1,14 @@
-//! Probes the other coordinators to find out which are down. Works without a leader.
+//! Probes the other coordinators to find out which are down and which cluster versions they
+//! support. Works without a leader.
 
 use std::fmt;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tidewire_coordinator_core::{Rejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
+use tidewire_shared::version;
 use tonic::Code;
 
 use super::{GroupStatus, Handle, MemberStatus};
@@ -35,7 +38,7 @@ impl fmt::Display for Reachability {
         if !self.down.is_empty() {
             write!(f, "; down: {}", self.down.join(", "))?;
         }
-        Ok(())
+        Ok(found.supported_version.max(version::OLDEST))
     }
 }
 
@@ -59,22 +62,54 @@ impl Handle {
     pub(crate) async fn probed_status(&self) -> GroupStatus {
         let mut status = self.status();
         let probes = status.members.iter_mut().map(|member| async move {
-            member.healthy = member.healthy && self.probe(member).await.is_ok();
+            if member.healthy {
+                member.supported_version = self.probe(member).await.ok();
+                member.healthy = member.supported_version.is_some();
+            }
         });
         join_all(probes).await;
         status
     }
 
-    /// Checks that the process at the member's address is that member, and returns the cause if not.
-    async fn probe(&self, member: &MemberStatus) -> Result<(), String> {
+    /// Returns the cluster version that finalizes an upgrade to this release.
+    ///
+    /// # Errors
+    /// `Refused`, with their names, if any voters or learners are older or do not answer.
+    pub(crate) async fn upgrade_target(&self) -> Result<u32, Rejection> {
+        if self.state().cluster_version() >= version::NEWEST {
+            return Ok(version::NEWEST);
+        }
+        let probes = self.status().members.into_iter().map(|member| async move {
+            let name = &member.name;
+            match self.probe(&member).await {
+                Ok(version::NEWEST..) => None,
+                Ok(older) => Some(format!("coordinator {name} supports only version {older}")),
+                Err(cause) => {
+                    Some(format!("the version of coordinator {name} is unknown ({cause})"))
+                }
+            }
+        });
+        let obstacles: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+        if obstacles.is_empty() {
+            return Ok(version::NEWEST);
+        }
+        let message =
+            format!("cannot raise the version to {}: {}", version::NEWEST, obstacles.join("; "));
+        Err(Rejection::new(RejectionCode::Refused, "cluster", message)
+            .with_remedy("start these coordinators with the new release, then retry"))
+    }
+
+    /// Checks that the process at the member's address is that member. Returns the newest cluster
+    /// version that it supports, or the cause of the failure.
+    async fn probe(&self, member: &MemberStatus) -> Result<u32, String> {
         if member.id == self.identity.id {
-            return Ok(());
+            return Ok(version::NEWEST);
         }
         let result = tokio::time::timeout(PROBE_TIMEOUT, self.verify_identity(member)).await;
         result.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
 
-    async fn verify_identity(&self, member: &MemberStatus) -> Result<(), String> {
+    async fn verify_identity(&self, member: &MemberStatus) -> Result<u32, String> {
         let channel = channel(&member.address).map_err(|error| error.to_string())?;
         let found = match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
             Ok(response) => response.into_inner(),
@@ -82,7 +117,7 @@ impl Handle {
             Err(status) if status.code() == Code::Unimplemented => {
                 return is_up(&member.address)
                     .await
-                    .then_some(())
+                    .then_some(version::OLDEST)
                     .ok_or_else(|| "starting".to_owned());
             }
             Err(status) => {
@@ -96,6 +131,6 @@ impl Handle {
         if found.member_id != member.id {
             return Err("the address belongs to another member".to_owned());
         }
-        Ok(())
+        Ok(found.supported_version.max(version::OLDEST))
     }
 }

@@ -19,18 +19,19 @@ use crate::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, Vote};
 const FOLLOWER: u64 = 2;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A snapshot whose cluster version equals its last log index.
+/// A snapshot whose state records its last log index, as the time of the bootstrap.
 fn snapshot(index: u32) -> StoredSnapshot {
     let mut state = ClusterState::default();
-    for kind in [
-        CommandKind::Bootstrap { cluster: "c1".parse().expect("cluster ID") },
-        CommandKind::RaiseClusterVersion { version: index },
-    ] {
-        apply(&mut state, &Command::internal(0, kind)).expect("applied");
-    }
+    let cluster = "c1".parse().expect("cluster ID");
+    apply(&mut state, &Command::internal(index.into(), CommandKind::Bootstrap { cluster }))
+        .expect("applied");
     let last_log_id = Some(entry(index.into()).log_id);
     let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
     StoredSnapshot { meta, bytes: codec::encode_state(&state).expect("encode") }
+}
+
+fn index_of(state: &ClusterState) -> u64 {
+    state.audit().next().expect("the bootstrap").at_ms.cast_unsigned()
 }
 
 fn received(StoredSnapshot { meta, bytes }: StoredSnapshot) -> Snapshot {
@@ -90,7 +91,7 @@ async fn crash_before_the_snapshot_is_durable_keeps_the_log() {
     let crashed = crash(&directory);
     assert!(log_indexes(&crashed).await.is_empty());
     let restarted = start(crashed.path(), FOLLOWER).await.expect("restart");
-    assert_eq!(restarted.state().cluster_version(), 20);
+    assert_eq!(index_of(&restarted.state()), 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +105,7 @@ async fn crash_between_snapshot_and_purge_completes_the_purge() {
         open_snapshots(&directory).save(snapshot(20)).await.expect("write");
 
         let follower = start(directory.path(), FOLLOWER).await.expect("start");
-        assert_eq!(follower.state().cluster_version(), 20);
+        assert_eq!(index_of(&follower.state()), 20);
         follower.shut_down().await;
         let log = open_log(&directory).get_log_state().await.expect("log state");
         assert_eq!(log.last_purged_log_id, Some(entry(20).log_id), "term {term}");
@@ -143,8 +144,8 @@ async fn snapshot_meta_and_state_are_read_atomically() {
     });
     while !writes.is_finished() {
         let Some(read) = store.newest().expect("read") else { continue };
-        let version = codec::decode_state(&read.bytes).expect("decode").cluster_version();
-        assert_eq!(read.meta.last_log_id, Some(entry(version.into()).log_id));
+        let index = index_of(&codec::decode_state(&read.bytes).expect("decode"));
+        assert_eq!(read.meta.last_log_id, Some(entry(index).log_id));
     }
     writes.await.expect("writer");
 }

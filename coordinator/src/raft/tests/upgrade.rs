@@ -1,0 +1,77 @@
+//! Tests the version gate on a Raft member: what it proposes, whom it admits and what it opens.
+
+use openraft::EntryPayload;
+use openraft::storage::RaftLogStorageExt;
+use tempfile::TempDir;
+use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
+use tidewire_shared::version::{NEWEST, OLDEST};
+use tokio::net::TcpListener;
+
+use super::{entry, start};
+use crate::raft::log_store::LogStore;
+use crate::raft::snapshot::{SnapshotStore, StoredSnapshot};
+use crate::raft::start::Stores;
+use crate::raft::types::{Entry, Proposal, SnapshotMeta};
+use crate::raft::{Handle, Member, codec};
+
+fn raise(version: u32) -> Command {
+    Command::internal(0, CommandKind::RaiseClusterVersion { version })
+}
+
+/// Starts the only member of a cluster at version 1.
+async fn leader(directory: &TempDir) -> Handle {
+    let leader = start(directory.path(), 1).await.expect("start");
+    leader.raft.wait(None).current_leader(1, "election").await.expect("election");
+    let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
+    leader.propose(Command::internal(0, bootstrap)).await.expect("bootstrap");
+    leader
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gated_command_is_proposed_only_after_the_version_rises() {
+    let directory = TempDir::new().expect("directory");
+    let leader = leader(&directory).await;
+    let json = r#"{"name": "bus", "endpoint": {"kafka": {"brokers": ["k:1"],
+        "security": {"protocol": "ssl", "skipHostnameVerification": true}}}}"#;
+    let connection = serde_json::from_str(json).expect("a connection");
+    let gated = Command::internal(0, CommandKind::ApplyConnection { connection });
+    let refused = leader.propose(gated.clone()).await.expect_err("version 1").to_string();
+    assert!(refused.contains("skipHostnameVerification requires cluster version 2"), "{refused}");
+    leader.propose(raise(leader.upgrade_target().await.expect("ready"))).await.expect("raise");
+    leader.propose(gated).await.expect("version 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_learner_prevents_finalization() {
+    let directory = TempDir::new().expect("directory");
+    let leader = leader(&directory).await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let address = silent.local_addr().expect("address").to_string();
+    let id = leader.admit(Member { name: "c2".to_owned(), address }, OLDEST).await.expect("admit");
+    leader.raft.wait(None).applied_index_at_least(Some(id + 1), "learner").await.expect("learner");
+    let refused = leader.upgrade_target().await.expect_err("c2 does not answer");
+    assert!(refused.message.contains("coordinator c2 is unknown"), "{refused}");
+    let members = leader.probed_status().await.members;
+    assert!(members.iter().map(|member| member.supported_version).eq([Some(NEWEST), None]));
+}
+
+#[tokio::test]
+async fn directory_finalized_by_a_later_release_is_refused_but_not_called_damaged() {
+    let [in_log, in_snapshot] = [(); 2].map(|()| TempDir::new().expect("directory"));
+    {
+        let payload = EntryPayload::Normal(Proposal::Command(Box::new(raise(NEWEST + 1))));
+        let mut log = LogStore::open(&in_log.path().join("log.redb")).expect("open");
+        log.blocking_append([Entry { payload, ..entry(0) }]).await.expect("append");
+
+        let mut state = ClusterState::default();
+        apply(&mut state, &raise(NEWEST + 1)).expect("raise");
+        let bytes = codec::encode_state(&state).expect("encode");
+        let (store, _) = SnapshotStore::open(&in_snapshot.path().join("state.redb")).expect("open");
+        store.save(StoredSnapshot { meta: SnapshotMeta::default(), bytes }).await.expect("save");
+    }
+    for directory in [in_log, in_snapshot] {
+        let fault = Stores::open(directory.path()).expect_err("a later format");
+        assert!(fault.message.starts_with("written in format"), "{fault:?}");
+        assert!(fault.remedy.contains("cannot be rolled back"), "{fault:?}");
+    }
+}
