@@ -176,9 +176,9 @@ fn serve(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| Fault::new(FaultKind::Internal, "reflection", error))?;
-    let raft = RaftServiceServer::new(raft::Service::new(context.clone()))
+    let raft = RaftServiceServer::new(raft::Service(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let node = NodeServiceServer::new(node::Service::new(context.clone()))
+    let node = NodeServiceServer::new(node::Service(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let admin = AdminServiceServer::new(admin::Service::new(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -28,15 +28,7 @@ type ToClient<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>
 
 /// The `NodeService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service {
-    context: ApiContext,
-}
-
-impl Service {
-    pub(crate) fn new(context: ApiContext) -> Self {
-        Self { context }
-    }
-}
+pub(crate) struct Service(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl NodeService for Service {
@@ -47,7 +39,7 @@ impl NodeService for Service {
         &self,
         request: Request<Streaming<FromNode>>,
     ) -> Result<Response<ToClient<ToNode>>, Status> {
-        let leader = require_leader(self.context.leader()?)?;
+        let leader = require_leader(self.0.leader()?)?;
         let supported = supported_version(request.metadata());
         let mut messages = request.into_inner();
         let register = match first_message(&mut messages).await?.message {
@@ -71,7 +63,7 @@ impl NodeService for Service {
         &self,
         request: Request<Streaming<WorkDone>>,
     ) -> Result<Response<ToClient<WorkOrder>>, Status> {
-        let leader = require_leader(self.context.leader()?)?;
+        let leader = require_leader(self.0.leader()?)?;
         let mut messages = request.into_inner();
         let hello = first_message(&mut messages).await?;
         let node: NodeName = parsed("node", &hello.node)?;
@@ -104,7 +96,7 @@ impl NodeService for Service {
         &self,
         request: Request<ConfirmOwnershipRequest>,
     ) -> Result<Response<ConfirmOwnershipResponse>, Status> {
-        let leader = self.context.leader()?;
+        let leader = self.0.leader()?;
         let query = OwnershipQuery::try_from(request.into_inner())?;
         Ok(Response::new(query.evaluate(&leader).await?))
     }

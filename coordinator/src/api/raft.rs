@@ -15,15 +15,9 @@ use crate::raft::{Addressed, Handle, JoinError, Member};
 
 /// The `RaftService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service {
-    context: ApiContext,
-}
+pub(crate) struct Service(pub(crate) ApiContext);
 
 impl Service {
-    pub(crate) fn new(context: ApiContext) -> Self {
-        Self { context }
-    }
-
     /// Decodes an envelope and checks that it is addressed to this member of this cluster.
     fn decode<T: DeserializeOwned>(
         &self,
@@ -31,11 +25,11 @@ impl Service {
     ) -> Result<(Handle, T), Status> {
         let decoded = codec::decode::<Addressed<T>>(&request.into_inner().body);
         if let (StartupState::Unjoined(contacted_by), Ok(addressed)) =
-            (self.context.startup_state(), &decoded)
+            (self.0.startup_state(), &decoded)
         {
             contacted_by.get_or_init(|| addressed.cluster.clone());
         }
-        let handle = self.context.leader()?.handle().clone();
+        let handle = self.0.leader()?.handle().clone();
         let addressed = decoded.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let me = handle.identity();
         if addressed.cluster != me.cluster || addressed.to != me.id {
@@ -81,7 +75,7 @@ impl RaftService for Service {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let leader = match self.context.startup_state() {
+        let leader = match self.0.startup_state() {
             StartupState::Member(leader) => leader,
             StartupState::Unjoined(_) => {
                 let mut status = error::not_found("cluster", "bootstrap one coordinator first");

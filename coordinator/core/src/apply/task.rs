@@ -120,19 +120,7 @@ pub(super) fn set_desired(
 /// Names a phase for a rejection message. The replicated state does not distinguish the phases of a
 /// running task.
 fn phase_name(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Initializing => "running",
-        Phase::NotStarted
-        | Phase::Prechecking
-        | Phase::PrecheckFailed
-        | Phase::Ready
-        | Phase::Synchronizing
-        | Phase::Retrying
-        | Phase::Paused
-        | Phase::Modifying
-        | Phase::Failed
-        | Phase::Terminated => phase.as_str(),
-    }
+    if phase == Phase::Initializing { "running" } else { phase.as_str() }
 }
 
 pub(super) fn refused(
