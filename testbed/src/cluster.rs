@@ -249,7 +249,15 @@ impl Cluster {
     /// # Errors
     /// Fails if the binary cannot be started. A nonzero exit code is returned in the output.
     pub fn cli(&self, arguments: &[&str]) -> Result<CliOutput> {
-        let output = Command::new(&self.binary)
+        self.cli_with(&self.binary, arguments)
+    }
+
+    /// Like [`Cluster::cli`], but runs another binary than the one that started the cluster.
+    ///
+    /// # Errors
+    /// As [`Cluster::cli`].
+    pub fn cli_with(&self, binary: &Path, arguments: &[&str]) -> Result<CliOutput> {
+        let output = Command::new(binary)
             .args(arguments)
             .env("TIDEWIRE_ENDPOINT", self.endpoints.join(","))
             .envs(self.env.iter().cloned())
@@ -383,6 +391,17 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Cluster::restart`], but the member runs `binary` from now on.
+    ///
+    /// # Errors
+    /// As [`Cluster::restart`].
+    pub fn restart_with(&mut self, name: &str, binary: &Path) -> Result<()> {
+        if let Some(launch) = self.launches.iter_mut().find(|launch| launch.name == name) {
+            launch.program = fs::canonicalize(binary)?;
+        }
+        self.restart(name)
     }
 
     /// Leaves the cluster running, and returns the PID of `tidewire dev` and the cluster's

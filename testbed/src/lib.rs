@@ -3,6 +3,7 @@
 //! * [`authority`]: server and client certificates.
 //! * [`servers`]: real PostgreSQL, Kafka and mail servers, downloaded once and run as processes.
 //! * [`cluster`]: a local Tidewire cluster and its CLI.
+//! * [`previous_release`]: the binary that upgrade tests start from.
 //! * [`corpus`]: sample values of every PostgreSQL type.
 //! * [`workload`], [`variety`]: seeded, reproducible PostgreSQL workloads.
 //! * [`reader`], [`dts_reader`], [`format_reader`]: independent Kafka consumers and decoders.
@@ -25,6 +26,7 @@ pub mod format_reader;
 pub mod live;
 pub mod oracle;
 pub mod postgres_proxy;
+pub mod previous_release;
 pub mod process;
 pub mod proxy;
 pub mod reader;

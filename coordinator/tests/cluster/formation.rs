@@ -6,6 +6,9 @@ use futures::StreamExt;
 use tidewire_coordinator::Config;
 use tidewire_proto::admin::v1::{ListTasksRequest, NodeRequest};
 use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::raft::v1::JoinRequest;
+use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
+use tidewire_shared::version;
 
 use crate::group::{Group, eventually, free_address};
 
@@ -18,6 +21,7 @@ async fn concurrent_peers_form_one_cluster() {
         let status = group.status(&name).await.expect("status");
         assert_eq!(status.leader, leader);
         assert_eq!(status.members.len(), 3);
+        assert_eq!(status.cluster_version, Some(version::NEWEST));
         clusters.insert(status.cluster_id);
     }
     assert_eq!(clusters.len(), 1);
@@ -58,6 +62,18 @@ async fn duplicate_coordinator_name_is_rejected() {
     assert!(fault.message.contains("running at"), "{fault:?}");
     assert!(!fault.remedy.is_empty());
     group.stop("c1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn coordinator_that_reports_no_version_cannot_join_a_new_cluster() {
+    let group = Group::start(1);
+    group.settled(1).await;
+    let url = format!("http://{}", group.address("c1"));
+    let mut client = RaftServiceClient::connect(url).await.expect("connect");
+    let join = JoinRequest { name: "c2".to_owned(), address: free_address() };
+    let refused = client.join(join).await.expect_err("too old");
+    assert!(refused.message().contains("too old for cluster version"), "{refused}");
+    assert_eq!(group.status("c1").await.expect("status").members.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
