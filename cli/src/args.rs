@@ -1,16 +1,24 @@
 //! Command-line arguments of `tidewire`.
 
 pub(crate) mod alert;
+pub(crate) mod apply;
 pub(crate) mod connection;
+pub(crate) mod goal;
+#[cfg(test)]
+mod reference;
 pub(crate) mod rewind;
 pub(crate) mod secret;
 pub(crate) mod server;
 pub(crate) mod task;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use tidewire_shared::{NodeName, Period, TaskName};
+
+use crate::output::Format;
 
 /// Replicate PostgreSQL changes and Kafka topics into Kafka, exactly once, on a cluster.
 #[derive(Debug, Parser)]
@@ -45,14 +53,11 @@ impl Args {
 
 const EXAMPLE: &str = "Example: start a local cluster and run a task
   tidewire dev &
-  tidewire task apply -f \
-     orders.yaml --start --wait
+  tidewire apply -f orders.yaml --start --wait
   tidewire task get orders
 
-Exit codes: 0 success, 1 failed, 2 \
-     invalid usage or document, 3 not found,
-4 refused in this state, 5 precheck failed, 6 \
-     unreachable or the outcome is unknown, 7 not allowed";
+Exit codes: 0 success, 1 failed, 2 invalid usage or document, 3 not found,
+4 refused in this state, 5 precheck failed, 6 unreachable or the outcome is unknown, 7 not allowed";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -77,18 +82,37 @@ pub(crate) enum Command {
     #[command(after_help = "Example:
   tidewire dev --coordinators 3 --nodes 2 --port 7400")]
     Dev(server::DevArgs),
+    /// Create or update connections, channels and tasks from documents, in dependency order.
+    #[command(after_help = "Examples:
+  tidewire apply -f examples/shop --dry-run
+  tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
+    Apply(apply::ApplyArgs),
+    /// Print the JSON Schema of documents, for editors and linters.
+    #[command(after_help = "Example:
+  tidewire schema > tidewire.schema.json")]
+    Schema {
+        /// Describe only this kind of document.
+        #[arg(value_parser = PossibleValuesParser::new(tidewire_document::KINDS))]
+        kind: Option<String>,
+    },
     /// Create, run and monitor tasks.
-    Task(task::TaskArgs),
+    #[command(subcommand)]
+    Task(task::TaskCommand),
     /// Register, test and browse named connections to PostgreSQL and Kafka.
-    Connection(connection::ConnectionArgs),
+    #[command(subcommand)]
+    Connection(connection::ConnectionCommand),
     /// Register and test alert channels, and show sent alerts.
-    Alert(alert::AlertArgs),
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Manage stored secrets, which documents reference by name.
-    Secret(secret::SecretArgs),
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
     /// List and drain nodes.
-    Nodes(NodesArgs),
+    #[command(subcommand)]
+    Nodes(NodesCommand),
     /// Inspect the cluster.
-    Cluster(ClusterArgs),
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Show the audit log: changes, rejected requests and task failures.
     #[command(after_help = "Examples:
   tidewire audit
@@ -96,7 +120,8 @@ pub(crate) enum Command {
   tidewire audit task --last 20 -o json")]
     Audit(AuditArgs),
     /// Read task positions directly from the target Kafka cluster, even without coordinators.
-    Positions(PositionsArgs),
+    #[command(subcommand)]
+    Positions(PositionsCommand),
     /// Print a shell completion script.
     #[command(after_help = "Example:
   tidewire completion bash > /etc/bash_completion.d/tidewire")]
@@ -111,15 +136,6 @@ impl Command {
     pub(crate) fn is_server(&self) -> bool {
         matches!(self, Self::Coordinator(_) | Self::Node(_) | Self::Dev(_))
     }
-}
-
-/// Output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    Table,
-    Json,
-    Yaml,
-    Wide,
 }
 
 /// Options shared by all commands that contact the coordinators.
@@ -140,15 +156,13 @@ pub(crate) struct Common {
     pub(crate) output: Format,
     /// Total time limit including retries, such as `30s`; the default depends on the command.
     #[arg(long, global = true, value_name = "DURATION")]
-    pub(crate) timeout: Option<Period>,
+    timeout: Option<Period>,
 }
 
-#[derive(Debug, ClapArgs)]
-pub(crate) struct NodesArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: NodesCommand,
+impl Common {
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        self.timeout.map(Period::duration)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -180,14 +194,6 @@ pub(crate) enum NodesCommand {
     },
 }
 
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ClusterArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: ClusterCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show coordinators, nodes and tasks.
@@ -204,14 +210,6 @@ pub(crate) struct AuditArgs {
     /// Show only the N most recent entries.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) last: usize,
-    #[command(flatten)]
-    pub(crate) common: Common,
-}
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct PositionsArgs {
-    #[command(subcommand)]
-    pub(crate) command: PositionsCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -235,15 +233,13 @@ pub(crate) struct ShowArgs {
     /// Task document from which to read the task name and the target.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    #[command(flatten)]
-    pub(crate) common: Common,
 }
 
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory, Parser};
 
-    use super::{Args, Command, Format};
+    use super::{Args, Format};
 
     #[test]
     fn clap_definition_is_valid() {
@@ -260,11 +256,7 @@ mod tests {
         for argv in orders {
             let args = Args::parse_from(argv);
             assert_eq!(args.format(), Format::Json);
-            let Command::Task(task) = args.command else { panic!("a task command") };
-            assert_eq!(
-                (task.common.endpoint, task.common.output),
-                (vec!["http://a:1".to_owned()], Format::Json)
-            );
+            assert_eq!(args.common.endpoint, ["http://a:1"]);
         }
     }
 

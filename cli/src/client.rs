@@ -6,7 +6,7 @@
 mod probe;
 
 use std::error::Error;
-use std::future::Future;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
@@ -19,7 +19,6 @@ use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Request, Response, Status};
 
-use crate::args::Common;
 use crate::failure::{Exit, Failure};
 
 /// Timeout for connecting to one coordinator.
@@ -31,37 +30,42 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Default of `--timeout` for most commands.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The generated client. Its methods select the RPC in [`Client::call`].
+pub(crate) type Admin = AdminServiceClient<Channel>;
+
 /// A client for the configured coordinator endpoints.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Client {
     /// Each endpoint with its channel.
     coordinators: Vec<(String, Channel)>,
     /// Determined by the first call.
-    routing: OnceCell<probe::Routing>,
+    routing: Rc<OnceCell<probe::Routing>>,
     names: String,
     timeout: Duration,
+    /// Whether the user chose `timeout`.
+    pub(crate) timeout_is_explicit: bool,
     /// Caller identity, sent with every call and recorded in the history of changed objects.
     caller: Option<AsciiMetadataValue>,
 }
 
 impl Client {
-    /// Creates a client for `common.endpoint`. Each call times out after `common.timeout`, or
-    /// `default` if unset.
-    pub(crate) fn new(common: &Common, default: Duration) -> Result<Self, Failure> {
-        let timeout = common.timeout.map_or(default, tidewire_shared::Period::duration);
-        Self::with_endpoints(&common.endpoint, timeout)
-    }
-
-    /// Creates a client for `endpoints`.
-    pub(crate) fn with_endpoints(endpoints: &[String], timeout: Duration) -> Result<Self, Failure> {
+    /// Creates a client whose calls time out after `timeout`, including retries.
+    pub(crate) fn new(endpoints: &[String], timeout: Option<Duration>) -> Result<Self, Failure> {
         let coordinators = endpoints.iter().map(|text| Ok((text.clone(), channel(text)?)));
         Ok(Self {
             coordinators: coordinators.collect::<Result<_, Failure>>()?,
-            routing: OnceCell::new(),
+            routing: Rc::default(),
             names: endpoints.join(", "),
-            timeout,
+            timeout: timeout.unwrap_or(CALL_TIMEOUT),
+            timeout_is_explicit: timeout.is_some(),
             caller: caller().ok(),
         })
+    }
+
+    /// Returns a client that times out after `default`, unless the user chose a timeout.
+    pub(crate) fn with_default_timeout(&self, default: Duration) -> Self {
+        let timeout = if self.timeout_is_explicit { self.timeout } else { default };
+        Self { timeout, ..self.clone() }
     }
 
     /// Returns the deadline for a call that starts now.
@@ -71,48 +75,47 @@ impl Client {
 
     /// Sends a request to the first coordinator that can serve it. `object` names the subject in
     /// errors.
-    pub(crate) async fn call<M, R, F, Fut>(
+    pub(crate) async fn call<M: Clone, R>(
         &self,
         object: &str,
         message: M,
-        send: F,
-    ) -> Result<R, Failure>
-    where
-        M: Clone,
-        F: Fn(AdminServiceClient<Channel>, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Failure> {
         self.call_while(is_retryable, object, message, send).await
     }
 
     /// Like [`Client::call`], for requests whose response differs when repeated. Retries only if
     /// the request certainly had no effect.
-    pub(crate) async fn call_once<M, R, F, Fut>(
+    pub(crate) async fn call_once<M: Clone, R>(
         &self,
         object: &str,
         message: M,
-        send: F,
-    ) -> Result<R, Failure>
-    where
-        M: Clone,
-        F: Fn(AdminServiceClient<Channel>, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Failure> {
         self.call_while(had_no_effect, object, message, send).await
     }
 
-    async fn call_while<M, R, F, Fut>(
+    /// Like [`Client::call`], for a stream. The timeout applies only to opening it.
+    pub(crate) async fn stream<M: Clone, R>(
+        &self,
+        object: &str,
+        message: M,
+        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Failure> {
+        let open = async |admin: &mut Admin, mut request: Request<M>| {
+            request.metadata_mut().remove("grpc-timeout");
+            send(admin, request).await
+        };
+        self.call(object, message, open).await
+    }
+
+    async fn call_while<M: Clone, R>(
         &self,
         should_retry: fn(&Status) -> bool,
         object: &str,
         message: M,
-        send: F,
-    ) -> Result<R, Failure>
-    where
-        M: Clone,
-        F: Fn(AdminServiceClient<Channel>, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Failure> {
         let deadline = self.deadline();
         let routing = self.routing.get_or_try_init(|| self.check_endpoints()).await?;
         loop {
@@ -125,7 +128,8 @@ impl Client {
                 if let Some(caller) = &self.caller {
                     request.metadata_mut().insert(CALLER_METADATA, caller.clone());
                 }
-                let called = send(admin_client(coordinator.clone()), request);
+                let mut admin = admin_client(coordinator.clone());
+                let called = Box::pin(send(&mut admin, request));
                 let status = match tokio::time::timeout(remaining, called).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => status,
@@ -173,16 +177,20 @@ fn caller() -> Result<AsciiMetadataValue, InvalidMetadataValue> {
     AsciiMetadataValue::try_from(format!("{user}@{}", host.trim()))
 }
 
+/// Turns `HOST:PORT` into a URL.
+pub(crate) fn with_scheme(endpoint: &str) -> String {
+    if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") }
+}
+
 fn channel(text: &str) -> Result<Channel, Failure> {
-    let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+    let url = with_scheme(text);
     if url.starts_with("https://") {
         let reason = "coordinators do not support TLS in this version";
-        let failure = Failure::new(Exit::Usage, "invalid", format!("endpoint {text}"), reason);
+        let failure = Failure::invalid(format!("endpoint {text}"), reason);
         return Err(failure.remedy("use http://HOST:PORT on a trusted network"));
     }
     let endpoint = Endpoint::from_shared(url).map_err(|error| {
-        Failure::new(Exit::Usage, "invalid", format!("endpoint {text}"), error)
-            .remedy("use the form http://HOST:PORT")
+        Failure::invalid(format!("endpoint {text}"), error).remedy("use the form http://HOST:PORT")
     })?;
     let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
     // Keepalives detect a frozen coordinator, whose kernel still accepts connections.

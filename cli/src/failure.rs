@@ -1,46 +1,38 @@
 //! Command errors, reported as three lines of text or a JSON object, and their exit codes.
 
 use std::fmt::Display;
-use std::io::Write;
 
+use serde::Serialize;
 use serde_json::json;
 use tidewire_proto::convert::{ConvertError, detail_of};
 use tidewire_shared::Fault;
-use tidewire_shared::fault::for_task;
 use tonic::{Code, Status};
 
-use crate::args::Format;
-use tidewire_document::DocumentError;
-
-/// Exit codes (docs/reference/errors.md).
+/// Exit codes. The doc comments appear in docs/reference/cli.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::EnumIter, strum::EnumMessage))]
 pub(crate) enum Exit {
+    /// Failure, including an awaited task that is `Failed` and an undelivered test alert.
     Failed = 1,
+    /// Invalid usage or document. Do not retry unchanged.
     Usage = 2,
+    /// No such task, node, connection, channel or secret.
     NotFound = 3,
+    /// Not allowed in this state, the name is taken, or the endpoints belong to different clusters.
     Refused = 4,
+    /// A precheck or connection test failed.
     PrecheckFailed = 5,
+    /// No coordinator answered, the outcome is unknown, or a wait timed out. Retrying is safe, but
+    /// after `task rewind` check `positions show` first.
     Unreachable = 6,
+    /// Permission denied.
     NotAllowed = 7,
 }
 
-impl Exit {
-    pub(crate) fn code(self) -> u8 {
-        match self {
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Refused => 4,
-            Self::PrecheckFailed => 5,
-            Self::Unreachable => 6,
-            Self::NotAllowed => 7,
-        }
-    }
-}
-
 /// The error that ends a command.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Failure {
+    #[serde(skip)]
     pub(crate) exit: Exit,
     /// Stable error code for scripts.
     pub(crate) code: String,
@@ -50,8 +42,17 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// How to fix the problem.
     pub(crate) remedy: String,
-    /// Extra lines printed before the error. Omitted from JSON output.
-    pub(crate) details: Box<[String]>,
+    #[serde(skip)]
+    pub(crate) details: Box<Details>,
+}
+
+/// The parts of a [`Failure`] that most errors leave empty.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Details {
+    /// Lines printed before the error. Omitted from JSON output.
+    pub(crate) preamble: Vec<String>,
+    /// All problems found in the input. The failure itself repeats the first.
+    problems: Vec<Failure>,
 }
 
 impl Failure {
@@ -71,6 +72,32 @@ impl Failure {
         }
     }
 
+    pub(crate) fn failed(object: impl Into<String>, message: impl Display) -> Self {
+        Self::new(Exit::Failed, "failed", object, message)
+    }
+
+    pub(crate) fn invalid(object: impl Into<String>, message: impl Display) -> Self {
+        Self::new(Exit::Usage, "invalid", object, message)
+    }
+
+    pub(crate) fn not_found(object: impl Into<String>, message: impl Display) -> Self {
+        Self::new(Exit::NotFound, "not_found", object, message)
+    }
+
+    pub(crate) fn refused(object: impl Into<String>, message: impl Display) -> Self {
+        Self::new(Exit::Refused, "refused", object, message)
+    }
+
+    /// Combines `failures` into one error, or returns `None` if there are none.
+    pub(crate) fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
+        let flatten =
+            |it: Self| if it.details.problems.is_empty() { vec![it] } else { it.details.problems };
+        let problems: Vec<_> = failures.into_iter().flat_map(flatten).collect();
+        let mut first = problems.first()?.clone();
+        first.details.problems = problems;
+        Some(first)
+    }
+
     pub(crate) fn remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = remedy.into();
         self
@@ -78,45 +105,39 @@ impl Failure {
 
     /// Converts a coordinator's gRPC error about `object`.
     pub(crate) fn from_status(status: &Status, object: &str) -> Self {
+        let (exit, code, remedy) = by_grpc_code(status.code());
         let Some(detail) = detail_of(status) else {
-            let (exit, code, remedy) = by_grpc_code(status.code());
-            let task = object.strip_prefix("task ").and_then(|name| name.parse().ok());
-            let remedy = task.map_or_else(|| remedy.to_owned(), |task| for_task(remedy, &task));
             return Self::new(exit, code, object, status.message()).remedy(remedy);
         };
-        let object = if detail.object.is_empty() { object.to_owned() } else { detail.object };
-        let (exit, _, _) =
-            by_error_code(&detail.code).unwrap_or_else(|| by_grpc_code(status.code()));
-        Self {
-            code: detail.code,
-            ..Self::new(exit, "", object, detail.message).remedy(detail.remedy)
-        }
-    }
-
-    /// Prints the error to stderr.
-    pub(crate) fn report(&self, format: Format) {
-        let mut stderr = std::io::stderr().lock();
-        // A failure to write to stderr cannot be reported.
-        drop(match format {
-            Format::Json => writeln!(stderr, "{}", self.json()),
-            _ => writeln!(stderr, "{}", self.lines()),
-        });
+        let exit = match detail.code.as_str() {
+            "invalid" => Exit::Usage,
+            "not_found" => Exit::NotFound,
+            "already_exists" | "refused" => Exit::Refused,
+            "precheck_failed" => Exit::PrecheckFailed,
+            "unavailable" | "unreachable" | "unknown_outcome" => Exit::Unreachable,
+            _ => exit,
+        };
+        let object = if detail.object.is_empty() { object } else { &detail.object };
+        Self::new(exit, &detail.code, object, detail.message).remedy(detail.remedy)
     }
 
     pub(crate) fn json(&self) -> serde_json::Value {
-        json!({"error": {
-            "code": self.code,
-            "message": self.message,
-            "remedy": self.remedy,
-            "object": self.object,
-        }})
+        let mut error = json!(self);
+        if !self.details.problems.is_empty() {
+            error["problems"] = json!(self.details.problems);
+        }
+        json!({"error": error})
     }
 
-    fn lines(&self) -> String {
+    pub(crate) fn lines(&self) -> String {
+        let Details { preamble, problems } = &*self.details;
+        if !problems.is_empty() {
+            return problems.iter().map(Self::lines).collect::<Vec<_>>().join("\n");
+        }
         let remedy = if self.remedy.is_empty() { "try again later" } else { &self.remedy };
-        let details: String = self.details.iter().map(|line| format!("{line}\n")).collect();
+        let preamble: String = preamble.iter().map(|line| format!("{line}\n")).collect();
         format!(
-            "{details}error: {} ({})\n  why: {}\n  do:  {remedy}",
+            "{preamble}error: {} ({})\n  why: {}\n  do:  {remedy}",
             self.object,
             self.code.replace('_', " "),
             self.message
@@ -124,26 +145,11 @@ impl Failure {
     }
 }
 
-type ErrorMapping = (Exit, &'static str, &'static str);
-
-const RETRY_REMEDY: &str = "check `tidewire task get NAME`, then retry";
+const RETRY_REMEDY: &str = "check the current state with `get` or `list`, then retry";
 const START_COORDINATOR_REMEDY: &str = "start a coordinator, or point --endpoint at a running one";
 
-fn by_error_code(error_code: &str) -> Option<ErrorMapping> {
-    Some(match error_code {
-        "not_found" => (Exit::NotFound, "not_found", ""),
-        "already_exists" => (Exit::Refused, "already_exists", ""),
-        "refused" => (Exit::Refused, "refused", ""),
-        "precheck_failed" => (Exit::PrecheckFailed, "precheck_failed", ""),
-        "invalid" => (Exit::Usage, "invalid", ""),
-        "unavailable" => (Exit::Unreachable, "unavailable", ""),
-        "unreachable" => (Exit::Unreachable, "unreachable", ""),
-        "unknown_outcome" => (Exit::Unreachable, "unknown_outcome", ""),
-        _ => return None,
-    })
-}
-
-fn by_grpc_code(code: Code) -> ErrorMapping {
+/// Returns the exit code, error code and remedy for a status without an error detail.
+fn by_grpc_code(code: Code) -> (Exit, &'static str, &'static str) {
     match code {
         Code::InvalidArgument | Code::OutOfRange => (Exit::Usage, "invalid", "correct the request"),
         Code::NotFound => {
@@ -184,23 +190,9 @@ impl From<Fault> for Failure {
 
 impl From<ConvertError> for Failure {
     fn from(error: ConvertError) -> Self {
-        Self::new(
-            Exit::Failed,
-            "failed",
-            format!("coordinator response: {}", error.path),
-            error.problem,
-        )
-        .remedy("run the same version of tidewire on both sides")
+        Self::failed(format!("coordinator response: {}", error.path), error.problem)
+            .remedy("run the same version of tidewire on both sides")
     }
-}
-
-/// Converts a document error, using `FILE:LINE:COLUMN: PATH` as the object.
-pub(crate) fn document_failure(file: &std::path::Path, error: DocumentError) -> Failure {
-    let object = match error.location() {
-        location if location.is_empty() => file.display().to_string(),
-        location => format!("{}:{location}", file.display()),
-    };
-    Failure { remedy: error.remedy, ..Failure::new(Exit::Usage, "invalid", object, error.problem) }
 }
 
 #[cfg(test)]
@@ -225,17 +217,17 @@ mod tests {
         for (error_code, code, exit) in cases {
             let detail = ErrorDetail { code: error_code.into(), ..ErrorDetail::default() };
             let failure = Failure::from_status(&status(code, &detail), "task orders");
-            assert_eq!((failure.exit.code(), failure.code.as_str()), (exit, error_code));
+            assert_eq!((failure.exit as u8, failure.code.as_str()), (exit, error_code));
             assert_eq!(failure.object, "task orders");
         }
         let bare = Failure::from_status(&Status::aborted("elsewhere"), "task orders");
-        assert_eq!(bare.remedy, "check `tidewire task get orders`, then retry");
+        assert_eq!(bare.remedy, RETRY_REMEDY);
     }
 
     #[test]
     fn errors_are_three_lines_or_one_object() {
-        let failure = Failure::new(Exit::NotFound, "not_found", "task orders", "there is none")
-            .remedy("see `tidewire task list`");
+        let failure =
+            Failure::not_found("task orders", "there is none").remedy("see `tidewire task list`");
         assert_eq!(
             failure.lines(),
             "error: task orders (not found)\n  why: there is none\n  do:  see `tidewire task list`"

@@ -1,16 +1,21 @@
 //! The `tidewire` command.
 //!
-//! * [`args`] defines the command line, and [`command`] implements it.
-//! * [`client`] calls the coordinators, and [`document`] parses YAML and JSON documents.
-//! * [`output`] prints tables and JSON, and [`failure`] defines errors and exit codes.
+//! Each module imports only modules that follow it in this list:
+//!
+//! * [`command`] implements the command line, which [`args`] defines.
+//! * [`client`] calls the coordinators, and [`input`] reads files and documents.
+//! * [`output`] prints tables and JSON.
+//! * [`failure`] defines errors and exit codes.
 
 mod args;
 mod client;
 mod command;
 mod failure;
+mod input;
 mod logs;
 mod output;
 mod parent_watchdog;
+mod process;
 
 use std::process::ExitCode;
 
@@ -22,11 +27,11 @@ pub fn main() -> ExitCode {
     let args = args::Args::parse();
     let format = args.format();
     logs::start(args.log_format, args.command.is_server());
-    match command::run(args.command) {
+    match command::run(args.command, &args.common) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            failure.report(format);
-            ExitCode::from(failure.exit.code())
+            output::error(format, &failure);
+            ExitCode::from(failure.exit as u8)
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io::Read;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// Spawns a thread that exits this process when stdin closes.
 pub(crate) fn exit_with_parent() -> Result<(), Failure> {
@@ -15,8 +15,9 @@ pub(crate) fn exit_with_parent() -> Result<(), Failure> {
         tracing::warn!("parent process has exited; shutting down");
         std::process::exit(1);
     };
-    std::thread::Builder::new().name("leash".to_owned()).spawn(watch).map(drop).map_err(|error| {
-        Failure::new(Exit::Failed, "failed", "parent watchdog thread", error)
-            .remedy("raise the limit on threads")
-    })
+    std::thread::Builder::new().name("parent-watchdog".to_owned()).spawn(watch).map(drop).map_err(
+        |error| {
+            Failure::failed("parent watchdog thread", error).remedy("raise the limit on threads")
+        },
+    )
 }

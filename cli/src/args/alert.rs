@@ -5,16 +5,6 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Subcommand};
 use tidewire_shared::{ChannelName, TaskName};
 
-use super::Common;
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct AlertArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: AlertCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum AlertCommand {
     /// Create or update an alert channel.
@@ -65,29 +55,22 @@ pub(crate) enum AlertCommand {
 const CHANNEL_EXAMPLE: &str = "Example:
   tidewire alert apply -f ops.yaml
 
-A webhook channel, which task alerts reference \
-     with `to: [ops]`:
+A webhook channel, which task alerts reference with `to: [ops]`:
   apiVersion: tidewire/v1
   kind: webhook_channel
   name: ops
-  url: \
-     {env: OPS_HOOK}         # https://…; read by the leading coordinator
-  shape: \
-     dingtalk              # plain, slack, dingtalk, feishu, wecom
-  sign: {env: \
-     OPS_SIGN}        # for dingtalk, feishu and plain
+  url: {env: OPS_HOOK}         # https://…; read by the leading coordinator
+  shape: dingtalk              # plain, slack, dingtalk, feishu, wecom
+  sign: {env: OPS_SIGN}        # for dingtalk, feishu and plain
 
 An email channel:
-  apiVersion: \
-     tidewire/v1
+  apiVersion: tidewire/v1
   kind: mail_channel
   name: ops-mail
   server: smtp.example.com:587
-  \
-     security: starttls           # starttls, tls, none
+  security: starttls           # starttls, tls, none
   user: tidewire
-  password: {env: \
-     SMTP_PASSWORD}
+  password: {env: SMTP_PASSWORD}
   from: Tidewire <tidewire@example.com>
   to: [ops@example.com]";
 

@@ -5,16 +5,6 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Subcommand};
 use tidewire_shared::ConnectionName;
 
-use super::Common;
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ConnectionArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: ConnectionCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConnectionCommand {
     /// Create or update a connection; running tasks that use it switch to the new settings.
@@ -63,23 +53,18 @@ pub(crate) enum ConnectionCommand {
 const CONNECTION_EXAMPLE: &str = "Example:
   tidewire connection apply -f shop-db.yaml
 
-A PostgreSQL connection, which tasks \
-     reference with `source: {connection: shop-db}`:
+A PostgreSQL connection, which tasks reference with `source: {connection: shop-db}`:
   apiVersion: tidewire/v1
-  kind: \
-     postgres_connection
+  kind: postgres_connection
   name: shop-db
   hosts: [db1:5432, db2:5432]
   database: shop
-  user: \
-     tidewire
+  user: tidewire
   password: {env: PGPASSWORD}
-  tls: {mode: verify-full, ca: {file: \
-     /etc/ssl/shop.pem}}
+  tls: {mode: verify-full, ca: {file: /etc/ssl/shop.pem}}
 
 A Kafka connection, for `target: {connection: bus}`:
-  apiVersion: \
-     tidewire/v1
+  apiVersion: tidewire/v1
   kind: kafka_connection
   name: bus
   brokers: [k1:9092, k2:9092]";

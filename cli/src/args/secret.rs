@@ -2,32 +2,19 @@
 
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, Subcommand};
+use clap::Subcommand;
 use tidewire_shared::SecretName;
-
-use super::Common;
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct SecretArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: SecretCommand,
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     /// Store or replace a secret; running tasks that use it switch to the new value.
     #[command(
-        after_help = "Examples: prompt for the value, or read a pipe or file (the final newline is \
-             removed)
+        after_help = "Examples: prompt for the value, or read a pipe or file (the final newline is removed)
   tidewire secret set shop
   pass show shop | tidewire secret set shop
-  \
-             tidewire secret set shop-ca --file /etc/ssl/shop.pem
+  tidewire secret set shop-ca --file /etc/ssl/shop.pem
 
-Documents reference it with \
-             `password: {secret: shop}`"
+Documents reference it with `password: {secret: shop}`"
     )]
     Set {
         /// Secret name.

@@ -1,15 +1,16 @@
 //! Arguments of `tidewire coordinator`, `tidewire node` and `tidewire dev`.
+//!
+//! The flags of a server serialize to the keys of its configuration file.
 
 use std::path::PathBuf;
 
 use clap::Args as ClapArgs;
+use serde::{Serialize, Serializer};
 use tidewire_shared::{NodeName, Period};
 
-#[derive(Debug, ClapArgs)]
+#[derive(Debug, ClapArgs, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct CoordinatorArgs {
-    /// YAML configuration file; its keys are the flags in camelCase, and flags take precedence.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
     /// Coordinator name, unique in the cluster.
     #[arg(long, env = "TIDEWIRE_COORDINATOR_NAME")]
     pub(crate) name: Option<String>,
@@ -38,12 +39,18 @@ pub(crate) struct CoordinatorArgs {
     pub(crate) join: Vec<String>,
     /// All initial coordinators of a new cluster, including this one.
     #[arg(long, value_delimiter = ',', value_name = "NAME=HOST:PORT,…", env = "TIDEWIRE_COORDINATOR_PEERS", value_parser = peer)]
+    #[serde(serialize_with = "as_map")]
     pub(crate) peers: Vec<(String, String)>,
     /// File with the encryption key for stored secrets; all coordinators need the same key.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_SECRET_KEY_FILE")]
     pub(crate) secret_key_file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) parent_watchdog: ParentWatchdogArgs,
+    #[serde(skip)]
+    pub(crate) process: ProcessArgs,
+}
+
+fn as_map<S: Serializer>(pairs: &[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(pairs.iter().cloned())
 }
 
 fn peer(text: &str) -> Result<(String, String), String> {
@@ -51,11 +58,9 @@ fn peer(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), address.to_owned()))
 }
 
-#[derive(Debug, ClapArgs)]
+#[derive(Debug, ClapArgs, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct NodeArgs {
-    /// YAML configuration file; its keys are the flags in camelCase, and flags take precedence.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
     /// Node name; only one process at a time can use it.
     #[arg(long, env = "TIDEWIRE_NODE_NAME")]
     pub(crate) name: Option<NodeName>,
@@ -74,11 +79,15 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "DURATION", env = "TIDEWIRE_NODE_DRAIN")]
     pub(crate) drain: Option<Period>,
     #[command(flatten)]
-    pub(crate) parent_watchdog: ParentWatchdogArgs,
+    #[serde(skip)]
+    pub(crate) process: ProcessArgs,
 }
 
 #[derive(Debug, ClapArgs)]
-pub(crate) struct ParentWatchdogArgs {
+pub(crate) struct ProcessArgs {
+    /// YAML configuration file; its keys are the flags in camelCase, and flags take precedence.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
     /// Exit when stdin closes, which happens when the parent process dies.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

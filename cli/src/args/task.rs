@@ -6,23 +6,22 @@ use std::str::FromStr;
 use clap::{Args as ClapArgs, Subcommand};
 use tidewire_shared::{NodeName, TaskName};
 
-use super::{Common, rewind};
-use crate::command::wait::Goal;
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct TaskArgs {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) command: TaskCommand,
-}
+use super::apply::{TaskOptions, WaiveArgs};
+use super::goal::Goal;
+use super::rewind;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
     /// Create or update a task from a document.
     #[command(after_help = "Example:
   tidewire task apply -f orders.yaml --start --wait --timeout 2m")]
-    Apply(ApplyArgs),
+    Apply {
+        /// Task document; `-` reads stdin.
+        #[arg(short, long, value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        options: TaskOptions,
+    },
     /// Check that a task's source and target meet its requirements.
     #[command(after_help = "Examples:
   tidewire task precheck orders
@@ -64,26 +63,21 @@ pub(crate) enum TaskCommand {
     },
     /// Move a paused or failed task to another position that its source still retains.
     #[command(
-        after_help = "Examples: move a PostgreSQL task to an LSN or to its slot's position; skip a gap in \
-             a copy task
+        after_help = "Examples: move a PostgreSQL task to an LSN or to its slot's position; skip a gap in a copy task
   tidewire task pause orders --wait
-  tidewire task rewind orders --to \
-             0/16B3748 --yes
+  tidewire task rewind orders --to 0/16B3748 --yes
   tidewire task resume orders
 
-  tidewire task rewind orders --to \
-             slot --yes
+  tidewire task rewind orders --to slot --yes
   tidewire task resume orders
 
-  tidewire task rewind mirror --to \
-             orders/0=120,orders/1=earliest --yes
+  tidewire task rewind mirror --to orders/0=120,orders/1=earliest --yes
   tidewire task resume mirror"
     )]
     Rewind(RewindArgs),
     /// Move a task, or one of its shards, to another node.
     #[command(after_help = "Examples: move a single-shard task; move shard 3 of a task
-  tidewire task move orders \
-         --to node-2
+  tidewire task move orders --to node-2
   tidewire task move mirror/3 --to node-2")]
     Move(RelocateArgs),
     /// Show a task's delay, throughput and lag for each of the last 60 minutes.
@@ -168,32 +162,6 @@ A copy of topics:
   topics:
     - match: [orders, \"clicks_*\"]
       rename: \"dr.{topic}\"";
-
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ApplyArgs {
-    /// Task document; `-` reads stdin.
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: PathBuf,
-    /// Also start the task.
-    #[arg(long)]
-    pub(crate) start: bool,
-    /// Wait until the task reaches a phase; defaults to Synchronizing.
-    #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "Synchronizing")]
-    pub(crate) wait: Option<Goal>,
-    #[command(flatten)]
-    pub(crate) waive: WaiveArgs,
-}
-
-/// Precheck waivers, which are stored with the task.
-#[derive(Clone, Debug, Default, ClapArgs)]
-pub(crate) struct WaiveArgs {
-    /// Acknowledge the warning of this precheck item.
-    #[arg(long, value_name = "ITEM")]
-    pub(crate) ignore: Vec<String>,
-    /// Allow the task to start even if this precheck item fails; the item must be overridable.
-    #[arg(long = "override", value_name = "ITEM")]
-    pub(crate) overrides: Vec<String>,
-}
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct StartArgs {

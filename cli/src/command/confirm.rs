@@ -6,7 +6,7 @@ use tidewire_shared::{Desired, TaskName};
 
 use super::wait;
 use crate::client::Client;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// On a terminal, asks for confirmation before deleting a task whose desired state is running.
 ///
@@ -28,7 +28,7 @@ pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Fai
     if confirm(&question, &mut std::io::stdin().lock(), &mut std::io::stderr().lock()) {
         return Ok(());
     }
-    Err(Failure::new(Exit::Usage, "invalid", format!("task {name}"), "nothing was deleted")
+    Err(Failure::invalid(format!("task {name}"), "nothing was deleted")
         .remedy("answer y or add --yes to confirm"))
 }
 
@@ -49,8 +49,7 @@ pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), Failure>
 
 /// Returns the error for a rewind that was not confirmed.
 pub(super) fn unconfirmed(name: &TaskName, effects: &str) -> Failure {
-    Failure::new(Exit::Usage, "invalid", format!("task {name}"), effects)
-        .remedy("add --yes to confirm")
+    Failure::invalid(format!("task {name}"), effects).remedy("add --yes to confirm")
 }
 
 /// Prompts and returns whether the answer is yes. Empty input means no.

@@ -1,50 +1,74 @@
 //! Command implementations, with one module per top-level command.
 
 mod alert;
+mod apply;
 mod audit;
 mod cluster;
-mod completion;
 mod confirm;
 mod connection;
-mod coordinator;
 mod dev;
-mod lifecycle;
-mod node;
 mod nodes;
 mod positions;
 mod secret;
-mod settings;
+mod server;
 mod task;
-pub(crate) mod wait;
+mod wait;
 
-use std::future::Future;
+use clap::CommandFactory;
+use tidewire_document::schema_of;
+use tokio::runtime::Builder;
 
-use crate::args::Command;
-use crate::failure::{Exit, Failure};
+use crate::args::task::TaskCommand;
+use crate::args::{Args, Command, Common, PositionsCommand};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::process;
 
-pub(crate) fn run(command: Command) -> Result<(), Failure> {
+pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
+    let format = common.output;
     match command {
-        Command::Coordinator(args) => coordinator::run(*args),
-        Command::Node(args) => node::run(args),
+        Command::Coordinator(args) => server::coordinator(&args),
+        Command::Node(args) => server::node(&args),
         Command::Dev(args) => block_on(dev::run(args)),
-        Command::Task(args) => block_on(task::run(args)),
-        Command::Connection(args) => block_on(connection::run(args)),
-        Command::Alert(args) => block_on(alert::run(args)),
-        Command::Secret(args) => block_on(secret::run(args)),
-        Command::Nodes(args) => block_on(nodes::run(args)),
-        Command::Cluster(args) => block_on(cluster::run(args)),
-        Command::Audit(args) => block_on(audit::run(args)),
-        Command::Positions(args) => block_on(positions::run(args)),
-        Command::Completion { shell } => completion::run(shell),
+        Command::Apply(args) => with_client(apply::run, args, common),
+        Command::Schema { kind } => schema(kind.as_deref(), format),
+        // Works offline, so it must not fail on an invalid endpoint.
+        Command::Task(TaskCommand::Explain { file }) => task::explain(&file, format),
+        Command::Task(args) => with_client(task::run, args, common),
+        Command::Connection(args) => with_client(connection::run, args, common),
+        Command::Alert(args) => with_client(alert::run, args, common),
+        Command::Secret(args) => with_client(secret::run, args, common),
+        Command::Nodes(args) => with_client(nodes::run, args, common),
+        Command::Cluster(args) => with_client(cluster::run, args, common),
+        Command::Audit(args) => with_client(audit::run, args, common),
+        Command::Positions(PositionsCommand::Show(args)) => block_on(positions::run(args, common)),
+        Command::Completion { shell } => completion(shell),
     }
 }
 
-/// Runs `call` to completion on a single-threaded runtime.
-fn block_on(call: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| {
-        Failure::new(Exit::Failed, "failed", "runtime", error)
-            .remedy("raise the limits on threads and open files")
-    })?;
-    runtime.block_on(call)
+fn with_client<A>(
+    command: impl AsyncFnOnce(&Client, A, Format) -> Result<(), Failure>,
+    args: A,
+    common: &Common,
+) -> Result<(), Failure> {
+    block_on(async {
+        command(&Client::new(&common.endpoint, common.timeout())?, args, common.output).await
+    })
+}
+
+/// Runs `command` to completion on a single-threaded runtime.
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    process::runtime(Builder::new_current_thread())?.block_on(command)
+}
+
+fn schema(kind: Option<&str>, format: Format) -> Result<(), Failure> {
+    let schema = kind.and_then(schema_of).unwrap_or_else(tidewire_document::schema);
+    output::print(format, &schema, |_| format!("{schema:#}"))
+}
+
+fn completion(shell: clap_complete::Shell) -> Result<(), Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "tidewire", &mut script);
+    output::write(&String::from_utf8_lossy(&script))
 }

@@ -1,58 +1,40 @@
 //! Implements `tidewire nodes`.
 
+use serde_json::json;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::NodeName;
 
-use crate::args::{Format, NodesArgs, NodesCommand};
-use crate::client::{CALL_TIMEOUT, Client, request_id};
+use crate::args::NodesCommand;
+use crate::client::{Admin, Client, request_id};
 use crate::failure::Failure;
 use crate::output::cluster::{NodeView, node_table};
-use crate::output::print;
+use crate::output::{Format, print};
 
-pub(super) async fn run(args: NodesArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.common, CALL_TIMEOUT)?;
-    let format = args.common.output;
-    match args.command {
-        NodesCommand::List => list(&client, format).await,
+pub(super) async fn run(
+    client: &Client,
+    command: NodesCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    let object = |name: &NodeName| format!("node {name}");
+    let request =
+        |name: &NodeName| pb::NodeRequest { request_id: request_id(), name: name.to_string() };
+    match command {
+        NodesCommand::List => list(client, format).await,
         NodesCommand::Drain { name } => {
-            let object = format!("node {name}");
-            let request = pb::NodeRequest { request_id: request_id(), name: name.to_string() };
-            let response = client
-                .call(&object, request, |mut service, request| async move {
-                    service.drain_node(request).await
-                })
-                .await?;
-            show(response, format)
-        }
-        NodesCommand::Remove { name } => {
-            let object = format!("node {name}");
-            let request = pb::NodeRequest { request_id: request_id(), name: name.to_string() };
-            client
-                .call(&object, request, |mut service, request| async move {
-                    service.remove_node(request).await
-                })
-                .await?;
-            let view = serde_json::json!({"name": name.as_str()});
-            print(format, &view, |_| format!("node {name} removed"))
+            show(client.call(&object(&name), request(&name), Admin::drain_node).await?, format)
         }
         NodesCommand::Resume { name } => {
-            let object = format!("node {name}");
-            let request = pb::NodeRequest { request_id: request_id(), name: name.to_string() };
-            let response = client
-                .call(&object, request, |mut service, request| async move {
-                    service.resume_node(request).await
-                })
-                .await?;
-            show(response, format)
+            show(client.call(&object(&name), request(&name), Admin::resume_node).await?, format)
+        }
+        NodesCommand::Remove { name } => {
+            client.call(&object(&name), request(&name), Admin::remove_node).await?;
+            print(format, &json!({"name": name}), |_| format!("node {name} removed"))
         }
     }
 }
 
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
-    let response = client
-        .call("nodes", pb::ListNodesRequest {}, |mut service, request| async move {
-            service.list_nodes(request).await
-        })
-        .await?;
+    let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await?;
     let nodes: Vec<_> = response.nodes.into_iter().map(NodeView::from).collect();
     print(format, &nodes, |wide| node_table(&nodes, wide))
 }

@@ -4,24 +4,26 @@ use std::io::IsTerminal;
 use std::path::Path;
 
 use console::Term;
+use serde_json::json;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::SecretName;
 
-use super::task::read_text;
-use crate::args::Format;
-use crate::args::secret::{SecretArgs, SecretCommand};
-use crate::client::{CALL_TIMEOUT, Client, request_id};
-use crate::failure::{Exit, Failure};
+use crate::args::secret::SecretCommand;
+use crate::client::{Admin, Client, request_id};
+use crate::failure::Failure;
+use crate::input::read_text;
 use crate::output::secret::{SecretView, secret_list};
-use crate::output::{note, print};
+use crate::output::{Format, print, progress};
 
-pub(super) async fn run(args: SecretArgs) -> Result<(), Failure> {
-    let format = args.common.output;
-    let client = Client::new(&args.common, CALL_TIMEOUT)?;
-    match args.command {
-        SecretCommand::Set { name, file } => set(&client, &name, file.as_deref(), format).await,
-        SecretCommand::List => list(&client, format).await,
-        SecretCommand::Delete { name } => delete(&client, &name, format).await,
+pub(super) async fn run(
+    client: &Client,
+    command: SecretCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    match command {
+        SecretCommand::Set { name, file } => set(client, &name, file.as_deref(), format).await,
+        SecretCommand::List => list(client, format).await,
+        SecretCommand::Delete { name } => delete(client, &name, format).await,
     }
 }
 
@@ -36,14 +38,8 @@ async fn set(
         _ => strip_final_newline(read_text(file.unwrap_or_else(|| Path::new("-")))?),
     };
     let request = pb::SetSecretRequest { request_id: request_id(), name: name.to_string(), value };
-    let response = client
-        .call(&object_name(name), request, |mut service, request| async move {
-            service.set_secret(request).await
-        })
-        .await?;
-    if format != Format::Json {
-        note(&format!("secret {name} {}", response.outcome));
-    }
+    let response = client.call(&object_name(name), request, Admin::set_secret).await?;
+    progress(format, &format!("secret {name} {}", response.outcome));
     let view = SecretView::from(response.secret.unwrap_or_default());
     print(format, &view, |_| secret_list(std::slice::from_ref(&view)))
 }
@@ -54,8 +50,7 @@ fn prompt(name: &SecretName) -> Result<String, Failure> {
     let typed =
         screen.write_str(&format!("secret {name}: ")).and_then(|()| screen.read_secure_line());
     typed.map_err(|error| {
-        Failure::new(Exit::Usage, "invalid", object_name(name), error)
-            .remedy("pass the value on stdin or with --file")
+        Failure::invalid(object_name(name), error).remedy("pass the value on stdin or with --file")
     })
 }
 
@@ -70,24 +65,15 @@ fn strip_final_newline(mut text: String) -> String {
 }
 
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
-    let response = client
-        .call("secrets", pb::ListSecretsRequest {}, |mut service, request| async move {
-            service.list_secrets(request).await
-        })
-        .await?;
+    let response = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets).await?;
     let views: Vec<SecretView> = response.secrets.into_iter().map(SecretView::from).collect();
     print(format, &views, |_| secret_list(&views))
 }
 
 async fn delete(client: &Client, name: &SecretName, format: Format) -> Result<(), Failure> {
     let request = pb::SecretRequest { request_id: request_id(), name: name.to_string() };
-    client
-        .call(&object_name(name), request, |mut service, request| async move {
-            service.delete_secret(request).await
-        })
-        .await?;
-    let view = serde_json::json!({"name": name.as_str()});
-    print(format, &view, |_| format!("secret {name} deleted"))
+    client.call(&object_name(name), request, Admin::delete_secret).await?;
+    print(format, &json!({"name": name}), |_| format!("secret {name} deleted"))
 }
 
 fn object_name(name: &SecretName) -> String {

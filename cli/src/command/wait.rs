@@ -1,82 +1,32 @@
-//! Polls a task until it reaches a phase or catches up with its source.
+//! Polls a task until it reaches a phase, catches up with its source or finishes a precheck.
 
 mod catch_up;
 
-use std::fmt;
-use std::io::IsTerminal;
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Fault, Phase, TaskName};
 
 use self::catch_up::CatchUp;
-use crate::args::Format;
-use crate::client::Client;
+use crate::args::goal::Goal;
+use crate::client::{Admin, Client};
 use crate::failure::{Exit, Failure};
-use crate::output::warn;
+use crate::output::{Format, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Default of `--timeout` for waits.
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A precheck takes up to 10 s for source and target, and up to 60 s to search for an earlier position.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// The condition to wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
-    /// The phase that the command leads to.
-    Auto,
-    /// A specific phase.
-    Phase(Phase),
-    /// Everything committed at the source before the wait began is durable at the target.
-    CaughtUp,
-}
-
-impl Goal {
-    /// Resolves `Auto` to `phase`.
-    pub(crate) fn or(self, phase: Phase) -> Self {
-        if self == Self::Auto { Self::Phase(phase) } else { self }
-    }
-}
-
-impl fmt::Display for Goal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Auto => f.write_str("auto"),
-            Self::Phase(phase) => phase.fmt(f),
-            Self::CaughtUp => f.write_str("caught-up"),
-        }
-    }
-}
-
-impl FromStr for Goal {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let phase = Phase::ALL.into_iter().find(|phase| phase.as_str().eq_ignore_ascii_case(text));
-        match (text, phase) {
-            ("auto", _) => Ok(Self::Auto),
-            ("caught-up" | "caughtUp", _) => Ok(Self::CaughtUp),
-            (_, Some(phase)) => Ok(Self::Phase(phase)),
-            (_, None) => {
-                let names = Phase::ALL.map(Phase::as_str).join(", ");
-                Err(format!("`{text}` is neither caught-up nor a phase ({names})"))
-            }
-        }
-    }
-}
-
 /// Fetches a task.
 pub(super) async fn get(client: &Client, name: &TaskName) -> Result<pb::Task, Failure> {
     let request = pb::GetTaskRequest { name: name.to_string() };
-    let response = client
-        .call(&format!("task {name}"), request, |mut service, request| async move {
-            service.get_task(request).await
-        })
-        .await?;
+    let response = client.call(&format!("task {name}"), request, Admin::get_task).await?;
     Ok(response.task.unwrap_or_default())
 }
 
@@ -86,12 +36,17 @@ pub(super) async fn until(
     name: &TaskName,
     goal: Goal,
 ) -> Result<pb::Task, Failure> {
+    let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline();
     let mut catch_up = CatchUp::default();
-    let progress = Progress::start();
+    // indicatif draws only on a terminal.
+    let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     loop {
         let task = get(client, name).await?;
-        progress.show(name, &task);
+        let counters = task.shards.iter().filter_map(|shard| shard.report.as_ref()?.counters);
+        let records: u64 = counters.map(|counters| counters.records).sum();
+        spinner.set_message(format!("task {name}: {}, {records} records", task.phase));
+        spinner.tick();
         let reached = match goal {
             Goal::Auto => true,
             Goal::Phase(phase) => task.phase == phase.as_str(),
@@ -126,7 +81,9 @@ pub(super) async fn prechecked(
     mut task: pb::Task,
     format: Format,
 ) -> Result<pb::Task, Failure> {
+    let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline().min(Instant::now() + PRECHECK_TIMEOUT);
+    warn_if_no_node(client, format).await;
     while task.phase == Phase::Prechecking.as_str() && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         task = get(client, name).await?;
@@ -138,8 +95,62 @@ pub(super) async fn prechecked(
     Err(terminal_failure(&task)?.unwrap_or_else(|| failed(&format!("task {name}"), None)))
 }
 
+/// Waits until the precheck of `revision` accepts or rejects it, and returns the updated task.
+pub(super) async fn revision(
+    client: &Client,
+    name: &TaskName,
+    revision: u64,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    let client = &client.with_default_timeout(WAIT_TIMEOUT);
+    let deadline = client.deadline();
+    warn_if_no_node(client, format).await;
+    loop {
+        let task = get(client, name).await?;
+        let Some(pending) = task.modification.as_ref().filter(|it| it.revision == revision) else {
+            let task = check_applied(name, revision, task)?;
+            print_warnings(&task, format)?;
+            return Ok(task);
+        };
+        if let Some(report) = optional("modification.refused", pending.refused.clone())? {
+            let active = task.revision;
+            let object =
+                format!("task {name}: revision {revision} (revision {active} remains active)");
+            return Err(precheck_failed(&object, &report));
+        }
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            let object = format!("task {name}");
+            let reason = format!("the precheck of revision {revision} is still running");
+            return Err(Failure::new(Exit::Unreachable, "unknown_outcome", object, reason)
+                .remedy(format!("see `tidewire task history {name}`")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks that a revision that is no longer pending was applied. It is abandoned if the task ended
+/// or was updated again in the meantime.
+fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::Task, Failure> {
+    if task.revision >= revision {
+        return Ok(task);
+    }
+    let reason =
+        format!("revision {revision} was abandoned; revision {} remains active", task.revision);
+    Err(Failure::refused(format!("task {name}"), reason)
+        .remedy(format!("see `tidewire task history {name}`")))
+}
+
+/// Explains why a precheck cannot begin. The wait continues, because a node may be starting.
+async fn warn_if_no_node(client: &Client, format: Format) {
+    let is_absent = |node: &pb::Node| matches!(node.state.as_str(), "gone" | "silent");
+    let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
+    if response.is_ok_and(|response| response.nodes.iter().all(is_absent)) {
+        warn(format, "no node is connected to run the precheck; start one with `tidewire node`");
+    }
+}
+
 /// Prints the precheck warnings that have no waiver.
-pub(super) fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
+fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
     let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
     let items = report.iter().flat_map(|report| &report.items);
     for item in items.filter(|item| item.result == CheckResult::Warn && item.waiver.is_none()) {
@@ -164,7 +175,7 @@ fn terminal_failure(task: &pb::Task) -> Result<Option<Failure>, Failure> {
     }
     let terminated = task.phase == Phase::Terminated.as_str();
     Ok(terminated.then(|| {
-        Failure::new(Exit::Failed, "failed", object, "is Terminated, which is final")
+        Failure::failed(object, "is Terminated, which is final")
             .remedy("recreate the task under another name, or delete it first")
     }))
 }
@@ -196,7 +207,7 @@ fn inactive_error(name: &TaskName, task: &pb::Task) -> Option<Failure> {
         () => return None,
     };
     let reason = format!("is {} and cannot catch up until it is {done}", task.phase);
-    let failure = Failure::new(Exit::Refused, "refused", format!("task {name}"), reason);
+    let failure = Failure::refused(format!("task {name}"), reason);
     Some(failure.remedy(format!("run `tidewire task {verb} {name}`, then wait again")))
 }
 
@@ -204,9 +215,9 @@ fn failed(object: &str, fault: Option<Fault>) -> Failure {
     match fault {
         Some(fault) => {
             let object = format!("{object}: {}", fault.object);
-            Failure::new(Exit::Failed, "failed", object, fault.message).remedy(fault.remedy)
+            Failure::failed(object, fault.message).remedy(fault.remedy)
         }
-        None => Failure::new(Exit::Failed, "failed", object, "is Failed"),
+        None => Failure::failed(object, "is Failed"),
     }
 }
 
@@ -222,46 +233,25 @@ pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure 
         };
         format!("{name} failed{what}\n  do:  {}{or}", item.remedy.replace('\n', "\n       "))
     });
-    let details = details.collect();
     let names: Vec<_> = failed.iter().map(|item| item.name.as_str()).collect();
     let reason = format!("precheck failed at {}", names.join(", "));
-    let remedy = failed.first().map_or_else(
-        || format!("see `tidewire task get {}`", object.trim_start_matches("task ")),
-        |item| item.remedy.clone(),
-    );
-    let failure = Failure::new(Exit::PrecheckFailed, "precheck_failed", object, reason);
-    Failure { details, ..failure.remedy(remedy) }
+    let remedy = failed.first().map_or("run the precheck again", |item| &item.remedy);
+    let mut failure = Failure::new(Exit::PrecheckFailed, "precheck_failed", object, reason);
+    failure.details.preamble = details.collect();
+    failure.remedy(remedy)
 }
 
-/// A progress spinner, shown only on a terminal.
-struct Progress(Option<ProgressBar>);
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Progress {
-    fn start() -> Self {
-        let terminal = std::io::stderr().is_terminal();
-        Self(terminal.then(|| {
-            let style = ProgressStyle::default_spinner();
-            ProgressBar::new_spinner().with_style(style)
-        }))
-    }
-
-    fn show(&self, name: &TaskName, task: &pb::Task) {
-        let Some(bar) = &self.0 else { return };
-        let records: u64 = task
-            .shards
-            .iter()
-            .filter_map(|shard| shard.report.as_ref()?.counters)
-            .map(|counters| counters.records)
-            .sum();
-        bar.set_message(format!("task {name}: {}, {records} records", task.phase));
-        bar.tick();
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.0 {
-            bar.finish_and_clear();
-        }
+    #[test]
+    fn revision_is_applied_only_if_task_reached_it() {
+        let name: TaskName = "orders".parse().expect("a name");
+        let has = |revision| pb::Task { revision, ..pb::Task::default() };
+        assert!(check_applied(&name, 3, has(3)).is_ok() && check_applied(&name, 3, has(4)).is_ok());
+        let failure = check_applied(&name, 3, has(2)).expect_err("given up");
+        assert_eq!(failure.exit, Exit::Refused);
+        assert_eq!(failure.message, "revision 3 was abandoned; revision 2 remains active");
     }
 }

@@ -1,106 +1,59 @@
 //! JSON and table output for channels, alerts and notification history.
 
 use serde::Serialize;
+use tidewire_document::ExplainedChannel;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::{AlertRule, Channel};
 
-use super::{render, table, time};
-use crate::failure::{Exit, Failure};
-use tidewire_document::ExplainedChannel;
+use super::{Table, time};
 
 /// JSON view of a channel.
-#[derive(Clone, Debug)]
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct ChannelView {
-    channel: Channel,
+    name: String,
+    kind: &'static str,
     leads_to: String,
     revision: u64,
     created_at: Option<String>,
     updated_at: Option<String>,
     tasks: Vec<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ChannelJson<'a> {
-    name: &'a str,
-    kind: &'static str,
-    leads_to: &'a str,
-    revision: u64,
-    created_at: &'a Option<String>,
-    updated_at: &'a Option<String>,
-    tasks: &'a [String],
-    document: ExplainedChannel<'a>,
-}
-
-impl Serialize for ChannelView {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        ChannelJson {
-            name: self.channel.name.as_str(),
-            kind: self.channel.kind(),
-            leads_to: &self.leads_to,
-            revision: self.revision,
-            created_at: &self.created_at,
-            updated_at: &self.updated_at,
-            tasks: &self.tasks,
-            document: ExplainedChannel::new(&self.channel),
-        }
-        .serialize(serializer)
-    }
+    pub(crate) document: ExplainedChannel,
 }
 
 impl TryFrom<wire::RegisteredChannel> for ChannelView {
     type Error = ConvertError;
 
     fn try_from(registered: wire::RegisteredChannel) -> Result<Self, ConvertError> {
+        let channel: Channel = required("channel", registered.channel)?;
         Ok(Self {
-            channel: required("channel", registered.channel)?,
+            name: channel.name.to_string(),
+            kind: channel.kind(),
             leads_to: registered.leads_to,
             revision: registered.revision,
             created_at: time(registered.created_at_ms),
             updated_at: time(registered.updated_at_ms),
             tasks: registered.tasks,
-        })
-    }
-}
-
-impl ChannelView {
-    /// Renders the channel as a YAML document.
-    pub(crate) fn yaml(&self) -> Result<String, Failure> {
-        serde_saphyr::to_string(&ExplainedChannel::new(&self.channel)).map_err(|error| {
-            Failure::new(Exit::Failed, "failed", "output", error).remedy("try another -o")
+            document: ExplainedChannel::new(&channel),
         })
     }
 }
 
 pub(crate) fn channel_table(views: &[ChannelView], wide: bool) -> String {
-    if views.is_empty() {
-        return "no channels".to_owned();
-    }
-    let mut header = vec!["CHANNEL", "KIND", "DESTINATION", "TASKS"];
-    if wide {
-        header.extend(["REVISION", "UPDATED"]);
-    }
-    let mut table = table(&header);
-    for view in views {
-        let mut row = vec![
-            view.channel.name.to_string(),
-            view.channel.kind().to_owned(),
-            view.leads_to.clone(),
-            if wide { view.tasks.join(",") } else { view.tasks.len().to_string() },
-        ];
-        if wide {
-            row.push(view.revision.to_string());
-            row.push(view.updated_at.clone().unwrap_or_default());
-        }
-        table.add_row(row);
-    }
-    render(&table)
+    Table::of(views)
+        .column("CHANNEL", |it| &it.name)
+        .column("KIND", |it| &it.kind)
+        .column("DESTINATION", |it| &it.leads_to)
+        .column("TASKS", |it| if wide { it.tasks.join(",") } else { it.tasks.len().to_string() })
+        .column_if(wide, "REVISION", |it| &it.revision)
+        .column_if(wide, "UPDATED", |it| it.updated_at.as_deref().unwrap_or_default())
+        .render_or("no channels")
 }
 
 /// Channels, and the alerts of all tasks.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct AlertsView {
     channels: Vec<ChannelView>,
     alerts: Vec<AlertView>,
@@ -160,31 +113,16 @@ impl TryFrom<pb::ListAlertsResponse> for AlertsView {
 }
 
 pub(crate) fn alerts_table(view: &AlertsView, wide: bool) -> String {
-    let channels = channel_table(&view.channels, wide);
-    if view.alerts.is_empty() {
-        return format!("{channels}\n\nno alerts");
-    }
-    let mut header = vec!["TASK", "ALERT", "CONDITION", "STATE", "SINCE", "TO"];
-    if wide {
-        header.push("SUPPRESSED");
-    }
-    let mut alerts = table(&header);
-    for alert in &view.alerts {
-        let state = if alert.state == "firing" { "FIRING" } else { &alert.state };
-        let mut row = vec![
-            alert.task.clone(),
-            alert.alert.clone(),
-            alert.condition.clone(),
-            state.to_owned(),
-            alert.since.clone().unwrap_or_default(),
-            alert.to.join(","),
-        ];
-        if wide {
-            row.push(alert.held_back.to_string());
-        }
-        alerts.add_row(row);
-    }
-    format!("{channels}\n\n{}", render(&alerts))
+    let alerts = Table::of(&view.alerts)
+        .column("TASK", |it| &it.task)
+        .column("ALERT", |it| &it.alert)
+        .column("CONDITION", |it| &it.condition)
+        .column("STATE", |it| if it.state == "firing" { "FIRING" } else { &it.state })
+        .column("SINCE", |it| it.since.as_deref().unwrap_or_default())
+        .column("TO", |it| it.to.join(","))
+        .column_if(wide, "SUPPRESSED", |it| &it.held_back)
+        .render_or("no alerts");
+    format!("{}\n\n{alerts}", channel_table(&view.channels, wide))
 }
 
 /// A notification sent for an alert.
@@ -282,32 +220,19 @@ impl From<wire::Message> for MessageView {
 }
 
 pub(crate) fn history_table(views: &[MessageView], wide: bool) -> String {
-    if views.is_empty() {
-        return "no alerts have been sent".to_owned();
-    }
-    let mut header = vec!["AT", "KIND", "TASK", "ALERT", "PHASE", "DELIVERY"];
-    if wide {
-        header.extend(["CONDITION", "SINCE", "SUPPRESSED"]);
-    }
-    let mut rows = table(&header);
-    for view in views {
-        let pushes: Vec<String> = view.pushes.iter().map(PushView::cell).collect();
-        let mut row = vec![
-            view.at.clone().unwrap_or_default(),
-            view.kind.clone(),
-            view.task.clone(),
-            view.alert.clone(),
-            view.phase.clone().unwrap_or_default(),
-            pushes.join("\n"),
-        ];
-        if wide {
-            row.push(view.condition.clone());
-            row.push(view.since.clone().unwrap_or_default());
-            row.push(view.held_back.to_string());
-        }
-        rows.add_row(row);
-    }
-    render(&rows)
+    Table::of(views)
+        .column("AT", |it| it.at.as_deref().unwrap_or_default())
+        .column("KIND", |it| &it.kind)
+        .column("TASK", |it| &it.task)
+        .column("ALERT", |it| &it.alert)
+        .column("PHASE", |it| it.phase.as_deref().unwrap_or_default())
+        .column("DELIVERY", |it| {
+            it.pushes.iter().map(PushView::cell).collect::<Vec<_>>().join("\n")
+        })
+        .column_if(wide, "CONDITION", |it| &it.condition)
+        .column_if(wide, "SINCE", |it| it.since.as_deref().unwrap_or_default())
+        .column_if(wide, "SUPPRESSED", |it| &it.held_back)
+        .render_or("no alerts have been sent")
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{render, table, time};
+use super::{Table, time};
 
 /// JSON view of an audit log entry.
 #[derive(Clone, Debug, Serialize)]
@@ -29,18 +29,11 @@ impl From<pb::AuditEntry> for EntryView {
 }
 
 pub(crate) fn audit_table(views: &[EntryView]) -> String {
-    if views.is_empty() {
-        return "no entries".to_owned();
-    }
-    let mut table = table(&["AT", "BY", "OBJECT", "ACTION", "REFUSED"]);
-    for view in views {
-        table.add_row([
-            view.at.as_deref().unwrap_or_default(),
-            &view.by,
-            &view.object,
-            &view.action,
-            view.refused.as_deref().unwrap_or_default(),
-        ]);
-    }
-    render(&table)
+    Table::of(views)
+        .column("AT", |it| it.at.as_deref().unwrap_or_default())
+        .column("BY", |it| &it.by)
+        .column("OBJECT", |it| &it.object)
+        .column("ACTION", |it| &it.action)
+        .column("REFUSED", |it| it.refused.as_deref().unwrap_or_default())
+        .render_or("no entries")
 }

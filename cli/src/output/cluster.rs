@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{render, table};
+use super::{Table, duration, or_dash};
 
 /// JSON view of the cluster.
 #[derive(Clone, Debug, Serialize)]
@@ -84,12 +84,13 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
 }
 
 pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
-    let mut members = table(&["COORDINATOR", "ADDRESS", "ROLE", "HEALTHY", "LAG"]);
-    for member in &view.members {
-        let healthy = if member.healthy { "yes" } else { "no" };
-        let lag = member.lag.to_string();
-        members.add_row([&member.id, &member.address, &member.role, healthy, &lag]);
-    }
+    let members = Table::of(&view.members)
+        .column("COORDINATOR", |it| &it.id)
+        .column("ADDRESS", |it| &it.address)
+        .column("ROLE", |it| &it.role)
+        .column("HEALTHY", |it| if it.healthy { "yes" } else { "no" })
+        .column("LAG", |it| &it.lag)
+        .render();
     let tasks: Vec<_> =
         view.tasks.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
     let tasks = if tasks.is_empty() { "none".to_owned() } else { tasks.join(", ") };
@@ -98,34 +99,21 @@ pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
         view.cluster_id,
         view.leader.as_deref().unwrap_or("unknown"),
         view.term,
-        render(&members),
+        members,
         node_table(&view.nodes, wide),
     )
 }
 
 pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
-    if nodes.is_empty() {
-        return "no nodes".to_owned();
-    }
-    let mut header = vec!["NODE", "ADDRESS", "STATE", "SHARDS", "HEARTBEAT"];
-    if wide {
-        header.extend(["VERSION", "PID"]);
-    }
-    let mut table = table(&header);
-    for node in nodes {
-        let mut row = vec![
-            node.id.clone(),
-            node.address.clone(),
-            node.state.clone(),
-            format!("{}/{}", node.tasks, node.capacity),
-            node.last_heartbeat_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms}ms ago")),
-        ];
-        if wide {
-            row.extend([node.version.clone(), node.pid.to_string()]);
-        }
-        table.add_row(row);
-    }
-    render(&table)
+    Table::of(nodes)
+        .column("NODE", |it| &it.id)
+        .column("ADDRESS", |it| &it.address)
+        .column("STATE", |it| &it.state)
+        .column("SHARDS", |it| format!("{}/{}", it.tasks, it.capacity))
+        .column("HEARTBEAT", |it| or_dash(it.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
+        .column_if(wide, "VERSION", |it| &it.version)
+        .column_if(wide, "PID", |it| &it.pid)
+        .render_or("no nodes")
 }
 
 #[cfg(test)]
@@ -140,6 +128,6 @@ mod tests {
         assert_eq!(json[0]["lastHeartbeatMs"], serde_json::Value::Null);
         assert_eq!(json[1]["lastHeartbeatMs"], 0);
         let table = node_table(&nodes, false);
-        assert_eq!(table.matches("0ms ago").count(), 1, "{table}");
+        assert_eq!(table.matches("0s ago").count(), 1, "{table}");
     }
 }

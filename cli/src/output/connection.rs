@@ -1,6 +1,7 @@
 //! JSON and table output for connections, connection tests and discovery.
 
 use serde::Serialize;
+use tidewire_document::ExplainedConnection;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::connection::{
@@ -8,104 +9,58 @@ use tidewire_shared::connection::{
 };
 use tidewire_shared::connection::{DatabaseRow, TableRow, TopicRow};
 
-use super::{render, rounded, table, time};
-use crate::failure::{Exit, Failure};
-use tidewire_document::ExplainedConnection;
+use super::{Table, duration, size, time};
 
 /// JSON view of a connection.
-#[derive(Clone, Debug)]
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct ConnectionView {
-    connection: Connection,
+    name: String,
+    kind: &'static str,
     revision: u64,
     created_at: Option<String>,
     updated_at: Option<String>,
     tasks: Vec<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ConnectionJson<'a> {
-    name: &'a str,
-    kind: &'static str,
-    revision: u64,
-    created_at: &'a Option<String>,
-    updated_at: &'a Option<String>,
-    tasks: &'a [String],
-    document: ExplainedConnection<'a>,
-}
-
-impl Serialize for ConnectionView {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        ConnectionJson {
-            name: self.connection.name.as_str(),
-            kind: self.connection.kind(),
-            revision: self.revision,
-            created_at: &self.created_at,
-            updated_at: &self.updated_at,
-            tasks: &self.tasks,
-            document: ExplainedConnection::new(&self.connection),
-        }
-        .serialize(serializer)
-    }
+    pub(crate) document: ExplainedConnection,
+    #[serde(skip)]
+    connection: Connection,
 }
 
 impl TryFrom<pb::RegisteredConnection> for ConnectionView {
     type Error = ConvertError;
 
     fn try_from(registered: pb::RegisteredConnection) -> Result<Self, ConvertError> {
+        let connection: Connection = required("connection", registered.connection)?;
         Ok(Self {
-            connection: required("connection", registered.connection)?,
+            name: connection.name.to_string(),
+            kind: connection.kind(),
             revision: registered.revision,
             created_at: time(registered.created_at_ms),
             updated_at: time(registered.updated_at_ms),
             tasks: registered.tasks,
-        })
-    }
-}
-
-impl ConnectionView {
-    /// Renders the connection as a YAML document.
-    pub(crate) fn yaml(&self) -> Result<String, Failure> {
-        serde_saphyr::to_string(&ExplainedConnection::new(&self.connection)).map_err(|error| {
-            Failure::new(Exit::Failed, "failed", "output", error).remedy("try another -o")
+            document: ExplainedConnection::new(&connection),
+            connection,
         })
     }
 }
 
 pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
-    if views.is_empty() {
-        return "no connections".to_owned();
-    }
-    let mut header = vec!["CONNECTION", "KIND", "ADDRESS", "USER", "DATABASE", "TASKS"];
-    if wide {
-        header.extend(["REVISION", "UPDATED"]);
-    }
-    let mut table = table(&header);
-    for view in views {
-        let (addresses, user, database) = match &view.connection.endpoint {
-            Endpoint::Postgres(to) => {
-                (&to.hosts, to.user.as_str(), to.database.as_deref().unwrap_or_default())
-            }
-            Endpoint::Kafka(to) => {
-                let user = to.security.sasl.as_ref().map_or("", |sasl| sasl.user.as_str());
-                (&to.brokers, user, "")
-            }
-        };
-        let mut row = vec![
-            view.connection.name.to_string(),
-            view.connection.kind().to_owned(),
-            addresses.join(","),
-            user.to_owned(),
-            database.to_owned(),
-            if wide { view.tasks.join(",") } else { view.tasks.len().to_string() },
-        ];
-        if wide {
-            row.push(view.revision.to_string());
-            row.push(view.updated_at.clone().unwrap_or_default());
-        }
-        table.add_row(row);
-    }
-    render(&table)
+    Table::of(views)
+        .column("CONNECTION", |it| &it.name)
+        .column("KIND", |it| &it.kind)
+        .column("ADDRESS", |it| it.connection.addresses().join(","))
+        .column("USER", |it| match &it.connection.endpoint {
+            Endpoint::Postgres(to) => to.user.as_str(),
+            Endpoint::Kafka(to) => to.security.sasl.as_ref().map_or("", |sasl| &sasl.user),
+        })
+        .column("DATABASE", |it| match &it.connection.endpoint {
+            Endpoint::Postgres(to) => to.database.as_deref().unwrap_or_default(),
+            Endpoint::Kafka(_) => "",
+        })
+        .column("TASKS", |it| if wide { it.tasks.join(",") } else { it.tasks.len().to_string() })
+        .column_if(wide, "REVISION", |it| &it.revision)
+        .column_if(wide, "UPDATED", |it| it.updated_at.as_deref().unwrap_or_default())
+        .render_or("no connections")
 }
 
 /// JSON view of a connection test.
@@ -131,34 +86,32 @@ impl From<ConnectionTest> for TestView {
 }
 
 pub(crate) fn test_table(view: &TestView) -> String {
-    let mut hosts = table(&["HOST", "RESULT", "VERSION", "ENCRYPTED", "TOOK", "WHY"]);
-    for host in &view.hosts {
-        let (took, encrypted) = match host.verdict {
-            Verdict::Failed => (String::new(), ""),
-            Verdict::Usable | Verdict::Standby => {
-                (format!("{}ms", host.took_ms), if host.encrypted { "yes" } else { "no" })
-            }
-        };
-        let why = host.fault.as_ref().map(|fault| match fault.remedy.as_str() {
-            "" => fault.to_string(),
-            remedy => format!("{fault}: {remedy}"),
-        });
-        let why = why.unwrap_or_default();
-        let result = match host.verdict {
+    let if_reached = |host: &HostTest, text: &str| {
+        if host.verdict == Verdict::Failed { String::new() } else { text.to_owned() }
+    };
+    let mut text = Table::of(&view.hosts)
+        .column("HOST", |it| &it.address)
+        .column("RESULT", |it| match it.verdict {
             Verdict::Usable => "usable",
             Verdict::Standby => "standby",
             Verdict::Failed => "FAILED",
-        };
-        hosts.add_row([&host.address, result, &host.version, encrypted, &took, &why]);
-    }
-    let mut text = render(&hosts);
+        })
+        .column("VERSION", |it| &it.version)
+        .column("ENCRYPTED", |it| if_reached(it, if it.encrypted { "yes" } else { "no" }))
+        .column("TOOK", |it| if_reached(it, &duration(it.took_ms)))
+        .column("WHY", |it| match &it.fault {
+            None => String::new(),
+            Some(fault) if fault.remedy.is_empty() => fault.to_string(),
+            Some(fault) => format!("{fault}: {}", fault.remedy),
+        })
+        .render();
     if !view.rights.is_empty() {
-        let mut rights = table(&["PRIVILEGE", "GRANTED", "NEEDED BY"]);
-        for right in &view.rights {
-            let granted = if right.granted { "yes" } else { "NO" };
-            rights.add_row([right.name.as_str(), granted, &right.remark]);
-        }
-        text = format!("{text}\n\n{}", render(&rights));
+        let privileges = Table::of(&view.rights)
+            .column("PRIVILEGE", |it| &it.name)
+            .column("GRANTED", |it| yes_no(it.granted))
+            .column("NEEDED BY", |it| &it.remark)
+            .render();
+        text = format!("{text}\n\n{privileges}");
     }
     let missing =
         view.rights.iter().filter(|right| !right.granted).map(|right| right.name.as_str());
@@ -210,52 +163,40 @@ fn yes_no(value: bool) -> &'static str {
 }
 
 fn database_table(databases: &[DatabaseRow]) -> String {
-    let mut rows = table(&["DATABASE", "SIZE", "MAY CONNECT"]);
-    for row in databases {
-        let size = row.bytes.map_or_else(String::new, rounded);
-        rows.add_row([row.name.as_str(), &size, yes_no(row.may_connect)]);
-    }
-    render(&rows)
+    Table::of(databases)
+        .column("DATABASE", |it| &it.name)
+        .column("SIZE", |it| it.bytes.map_or_else(String::new, size))
+        .column("MAY CONNECT", |it| yes_no(it.may_connect))
+        .render()
 }
 
 fn table_table(database: &str, tables: &[TableRow]) -> String {
     if tables.is_empty() {
         return format!("no tables in database {database}");
     }
-    let header =
-        ["TABLE", "KIND", "KEY", "IDENTITY", "UPDATE AND DELETE", "SIZE", "ROWS", "MAY SELECT"];
-    let mut rows = table(&header);
-    for row in tables {
-        rows.add_row([
-            format!("{}.{}", row.schema, row.name).as_str(),
-            &row.kind,
-            &row.key.join(","),
-            &row.identity,
-            yes_no(row.keyed),
-            &rounded(row.bytes),
-            &row.rows.map_or_else(String::new, |rows| format!("~{rows}")),
-            yes_no(row.may_select),
-        ]);
-    }
-    format!("tables of database {database}\n{}", render(&rows))
+    let table = Table::of(tables)
+        .column("TABLE", |it| format!("{}.{}", it.schema, it.name))
+        .column("KIND", |it| &it.kind)
+        .column("KEY", |it| it.key.join(","))
+        .column("IDENTITY", |it| &it.identity)
+        .column("UPDATE AND DELETE", |it| yes_no(it.keyed))
+        .column("SIZE", |it| size(it.bytes))
+        .column("ROWS", |it| it.rows.map_or_else(String::new, |rows| format!("~{rows}")))
+        .column("MAY SELECT", |it| yes_no(it.may_select))
+        .render();
+    format!("tables of database {database}\n{table}")
 }
 
 fn topic_table(topics: &[TopicRow]) -> String {
-    if topics.is_empty() {
-        return "no topics".to_owned();
-    }
-    let mut rows = table(&["TOPIC", "PARTITIONS", "REPLICAS", "INTERNAL", "PERMISSIONS"]);
-    for row in topics {
-        let rights = row.rights.as_ref().map_or_else(|| "unknown".to_owned(), |it| it.join(","));
-        rows.add_row([
-            row.name.as_str(),
-            &row.partitions.to_string(),
-            &row.replicas.to_string(),
-            if row.internal { "yes" } else { "" },
-            &rights,
-        ]);
-    }
-    render(&rows)
+    Table::of(topics)
+        .column("TOPIC", |it| &it.name)
+        .column("PARTITIONS", |it| &it.partitions)
+        .column("REPLICAS", |it| &it.replicas)
+        .column("INTERNAL", |it| if it.internal { "yes" } else { "" })
+        .column("PERMISSIONS", |it| {
+            it.rights.as_ref().map_or_else(|| "unknown".to_owned(), |it| it.join(","))
+        })
+        .render_or("no topics")
 }
 
 #[cfg(test)]
@@ -264,8 +205,8 @@ mod tests {
 
     #[test]
     fn sizes_are_rounded() {
-        let sizes = [0, 8_192, 81_920, 1_500_000, 30_000_000_000].map(rounded);
-        assert_eq!(sizes, ["0", "8KiB", "80KiB", "1464KiB", "27GiB"]);
+        let sizes = [0, 8_192, 81_920, 1_500_000, 30_000_000_000].map(size);
+        assert_eq!(sizes, ["0B", "8.0KiB", "80.0KiB", "1.4MiB", "27.9GiB"]);
     }
 
     #[test]

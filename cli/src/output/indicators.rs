@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{render, rounded, table, time};
+use super::{Table, duration, size, time};
 
 /// Per-minute metrics of a task, oldest first.
 #[derive(Clone, Debug, Serialize)]
@@ -41,23 +41,15 @@ impl IndicatorsView {
 
 /// One line per minute.
 pub(crate) fn indicators_table(view: &IndicatorsView) -> String {
-    if view.minutes.is_empty() {
-        return "no metrics yet: the first minute is not complete".to_owned();
-    }
-    let mut table =
-        table(&["MINUTE", "PHASE", "LONGEST DELAY", "RECORDS/S", "BYTES/S", "LAG", "WAL HELD"]);
-    for minute in &view.minutes {
-        table.add_row([
-            minute.at.clone().unwrap_or_default(),
-            minute.phase.clone(),
-            format!("{}ms", minute.delay_ms),
-            minute.records_per_second.to_string(),
-            rounded(minute.bytes_per_second),
-            minute.lag.to_string(),
-            rounded(minute.wal_retained_bytes),
-        ]);
-    }
-    render(&table)
+    Table::of(&view.minutes)
+        .column("MINUTE", |it| it.at.as_deref().unwrap_or_default())
+        .column("PHASE", |it| &it.phase)
+        .column("LONGEST DELAY", |it| duration(it.delay_ms))
+        .column("RECORDS/S", |it| &it.records_per_second)
+        .column("BYTES/S", |it| size(it.bytes_per_second))
+        .column("LAG", |it| &it.lag)
+        .column("WAL HELD", |it| size(it.wal_retained_bytes))
+        .render_or("no metrics yet: the first minute is not complete")
 }
 
 #[cfg(test)]
@@ -81,7 +73,7 @@ mod tests {
         let cells: Vec<_> = line.split_whitespace().collect();
         assert_eq!(
             cells,
-            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1500ms", "2000", "3MiB", "7", "0"]
+            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1s500ms", "2000", "3.0MiB", "7", "0B"]
         );
         let none = IndicatorsView::new("orders", pb::TaskIndicatorsResponse::default());
         assert_eq!(indicators_table(&none), "no metrics yet: the first minute is not complete");

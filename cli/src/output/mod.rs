@@ -1,6 +1,7 @@
 //! Command output. Data goes to stdout; notes and warnings go to stderr.
 
 pub(crate) mod alert;
+pub(crate) mod apply;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod connection;
@@ -11,15 +12,27 @@ pub(crate) mod positions;
 pub(crate) mod precheck;
 mod retry;
 pub(crate) mod secret;
+mod table;
 pub(crate) mod task;
 
 use std::io::{ErrorKind, Write};
+use std::time::Duration;
 
-use comfy_table::{ContentArrangement, Table, presets};
+use bytesize::ByteSize;
+use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::args::Format;
-use crate::failure::{Exit, Failure};
+use self::table::Table;
+use crate::failure::Failure;
+
+/// Output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Yaml,
+    Wide,
+}
 
 /// Prints `value` in `format`. `table` renders the text form and receives `true` for wide output.
 pub(crate) fn print<T: Serialize>(
@@ -27,30 +40,46 @@ pub(crate) fn print<T: Serialize>(
     value: &T,
     table: impl FnOnce(bool) -> String,
 ) -> Result<(), Failure> {
-    let unprintable = |error: &dyn std::fmt::Display| {
-        Failure::new(Exit::Failed, "failed", "output", error).remedy("try another -o")
-    };
     match format {
-        Format::Table => write(&table(false)),
-        Format::Wide => write(&table(true)),
-        Format::Json => write(&serde_json::to_string(value).map_err(|error| unprintable(&error))?),
-        Format::Yaml => {
-            write(&serde_saphyr::to_string(value).map_err(|error| unprintable(&error))?)
-        }
+        Format::Table | Format::Wide => write(&table(format == Format::Wide)),
+        Format::Json => print_json(value),
+        Format::Yaml => print_yaml(value),
     }
+}
+
+/// Prints `value` as one line of JSON.
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
+    write(&json_line(value)?)
+}
+
+pub(crate) fn json_line(value: &impl Serialize) -> Result<String, Failure> {
+    serde_json::to_string(value).map_err(unprintable)
+}
+
+pub(crate) fn print_yaml(value: &impl Serialize) -> Result<(), Failure> {
+    write(&serde_saphyr::to_string(value).map_err(unprintable)?)
+}
+
+fn unprintable(error: impl std::fmt::Display) -> Failure {
+    Failure::failed("output", error).remedy("try another -o")
 }
 
 /// Writes `text` to stdout with a final newline. Ignores a broken pipe.
 pub(crate) fn write(text: &str) -> Result<(), Failure> {
+    try_write(text).map(drop)
+}
+
+/// Like [`write()`], but returns `false` if the reader has closed the pipe.
+pub(crate) fn try_write(text: &str) -> Result<bool, Failure> {
     let mut stdout = std::io::stdout().lock();
     let end = if text.ends_with('\n') { "" } else { "\n" };
     let written = write!(stdout, "{text}{end}").and_then(|()| stdout.flush());
     match written {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::new(Exit::Failed, "failed", "stdout", error)
+            Err(Failure::failed("stdout", error)
                 .remedy("check that the output is writable and has free space"))
         }
-        _ => Ok(()),
+        written => Ok(written.is_ok()),
     }
 }
 
@@ -68,25 +97,30 @@ pub(crate) fn warn(format: Format, text: &str) {
     }
 }
 
-/// Rounds a size down to the largest unit that keeps at least two digits.
-fn rounded(bytes: u64) -> String {
-    let shift = [30_u32, 20, 10].into_iter().find(|shift| bytes >> shift >= 10).unwrap_or(0);
-    tidewire_shared::ByteSize((bytes >> shift) << shift).to_string()
+/// Prints a note to stderr, unless the format is JSON.
+pub(crate) fn progress(format: Format, text: &str) {
+    if format != Format::Json {
+        note(text);
+    }
 }
 
-/// Creates a table in the borderless style that all commands use.
-fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_header(header);
-    table
+/// Prints an error to stderr.
+pub(crate) fn error(format: Format, failure: &Failure) {
+    note(&if format == Format::Json { failure.json().to_string() } else { failure.lines() });
 }
 
-/// Renders a table without trailing whitespace.
-fn render(table: &Table) -> String {
-    table.trim_fmt()
+/// Formats a size as one word, so that table rows can be split at spaces.
+fn size(bytes: u64) -> String {
+    ByteSize(bytes).to_string().replace(' ', "")
+}
+
+/// Formats a duration as one word, in its two largest units.
+fn duration(ms: u64) -> String {
+    humantime::format_duration(Duration::from_millis(ms)).to_string().split(' ').take(2).collect()
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map(|it| it.to_string()).filter(|it| !it.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 
 /// Formats Unix milliseconds as RFC 3339 in UTC. Returns `None` for 0.

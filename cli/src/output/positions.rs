@@ -7,7 +7,7 @@ use tidewire_kafka::positions::ShownPosition;
 use tidewire_proto::position::v1::{KafkaPosition, PgPosition, PositionRecord, TopicPosition};
 use tidewire_shared::{Fault, Lsn};
 
-use super::{render, table, time};
+use super::{Table, or_dash, time};
 
 /// JSON view of a shard's latest position record.
 #[derive(Clone, Debug, Serialize)]
@@ -121,52 +121,39 @@ impl From<PgPosition> for PgView {
 }
 
 pub(crate) fn position_table(views: &[PositionView], wide: bool) -> String {
-    if views.is_empty() {
-        return "no positions".to_owned();
-    }
-    let mut header = vec!["TASK", "KEY", "POSITION", "EPOCH", "SERIAL", "NODE", "WRITTEN"];
-    if wide {
-        header.extend(["AT", "INSIDE", "ORDINAL"]);
-    }
-    let mut table = table(&header);
-    for view in views {
-        table.add_row(match &view.record {
-            Some(record) => cells(view, record, wide),
-            None => {
-                let why = view.error.as_ref().map(ToString::to_string).unwrap_or_default();
-                vec!["?".to_owned(), view.key.clone(), why]
-            }
-        });
-    }
-    render(&table)
+    Table::of(views)
+        .column("TASK", |it| it.record.as_ref().map_or("?", |record| &record.task))
+        .column("KEY", |it| &it.key)
+        .column("POSITION", |it| or_dash(it.summary()))
+        .column("EPOCH", |it| it.cell(|record| Some(record.epoch)))
+        .column("SERIAL", |it| {
+            it.cell(|it| Some(format!("{}{}", it.serial, if it.claim { " (claim)" } else { "" })))
+        })
+        .column("NODE", |it| it.cell(|record| Some(&record.node)))
+        .column("WRITTEN", |it| it.cell(|record| record.written_at.as_ref()))
+        .column_if(wide, "AT", |it| format!("{}:{}", it.partition, it.offset))
+        .column_if(wide, "INSIDE", |it| {
+            it.cell(|record| {
+                let inside = record.position.as_ref()?.inside.as_ref()?;
+                Some(format!("{}+{}", inside.final_lsn, inside.sequence))
+            })
+        })
+        .column_if(wide, "ORDINAL", |it| it.cell(|it| Some(it.position.as_ref()?.next_ordinal)))
+        .render_or("no positions")
 }
 
-fn cells(view: &PositionView, record: &RecordView, wide: bool) -> Vec<String> {
-    let position = record.position.as_ref();
-    let summary = match (position, &record.partitions) {
-        (Some(position), _) => position.lsn.clone(),
-        (None, Some(topics)) => {
-            let partitions: usize = topics.values().map(BTreeMap::len).sum();
-            format!("{partitions} partitions")
-        }
-        (None, None) => "-".to_owned(),
-    };
-    let mut row = vec![
-        record.task.clone(),
-        view.key.clone(),
-        summary,
-        record.epoch.to_string(),
-        format!("{}{}", record.serial, if record.claim { " (claim)" } else { "" }),
-        record.node.clone(),
-        record.written_at.clone().unwrap_or_default(),
-    ];
-    if wide {
-        let inside = position.and_then(|position| position.inside.as_ref());
-        row.extend([
-            format!("{}:{}", view.partition, view.offset),
-            inside.map_or_else(|| "-".to_owned(), |at| format!("{}+{}", at.final_lsn, at.sequence)),
-            position.map_or_else(|| "-".to_owned(), |at| at.next_ordinal.to_string()),
-        ]);
+impl PositionView {
+    fn cell<'a, C: ToString>(&'a self, field: impl Fn(&'a RecordView) -> Option<C>) -> String {
+        or_dash(self.record.as_ref().and_then(field))
     }
-    row
+
+    /// Returns the LSN, the number of copied partitions, or why the record is unreadable.
+    fn summary(&self) -> Option<String> {
+        let Some(record) = &self.record else { return self.error.as_ref().map(Fault::to_string) };
+        if let Some(position) = &record.position {
+            return Some(position.lsn.clone());
+        }
+        let partitions: usize = record.partitions.as_ref()?.values().map(BTreeMap::len).sum();
+        Some(format!("{partitions} partitions"))
+    }
 }

@@ -5,7 +5,7 @@ use tidewire_shared::precheck::{
     CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind, item_rule,
 };
 
-use super::{render, table, time};
+use super::{Table, time};
 
 /// The `precheck` object in a task's JSON.
 #[derive(Clone, Debug, Serialize)]
@@ -65,14 +65,14 @@ impl From<Waiver> for WaiverView {
 
 /// Renders one row per item, with a remedy if needed. Wide output adds the item's title.
 pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
-    let titles: &[&str] = if wide { &["TITLE"] } else { &[] };
-    let mut table = table(&[&["ITEM"], titles, &["RESULT", "FOUND", "WHAT TO DO"]].concat());
-    for item in &view.items {
-        let title = wide.then(|| item.title.unwrap_or_default().to_owned());
-        let rest = [item.label(), item.found.clone(), item.advice()];
-        table.add_row([item.name.clone()].into_iter().chain(title).chain(rest));
-    }
-    format!("{}\nprecheck {}", render(&table), view.result)
+    let table = Table::of(&view.items)
+        .column("ITEM", |it| &it.name)
+        .column_if(wide, "TITLE", |it| it.title.unwrap_or_default())
+        .column("RESULT", ItemView::label)
+        .column("FOUND", |it| &it.found)
+        .column("WHAT TO DO", ItemView::advice)
+        .render();
+    format!("{table}\nprecheck {}", view.result)
 }
 
 impl ItemView {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{render, table, time};
+use super::{Table, time};
 
 /// JSON view of a secret's metadata.
 #[derive(Clone, Debug, Serialize)]
@@ -33,21 +33,17 @@ impl From<pb::StoredSecret> for SecretView {
 }
 
 pub(crate) fn secret_list(views: &[SecretView]) -> String {
-    if views.is_empty() {
-        return "no secrets".to_owned();
-    }
-    let mut table = table(&["SECRET", "SINCE", "USED BY"]);
-    for view in views {
-        let used_by =
-            [("task", &view.tasks), ("connection", &view.connections), ("channel", &view.channels)];
-        let used_by = used_by
+    let used_by = |it: &SecretView| {
+        let users =
+            [("task", &it.tasks), ("connection", &it.connections), ("channel", &it.channels)];
+        let users = users
             .into_iter()
             .flat_map(|(what, names)| names.iter().map(move |name| format!("{what} {name}")));
-        table.add_row([
-            view.name.clone(),
-            view.updated_at.clone().unwrap_or_default(),
-            used_by.collect::<Vec<_>>().join(", "),
-        ]);
-    }
-    render(&table)
+        users.collect::<Vec<_>>().join(", ")
+    };
+    Table::of(views)
+        .column("SECRET", |it| &it.name)
+        .column("SINCE", |it| it.updated_at.as_deref().unwrap_or_default())
+        .column("USED BY", used_by)
+        .render_or("no secrets")
 }

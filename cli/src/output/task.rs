@@ -6,7 +6,7 @@ use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{WalBudget, WalState};
-use tidewire_shared::{ByteSize, Fault, Phase, TaskSpec};
+use tidewire_shared::{Fault, Phase, TaskSpec};
 
 mod position;
 
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use super::alert::AlertView;
 use super::precheck::{PrecheckView, precheck_table};
 use super::retry::RetryView;
-use super::{render, table, time};
+use super::{Table, duration, or_dash, size, time};
 use position::PositionView;
 
 /// JSON view of a task, with stable keys, RFC 3339 timestamps and durations in milliseconds.
@@ -101,18 +101,17 @@ impl WalView {
 
     /// Returns a warning line if the measurement is stale or over budget.
     fn line(&self) -> Option<String> {
-        let size = |bytes: u64| ByteSize(bytes);
         if self.stale {
             let last = match self.retained_bytes {
                 0 => String::new(),
-                bytes => format!(" (last value: {})", size(bytes).rounded()),
+                bytes => format!(" (last value: {})", size(bytes)),
             };
             return Some(format!("wal: stale, no node has measured the slot recently{last}"));
         }
         (self.state != WalState::Ok.as_str()).then(|| {
             format!(
                 "wal: the slot holds {} at the source (walBudget: warn {}, limit {})",
-                size(self.retained_bytes).rounded(),
+                size(self.retained_bytes),
                 size(self.warn_bytes),
                 size(self.limit_bytes)
             )
@@ -256,9 +255,7 @@ impl ShardView {
             retry: report.map(RetryView::of).transpose()?.flatten(),
         })
     }
-}
 
-impl ShardView {
     /// Whether the node has reported the shard's partitions. A streaming shard may have none.
     fn has_reported_partitions(&self) -> bool {
         self.phase == Some("Synchronizing") || self.position.partitions() > 0
@@ -277,22 +274,24 @@ fn phase(phase: wire::ShardPhase) -> &'static str {
 
 /// Renders one row per task.
 pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
-    if tasks.is_empty() {
-        return "no tasks".to_owned();
-    }
-    let mut header = vec!["NAME", "PHASE", "NODE", "DELAY", "RECORDS", "RECORDS/S"];
-    if wide {
-        header.extend(["ID", "DESIRED", "EPOCH", "DURABLE", "WAL KEPT", "CREATED"]);
-    }
-    let mut table = table(&header);
-    for task in tasks {
-        let mut row = task.cells();
-        if wide {
-            row.extend(task.wide_cells());
-        }
-        table.add_row(row);
-    }
-    render(&table)
+    Table::of(tasks)
+        .column("NAME", |it| &it.name)
+        .column("PHASE", |it| &it.phase)
+        .column("NODE", |it| {
+            joined(it.shards.iter().flat_map(|it| &it.node).collect::<BTreeSet<_>>())
+        })
+        .column("DELAY", |it| or_dash(it.delay_ms.map(duration)))
+        .column("RECORDS", |it| it.shards.iter().map(|shard| shard.records).sum::<u64>())
+        .column("RECORDS/S", |it| {
+            format!("{:.0}", it.shards.iter().fold(0.0, |sum, it| sum + it.records_per_second))
+        })
+        .column_if(wide, "ID", |it| &it.id)
+        .column_if(wide, "DESIRED", |it| &it.desired)
+        .column_if(wide, "EPOCH", |it| joined(it.shards.iter().map(|shard| shard.epoch)))
+        .column_if(wide, "DURABLE", TaskView::progress)
+        .column_if(wide, "WAL KEPT", TaskView::wal_retained)
+        .column_if(wide, "CREATED", |it| it.created_at.as_deref().unwrap_or_default())
+        .render_or("no tasks")
 }
 
 /// Renders a task's state, any pending or rejected revision, and its precheck.
@@ -347,55 +346,18 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
 
 /// Renders one row per shard.
 fn shard_table(shards: &[ShardView]) -> String {
-    let mut table =
-        table(&["SHARD", "NODE", "EPOCH", "PHASE", "PARTITIONS", "LAG", "RECORDS", "RECORDS/S"]);
-    for shard in shards {
-        let known =
-            |number: String| if shard.has_reported_partitions() { number } else { "-".to_owned() };
-        table.add_row([
-            shard.id.clone(),
-            shard.node.clone().unwrap_or_else(|| "-".to_owned()),
-            shard.epoch.to_string(),
-            shard.phase.unwrap_or("-").to_owned(),
-            known(shard.position.partitions().to_string()),
-            known(shard.position.lag().to_string()),
-            shard.records.to_string(),
-            format!("{:.0}", shard.records_per_second),
-        ]);
-    }
-    render(&table)
-}
-
-impl TaskView {
-    fn cells(&self) -> Vec<String> {
-        let nodes: BTreeSet<_> =
-            self.shards.iter().filter_map(|shard| shard.node.as_deref()).collect();
-        let nodes: Vec<_> = nodes.into_iter().collect();
-        let records: u64 = self.shards.iter().map(|shard| shard.records).sum();
-        let rate: f64 = self.shards.iter().map(|shard| shard.records_per_second).sum();
-        vec![
-            self.name.clone(),
-            self.phase.clone(),
-            or_dash(nodes.join(",")),
-            self.delay_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms}ms")),
-            records.to_string(),
-            format!("{rate:.0}"),
-        ]
-    }
-
-    fn wide_cells(&self) -> Vec<String> {
-        let each = |of: fn(&ShardView) -> String| {
-            or_dash(self.shards.iter().map(of).collect::<Vec<_>>().join(","))
-        };
-        vec![
-            self.id.clone(),
-            self.desired.clone(),
-            each(|shard| shard.epoch.to_string()),
-            self.progress(),
-            self.wal_retained(),
-            self.created_at.clone().unwrap_or_default(),
-        ]
-    }
+    Table::of(shards)
+        .column("SHARD", |it| &it.id)
+        .column("NODE", |it| or_dash(it.node.as_ref()))
+        .column("EPOCH", |it| &it.epoch)
+        .column("PHASE", |it| or_dash(it.phase))
+        .column("PARTITIONS", |it| {
+            or_dash(it.has_reported_partitions().then(|| it.position.partitions()))
+        })
+        .column("LAG", |it| or_dash(it.has_reported_partitions().then(|| it.position.lag())))
+        .column("RECORDS", |it| &it.records)
+        .column("RECORDS/S", |it| format!("{:.0}", it.records_per_second))
+        .render()
 }
 
 impl TaskView {
@@ -412,19 +374,19 @@ impl TaskView {
             return if known.is_empty() { "-".to_owned() } else { format!("lag {lag}") };
         }
         let durable = self.shards.iter().map(|shard| shard.position.durable().unwrap_or("-"));
-        or_dash(durable.collect::<Vec<_>>().join(","))
+        joined(durable)
     }
 
     fn wal_retained(&self) -> String {
         if self.is_copy() {
             return "-".to_owned();
         }
-        format!("{}KiB {}", self.wal_retained_bytes / 1024, self.wal.state)
+        format!("{} {}", size(self.wal_retained_bytes), self.wal.state)
     }
 }
 
-fn or_dash(text: String) -> String {
-    if text.is_empty() { "-".to_owned() } else { text }
+fn joined(values: impl IntoIterator<Item = impl ToString>) -> String {
+    or_dash(Some(values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(",")))
 }
 
 #[cfg(test)]

@@ -1,45 +1,131 @@
 //! A mock coordinator that serves canned responses over real gRPC.
 
+use std::convert::Infallible;
+use std::future::{Ready, ready};
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 
-use tidewire_proto::admin::v1::admin_service_server::{AdminService, AdminServiceServer};
+use prost::Message;
 use tidewire_proto::admin::v1::{self as pb, ErrorDetail};
 use tidewire_proto::convert::status;
-use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::TaskSpec;
-use tonic::codegen::tokio_stream::Stream;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::server::{Grpc, UnaryService};
+use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
 
-type RpcResult<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<T, Status>;
+type Reply = BoxFuture<http::Response<Body>, Infallible>;
 
-/// Serves fixed tasks, including `orders`, whose precheck fails, and `broken`, which is Failed.
-#[derive(Default)]
+/// Serves fixed tasks, including `orders`, whose precheck fails, `broken`, which is Failed, and
+/// `slow`, which is Synchronizing from the third poll on.
+#[derive(Clone, Default)]
 pub(crate) struct Coordinator {
-    /// Number of polls of task `slow`, which is Synchronizing from the third poll on.
-    polls: AtomicU32,
-    /// Number of rewind requests. The first takes effect, but its response is lost.
-    rewinds: AtomicU32,
+    calls: Arc<Mutex<Vec<String>>>,
+    nodes_are_gone: bool,
 }
 
-/// Runs the mock until the test process exits, and returns its address.
+/// Runs a default mock.
 pub(crate) fn serve() -> SocketAddr {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("an address");
-    listener.set_nonblocking(true).expect("a listener");
-    std::thread::spawn(move || {
+    Coordinator::default().serve()
+}
+
+impl Coordinator {
+    pub(crate) fn without_nodes() -> Self {
+        Self { nodes_are_gone: true, ..Self::default() }
+    }
+
+    /// Runs the mock until the test process exits, and returns its address.
+    pub(crate) fn serve(self) -> SocketAddr {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(async move {
-            let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
-            tonic::transport::Server::builder()
-                .add_service(AdminServiceServer::new(Coordinator::default()))
-                .serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener))
-                .await
-        })
-    });
-    address
+        let runtime = runtime.expect("a runtime");
+        let listener =
+            runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
+        let address = listener.local_addr().expect("an address");
+        std::thread::spawn(move || {
+            runtime
+                .block_on(Server::builder().serve_with_incoming(self, TcpIncoming::from(listener)))
+        });
+        address
+    }
+
+    /// Returns the names of the RPCs received so far.
+    pub(crate) fn calls(&self) -> Vec<String> {
+        self.calls.lock().expect("not poisoned").clone()
+    }
+
+    fn count(&self, rpc: &str) -> usize {
+        self.calls().iter().filter(|call| *call == rpc).count()
+    }
+
+    fn reply<M, R>(&self, request: http::Request<Body>, rpc: fn(&Self, M) -> RpcResult<R>) -> Reply
+    where
+        M: Message + Default + 'static,
+        R: Message + 'static,
+    {
+        let handler = Handler(self.clone(), rpc);
+        Box::pin(async { Ok(Grpc::new(ProstCodec::default()).unary(handler, request).await) })
+    }
+}
+
+struct Handler<M, R>(Coordinator, fn(&Coordinator, M) -> RpcResult<R>);
+
+impl<M, R> UnaryService<M> for Handler<M, R> {
+    type Response = R;
+    type Future = Ready<RpcResult<Response<R>>>;
+
+    fn call(&mut self, request: Request<M>) -> Self::Future {
+        ready(self.1(&self.0, request.into_inner()).map(Response::new))
+    }
+}
+
+/// Other RPCs are answered with `Unimplemented`, as an older release would.
+impl Service<http::Request<Body>> for Coordinator {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Reply;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Reply {
+        let rpc = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
+        self.calls.lock().expect("not poisoned").push(rpc.clone());
+        match rpc.as_str() {
+            "ApplyTask" => self.reply(request, Self::apply_task),
+            "AuditLog" => self.reply(request, Self::audit_log),
+            "ClusterStatus" => self.reply(request, Self::cluster_status),
+            "DeleteTask" => self.reply(request, Self::delete_task),
+            "DrainNode" => self.reply(request, Self::drain_node),
+            "GetTask" => self.reply(request, Self::get_task),
+            "ListAlerts" => self.reply(request, Self::list_alerts),
+            "ListNodes" => self.reply(request, Self::list_nodes),
+            "ListSecrets" => self.reply(request, Self::list_secrets),
+            "ListTasks" => self.reply(request, Self::list_tasks),
+            "PauseTask" => self.reply(request, Self::pause_task),
+            "PrecheckTask" => self.reply(request, Self::precheck_task),
+            "ResumeNode" => self.reply(request, Self::resume_node),
+            "ResumeTask" => self.reply(request, Self::resume_task),
+            "RewindTask" => self.reply(request, Self::rewind_task),
+            "SetSecret" => self.reply(request, Self::set_secret),
+            "StartTask" => self.reply(request, Self::start_task),
+            "TerminateTask" => self.reply(request, Self::terminate_task),
+            "TestChannel" => self.reply(request, Self::test_channel),
+            "ApplyChannel" => self.reply(request, |_, ()| {
+                Ok(pb::ApplyChannelResponse { channel: None, outcome: "created".into() })
+            }),
+            "ApplyConnection" => self.reply(request, |_, ()| {
+                Ok(pb::ApplyConnectionResponse { connection: None, outcome: "created".into() })
+            }),
+            "ListConnections" => self.reply(request, |_, ()| Ok(())),
+            _ => Box::pin(async { Ok(Status::unimplemented("").into_http()) }),
+        }
+    }
 }
 
 fn refusal<T>(
@@ -54,6 +140,7 @@ fn refusal<T>(
         message: message.into(),
         remedy: remedy.into(),
         object: object.into(),
+        ..ErrorDetail::default()
     };
     Err(status(code, &detail))
 }
@@ -84,66 +171,21 @@ fn failed_precheck() -> wire::PrecheckReport {
     }
 }
 
-/// Implements the RPCs that these tests do not call.
-macro_rules! unused {
-    ($($call:ident($request:ident) -> $answer:ident;)+) => {
-        $(
-            fn $call<'life, 'future>(
-                &'life self,
-                _: Request<pb::$request>,
-            ) -> Pin<Box<dyn Future<Output = RpcResult<pb::$answer>> + Send + 'future>>
-            where
-                'life: 'future,
-            {
-                Box::pin(async { Err(Status::unimplemented("no test needs it")) })
-            }
-        )+
-    };
-}
-
-#[tonic::async_trait]
-impl AdminService for Coordinator {
-    type TaskLogsStream = Pin<Box<dyn Stream<Item = Result<pb::TaskLogLine, Status>> + Send>>;
-
-    async fn task_logs(&self, _: Request<pb::TaskLogsRequest>) -> RpcResult<Self::TaskLogsStream> {
-        Err(Status::unimplemented("no test needs it"))
-    }
-
-    unused! {
-        task_history(GetTaskRequest) -> TaskHistoryResponse;
-        task_indicators(GetTaskRequest) -> TaskIndicatorsResponse;
-        move_task(MoveTaskRequest) -> TaskResponse;
-        forget_leftovers(TaskRequest) -> ForgetLeftoversResponse;
-        remove_node(NodeRequest) -> RemoveNodeResponse;
-        apply_connection(ApplyConnectionRequest) -> ApplyConnectionResponse;
-        delete_connection(ConnectionRequest) -> DeleteConnectionResponse;
-        get_connection(GetConnectionRequest) -> ConnectionResponse;
-        list_connections(ListConnectionsRequest) -> ListConnectionsResponse;
-        test_connection(TestConnectionRequest) -> TestConnectionResponse;
-        discover_connection(DiscoverConnectionRequest) -> DiscoverConnectionResponse;
-        delete_secret(SecretRequest) -> DeleteSecretResponse;
-        list_secrets(ListSecretsRequest) -> ListSecretsResponse;
-        apply_channel(ApplyChannelRequest) -> ApplyChannelResponse;
-        delete_channel(ChannelRequest) -> DeleteChannelResponse;
-        get_channel(GetChannelRequest) -> ChannelResponse;
-        alert_history(AlertHistoryRequest) -> AlertHistoryResponse;
-    }
-
+impl Coordinator {
     /// Returns the secret's length as its revision.
-    async fn set_secret(
-        &self,
-        request: Request<pb::SetSecretRequest>,
-    ) -> RpcResult<pb::SetSecretResponse> {
-        let pb::SetSecretRequest { name, value, .. } = request.into_inner();
+    fn set_secret(&self, request: pb::SetSecretRequest) -> RpcResult<pb::SetSecretResponse> {
+        let pb::SetSecretRequest { name, value, .. } = request;
         let revision = value.len().try_into().expect("a length");
         let secret = Some(pb::StoredSecret { name, revision, ..pb::StoredSecret::default() });
-        Ok(Response::new(pb::SetSecretResponse { secret, outcome: "created".into() }))
+        Ok(pb::SetSecretResponse { secret, outcome: "created".into() })
     }
 
-    async fn list_alerts(
-        &self,
-        _: Request<pb::ListAlertsRequest>,
-    ) -> RpcResult<pb::ListAlertsResponse> {
+    fn list_secrets(&self, _: pb::ListSecretsRequest) -> RpcResult<pb::ListSecretsResponse> {
+        let secret = pb::StoredSecret { name: "stored".into(), ..pb::StoredSecret::default() };
+        Ok(pb::ListSecretsResponse { secrets: vec![secret] })
+    }
+
+    fn list_alerts(&self, _: pb::ListAlertsRequest) -> RpcResult<pb::ListAlertsResponse> {
         let rule = wire::AlertRule {
             name: "late".into(),
             delay_above_ms: Some(30_000),
@@ -159,15 +201,12 @@ impl AdminService for Coordinator {
             held_back: 2,
         };
         let alerts = vec![alert];
-        Ok(Response::new(pb::ListAlertsResponse { channels: Vec::new(), alerts }))
+        Ok(pb::ListAlertsResponse { channels: Vec::new(), alerts })
     }
 
-    async fn test_channel(
-        &self,
-        request: Request<pb::TestChannelRequest>,
-    ) -> RpcResult<pb::TestChannelResponse> {
+    fn test_channel(&self, request: pb::TestChannelRequest) -> RpcResult<pb::TestChannelResponse> {
         use pb::test_channel_request::Subject;
-        let channel = match request.into_inner().subject {
+        let channel = match request.subject {
             Some(Subject::Name(name)) => name,
             _ => "of-a-document".into(),
         };
@@ -180,15 +219,12 @@ impl AdminService for Coordinator {
             attempts: 1,
             why: why.into(),
         };
-        Ok(Response::new(pb::TestChannelResponse { push: Some(push) }))
+        Ok(pb::TestChannelResponse { push: Some(push) })
     }
 
     /// Returns a rejected pause and a removal for any object.
-    async fn audit_log(
-        &self,
-        request: Request<pb::AuditLogRequest>,
-    ) -> RpcResult<pb::AuditLogResponse> {
-        let object = request.into_inner().object;
+    fn audit_log(&self, request: pb::AuditLogRequest) -> RpcResult<pb::AuditLogResponse> {
+        let object = request.object;
         let entry = |at_ms, by: &str, action: &str, refused: Option<&str>| pb::AuditEntry {
             at_ms,
             by: by.into(),
@@ -198,32 +234,29 @@ impl AdminService for Coordinator {
         };
         let refused = entry(1_000, "ann@laptop", "pause", Some("it does not run"));
         let done = entry(2_000, "", "remove", None);
-        Ok(Response::new(pb::AuditLogResponse { entries: vec![refused, done] }))
+        Ok(pb::AuditLogResponse { entries: vec![refused, done] })
     }
 
-    async fn apply_task(
-        &self,
-        request: Request<pb::ApplyTaskRequest>,
-    ) -> RpcResult<pb::ApplyTaskResponse> {
-        let spec = request.into_inner().spec.unwrap_or_default();
+    fn apply_task(&self, request: pb::ApplyTaskRequest) -> RpcResult<pb::ApplyTaskResponse> {
+        let spec = request.spec.unwrap_or_default();
         let spec: TaskSpec = spec.try_into().expect("a task");
+        if spec.name().as_str() == "locked" {
+            return Err(Status::failed_precondition("format cannot change"));
+        }
         let task = Some(task(spec.name().as_str(), "NotStarted"));
-        Ok(Response::new(pb::ApplyTaskResponse { task, created: true, revision: 1 }))
+        Ok(pb::ApplyTaskResponse { task, created: true, revision: 1 })
     }
 
-    async fn precheck_task(
-        &self,
-        _: Request<pb::PrecheckTaskRequest>,
-    ) -> RpcResult<pb::PrecheckTaskResponse> {
-        Ok(Response::new(pb::PrecheckTaskResponse { report: Some(failed_precheck()) }))
+    fn precheck_task(&self, _: pb::PrecheckTaskRequest) -> RpcResult<pb::PrecheckTaskResponse> {
+        Ok(pb::PrecheckTaskResponse { report: Some(failed_precheck()) })
     }
 
-    async fn start_task(&self, request: Request<pb::TaskRequest>) -> RpcResult<pb::TaskResponse> {
-        let task = task(&request.into_inner().name, "Prechecking");
-        Ok(Response::new(pb::TaskResponse { task: Some(task) }))
+    fn start_task(&self, request: pb::TaskRequest) -> RpcResult<pb::TaskResponse> {
+        let task = task(&request.name, "Prechecking");
+        Ok(pb::TaskResponse { task: Some(task) })
     }
 
-    async fn pause_task(&self, _: Request<pb::TaskRequest>) -> RpcResult<pb::TaskResponse> {
+    fn pause_task(&self, _: pb::TaskRequest) -> RpcResult<pb::TaskResponse> {
         refusal(
             Code::FailedPrecondition,
             "refused",
@@ -233,33 +266,31 @@ impl AdminService for Coordinator {
         )
     }
 
-    async fn resume_task(&self, _: Request<pb::TaskRequest>) -> RpcResult<pb::TaskResponse> {
+    fn resume_task(&self, _: pb::TaskRequest) -> RpcResult<pb::TaskResponse> {
         Err(Status::permission_denied("viewers may not resume"))
     }
 
-    async fn terminate_task(&self, _: Request<pb::TaskRequest>) -> RpcResult<pb::TaskResponse> {
+    fn terminate_task(&self, _: pb::TaskRequest) -> RpcResult<pb::TaskResponse> {
         refusal(Code::Unknown, "unknown_outcome", "task orders", "no quorum answered", "look again")
     }
 
-    async fn rewind_task(
-        &self,
-        _: Request<pb::RewindTaskRequest>,
-    ) -> RpcResult<pb::RewindTaskResponse> {
-        if self.rewinds.fetch_add(1, Ordering::Relaxed) == 0 {
+    /// The first request takes effect, but its response is lost.
+    fn rewind_task(&self, _: pb::RewindTaskRequest) -> RpcResult<pb::RewindTaskResponse> {
+        if self.count("RewindTask") == 1 {
             return refusal(Code::Unknown, "unknown_outcome", "task orders", "no answer came", "");
         }
         let moved = vec!["orders/0: 20 → 20, as before".into()];
-        Ok(Response::new(pb::RewindTaskResponse { task: None, moved }))
+        Ok(pb::RewindTaskResponse { task: None, moved })
     }
 
-    async fn delete_task(&self, _: Request<pb::TaskRequest>) -> RpcResult<pb::DeleteTaskResponse> {
+    fn delete_task(&self, _: pb::TaskRequest) -> RpcResult<pb::DeleteTaskResponse> {
         let left =
             vec!["slot tidewire_k3v9: SELECT pg_drop_replication_slot('tidewire_k3v9')".into()];
-        Ok(Response::new(pb::DeleteTaskResponse { left }))
+        Ok(pb::DeleteTaskResponse { left })
     }
 
-    async fn get_task(&self, request: Request<pb::GetTaskRequest>) -> RpcResult<pb::TaskResponse> {
-        let name = request.into_inner().name;
+    fn get_task(&self, request: pb::GetTaskRequest) -> RpcResult<pb::TaskResponse> {
+        let name = request.name;
         let found = match name.as_str() {
             "orders" => {
                 pb::Task { precheck: Some(failed_precheck()), ..task("orders", "PrecheckFailed") }
@@ -274,8 +305,8 @@ impl AdminService for Coordinator {
                 ..task("broken", "Failed")
             },
             "resting" => pb::Task { desired: "paused".into(), ..task("resting", "Paused") },
-            "slow" => match self.polls.fetch_add(1, Ordering::Relaxed) {
-                0 | 1 => task("slow", "Initializing"),
+            "slow" => match self.count("GetTask") {
+                1 | 2 => task("slow", "Initializing"),
                 _ => task("slow", "Synchronizing"),
             },
             _ => {
@@ -289,44 +320,31 @@ impl AdminService for Coordinator {
                 );
             }
         };
-        Ok(Response::new(pb::TaskResponse { task: Some(found) }))
+        Ok(pb::TaskResponse { task: Some(found) })
     }
 
-    /// Answers as release 0.1.0 does.
-    async fn get_source_end(&self, _: Request<pb::GetTaskRequest>) -> RpcResult<SourceEnd> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn list_tasks(
-        &self,
-        _: Request<pb::ListTasksRequest>,
-    ) -> RpcResult<pb::ListTasksResponse> {
+    fn list_tasks(&self, _: pb::ListTasksRequest) -> RpcResult<pb::ListTasksResponse> {
         let tasks = vec![task("broken", "Failed"), task("orders", "PrecheckFailed")];
-        Ok(Response::new(pb::ListTasksResponse { tasks, leftovers: Vec::new() }))
+        Ok(pb::ListTasksResponse { tasks, leftovers: Vec::new() })
     }
 
-    async fn list_nodes(
-        &self,
-        _: Request<pb::ListNodesRequest>,
-    ) -> RpcResult<pb::ListNodesResponse> {
-        Ok(Response::new(pb::ListNodesResponse { nodes: vec![node("node-1", "ready")] }))
+    fn list_nodes(&self, _: pb::ListNodesRequest) -> RpcResult<pb::ListNodesResponse> {
+        let state = if self.nodes_are_gone { "gone" } else { "ready" };
+        Ok(pb::ListNodesResponse { nodes: vec![node("node-1", state)] })
     }
 
-    async fn drain_node(&self, request: Request<pb::NodeRequest>) -> RpcResult<pb::NodeResponse> {
-        let node = node(&request.into_inner().name, "draining");
-        Ok(Response::new(pb::NodeResponse { node: Some(node) }))
+    fn drain_node(&self, request: pb::NodeRequest) -> RpcResult<pb::NodeResponse> {
+        let node = node(&request.name, "draining");
+        Ok(pb::NodeResponse { node: Some(node) })
     }
 
-    async fn resume_node(&self, request: Request<pb::NodeRequest>) -> RpcResult<pb::NodeResponse> {
-        let node = node(&request.into_inner().name, "ready");
-        Ok(Response::new(pb::NodeResponse { node: Some(node) }))
+    fn resume_node(&self, request: pb::NodeRequest) -> RpcResult<pb::NodeResponse> {
+        let node = node(&request.name, "ready");
+        Ok(pb::NodeResponse { node: Some(node) })
     }
 
-    async fn cluster_status(
-        &self,
-        _: Request<pb::ClusterStatusRequest>,
-    ) -> RpcResult<pb::ClusterStatusResponse> {
-        Ok(Response::new(pb::ClusterStatusResponse {
+    fn cluster_status(&self, _: pb::ClusterStatusRequest) -> RpcResult<pb::ClusterStatusResponse> {
+        Ok(pb::ClusterStatusResponse {
             cluster_id: "t1".into(),
             leader: "c1".into(),
             term: 2,
@@ -336,12 +354,12 @@ impl AdminService for Coordinator {
                 address: "127.0.0.1:7400".into(),
                 role: "leader".into(),
                 healthy: true,
-                lag: 0,
+                ..pb::Member::default()
             }],
             nodes: vec![node("node-1", "ready")],
             tasks: [("Failed".to_owned(), 1)].into(),
             ..pb::ClusterStatusResponse::default()
-        }))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests the output, errors and exit codes of the `tidewire` binary against a mock coordinator.
 
+mod apply;
 mod coordinator;
 
 use std::io::Write;
@@ -167,6 +168,16 @@ fn deleting_running_task_prompts_only_on_terminal() {
     }
     let output = tidewire(&slow);
     assert_eq!((code(&output), stderr(&output).as_str()), (0, ""), "a script is not asked");
+}
+
+#[test]
+fn start_warns_only_if_no_node_is_connected() {
+    let start = |address: std::net::SocketAddr| {
+        stderr(&tidewire(&["task", "start", "slow", "--endpoint", &address.to_string()]))
+    };
+    assert_eq!(start(coordinator::serve()), "");
+    let text = start(coordinator::Coordinator::without_nodes().serve());
+    assert!(text.starts_with("warning: no node is connected"), "{text}");
 }
 
 #[test]

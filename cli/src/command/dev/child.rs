@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::plan::Member;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// A coordinator or node process, which may have exited.
 #[derive(Serialize)]
@@ -30,14 +30,15 @@ impl Child {
     /// process.
     pub(super) fn start(member: &Member) -> Result<Self, Failure> {
         let spawn_error = |error: std::io::Error| {
-            Failure::new(Exit::Failed, "failed", member.name.clone(), error)
+            Failure::failed(member.name.clone(), error)
                 .remedy(format!("check {}", member.log.display()))
         };
         let log =
             OpenOptions::new().create(true).append(true).open(&member.log).map_err(spawn_error)?;
-        let (program, arguments) = member.command.split_first().ok_or_else(|| {
-            Failure::new(Exit::Failed, "failed", member.name.clone(), "has no command")
-        })?;
+        let (program, arguments) = member
+            .command
+            .split_first()
+            .ok_or_else(|| Failure::failed(member.name.clone(), "has no command"))?;
         let process = tokio::process::Command::new(program)
             .args(arguments)
             .arg("--exit-with-parent")
@@ -78,7 +79,7 @@ impl Child {
         let last = lines.get(lines.len().saturating_sub(3)..).unwrap_or_default().join("\n       ");
         let reason = format!("exited before the cluster was up: {status}\n       {last}");
         Some(
-            Failure::new(Exit::Failed, "failed", self.name.clone(), reason)
+            Failure::failed(self.name.clone(), reason)
                 .remedy(format!("see {}", self.log.display())),
         )
     }

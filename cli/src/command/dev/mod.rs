@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::child::Child;
 use self::plan::Plan;
 use super::cluster::status;
-use crate::args::Format;
 use crate::args::server::DevArgs;
 use crate::client::Client;
-use crate::failure::{Exit, Failure};
-use crate::output::{note, print, write};
+use crate::failure::Failure;
+use crate::output::{note, print_json, write};
+use crate::process::Signals;
 
 /// Timeout for the whole cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,9 +96,7 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
             Err(failure) => failure.message,
         };
         if Instant::now() >= deadline {
-            return Err(Failure::new(
-                Exit::Failed,
-                "failed",
+            return Err(Failure::failed(
                 "cluster",
                 format_args!("did not start in time: {missing}"),
             )
@@ -112,7 +109,7 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
 /// Queries every coordinator. Returns why the cluster is not ready, or `None` if it is.
 async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
     for endpoint in &plan.endpoints {
-        let client = Client::with_endpoints(std::slice::from_ref(endpoint), STATUS_TIMEOUT)?;
+        let client = Client::new(std::slice::from_ref(endpoint), Some(STATUS_TIMEOUT))?;
         let status = status(&client).await?;
         if status.leader.is_empty() {
             return Ok(Some(format!("{endpoint} reports no leader")));
@@ -135,7 +132,7 @@ fn announce(plan: &Plan, children: &[Child], json: bool) -> Result<(), Failure> 
     let (coordinators, nodes) = children.split_at(plan.coordinators.len().min(children.len()));
     if json {
         let up = ReadyReport { endpoints: &plan.endpoints, dir: &plan.dir, coordinators, nodes };
-        return print(Format::Json, &up, |_| String::new());
+        return print_json(&up);
     }
     let list = |of: &[Child]| {
         let names: Vec<_> = of.iter().map(|it| format!("{} (pid {})", it.name, it.pid)).collect();
@@ -178,32 +175,7 @@ fn directory(given: Option<PathBuf>) -> Result<PathBuf, Failure> {
         std::env::temp_dir().join(format!("tidewire-dev-{}", std::process::id()))
     });
     std::fs::create_dir_all(&dir).and_then(|()| dir.canonicalize()).map_err(|error| {
-        Failure::new(Exit::Failed, "failed", format!("directory {}", dir.display()), error)
+        Failure::failed(format!("directory {}", dir.display()), error)
             .remedy("choose another directory with --dir")
     })
-}
-
-/// SIGINT and SIGTERM.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    fn listen() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::new(Exit::Failed, "failed", "signals", error))
-        };
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-        })
-    }
-
-    async fn recv(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use crate::args::server::DevArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// The cluster layout. Saved in `DIR/dev.json` so that a killed child can be restarted manually.
 #[derive(Debug, Serialize)]
@@ -31,8 +31,7 @@ pub(super) struct Member {
 
 impl Plan {
     pub(super) fn new(args: &DevArgs, dir: &Path) -> Result<Self, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|error| Failure::new(Exit::Failed, "failed", "program", error))?;
+        let program = std::env::current_exe().map_err(|error| Failure::failed("program", error))?;
         let program = program.to_string_lossy().into_owned();
         let ports = ports(args.port, args.coordinators)?;
         let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -82,7 +81,7 @@ impl Plan {
         let path = self.dir.join("dev.json");
         let text = serde_json::to_string_pretty(self).map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text)).map_err(|error| {
-            Failure::new(Exit::Failed, "failed", path.display().to_string(), error)
+            Failure::failed(path.display().to_string(), error)
                 .remedy("free disk space, or choose another directory with --dir")
         })
     }
@@ -116,7 +115,7 @@ fn ports(first: u16, count: u16) -> Result<Vec<u16>, Failure> {
             Ok((listener, port))
         });
         listeners.push(listener.map_err(|error| {
-            Failure::new(Exit::Failed, "failed", format!("port {wanted}"), error)
+            Failure::failed(format!("port {wanted}"), error)
                 .remedy("choose another port with --port; 0 selects free ports")
         })?);
     }

@@ -95,10 +95,10 @@ async fn read_end(
 ) -> Result<SourceEnd, String> {
     let object = format!("task {}", task.name);
     let request = pb::GetTaskRequest { name: task.name.clone() };
-    let call = client.call(&object, request, |mut service, request| async move {
+    let call = client.call(&object, request, async |admin, request| {
         // The client retries only transport errors. After a coordinator's answer the caller must check
         // the task again, which may have failed in the meantime.
-        match service.get_source_end(request).await {
+        match admin.get_source_end(request).await {
             Err(status) if std::error::Error::source(&status).is_some() => Err(status),
             answer => Ok(Response::new(answer.map(Response::into_inner))),
         }

@@ -123,7 +123,7 @@ fn paused_task_shows_wal_over_budget() {
         let over = paused((gib << 30) + 5);
         assert_eq!(over.wal.state, state);
         let text = task_table(&over, false);
-        assert!(text.contains(&format!("holds {gib}GiB")), "{text}");
+        assert!(text.contains(&format!("holds {gib}.0GiB")), "{text}");
     }
 }
 
@@ -190,7 +190,7 @@ fn a_copy_shows_offsets_and_lag_instead_of_log_positions() {
     task.shards.push(other);
     let running = TaskView::try_from(task.clone()).expect("a task");
     let wide = task_list(&[running], true);
-    assert!(wide.contains("lag 6") && !wide.contains("KiB"), "{wide}");
+    assert!(wide.contains("lag 6") && !wide.contains("0B"), "{wide}");
     task.shards.iter_mut().for_each(|shard| shard.report = None);
     let paused = TaskView::try_from(task).expect("a task");
     let text = task_table(&paused, false);

@@ -1,0 +1,49 @@
+//! Arguments of `tidewire apply`, and the options that it shares with `tidewire task`.
+
+use std::path::PathBuf;
+
+use clap::Args as ClapArgs;
+use tidewire_proto::admin::v1 as pb;
+
+use super::goal::Goal;
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ApplyArgs {
+    /// File with one or more documents, directory of .yaml, .yml and .json files, or `-` for stdin.
+    #[arg(short, long = "file", value_name = "PATH", required = true, num_args = 1..)]
+    pub(crate) files: Vec<PathBuf>,
+    /// Check the documents and their references, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) tasks: TaskOptions,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct TaskOptions {
+    /// Also start or resume each applied task.
+    #[arg(long)]
+    pub(crate) start: bool,
+    /// Wait until each started task reaches a phase; defaults to Synchronizing.
+    #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "Synchronizing")]
+    pub(crate) wait: Option<Goal>,
+    #[command(flatten)]
+    pub(crate) waive: WaiveArgs,
+}
+
+/// Precheck waivers, which are stored with the task.
+#[derive(Clone, Debug, Default, ClapArgs)]
+pub(crate) struct WaiveArgs {
+    /// Acknowledge the warning of this precheck item.
+    #[arg(long, value_name = "ITEM")]
+    pub(crate) ignore: Vec<String>,
+    /// Allow the task to start even if this precheck item fails; the item must be overridable.
+    #[arg(long = "override", value_name = "ITEM")]
+    pub(crate) overrides: Vec<String>,
+}
+
+impl From<WaiveArgs> for pb::Waive {
+    fn from(waive: WaiveArgs) -> Self {
+        Self { ignore: waive.ignore, r#override: waive.overrides }
+    }
+}

@@ -1,0 +1,112 @@
+//! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
+
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
+use tonic::{Request, Response, Status};
+
+use crate::args::apply::{TaskOptions, WaiveArgs};
+use crate::client::{Admin, Client, request_id};
+use crate::command::wait;
+use crate::failure::Failure;
+use crate::output::{Format, progress};
+
+/// Calls an RPC that takes only the name of a task.
+pub(super) async fn request<R>(
+    client: &Client,
+    name: &TaskName,
+    rpc: impl AsyncFn(&mut Admin, Request<pb::TaskRequest>) -> Result<Response<R>, Status>,
+) -> Result<R, Failure> {
+    let request = pb::TaskRequest { request_id: request_id(), name: name.to_string(), waive: None };
+    client.call(&format!("task {name}"), request, rpc).await
+}
+
+/// Starts a task and waits for its precheck.
+pub(super) async fn start(
+    client: &Client,
+    name: &TaskName,
+    waive: WaiveArgs,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    let waive = Some(waive.into());
+    let request = pb::TaskRequest { request_id: request_id(), name: name.to_string(), waive };
+    let response = client.call(&format!("task {name}"), request, Admin::start_task).await?;
+    wait::prechecked(client, name, response.task.unwrap_or_default(), format).await
+}
+
+/// Creates or updates a task. If the update needs a precheck, waits until it takes effect.
+pub(crate) async fn apply(
+    client: &Client,
+    spec: TaskSpec,
+    waive: WaiveArgs,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    let name = spec.name().clone();
+    let (spec, waive) = (Some(spec.into()), Some(waive.into()));
+    let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive };
+    let response = client.call(&format!("task {name}"), request, Admin::apply_task).await?;
+    let mut task = response.task.unwrap_or_default();
+    let (active, new) = (task.revision, response.revision);
+    if response.created {
+        progress(format, &format!("task {name} created"));
+    } else if task.modification.as_ref().is_some_and(|it| it.revision == new) {
+        let text =
+            format!("task {name} keeps revision {active} while revision {new} is prechecked");
+        progress(format, &text);
+        task = wait::revision(client, &name, new, format).await?;
+        progress(format, &format!("task {name}: revision {new} applied"));
+    } else {
+        progress(format, &format!("task {name} is up to date at revision {active}"));
+    }
+    Ok(task)
+}
+
+/// Carries out `--start` for a task that was just applied. Without it, points out a failed task.
+pub(crate) async fn start_if_requested(
+    client: &Client,
+    name: &TaskName,
+    mut task: pb::Task,
+    options: &TaskOptions,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    if options.start {
+        use Phase::{Failed, NotStarted, Paused, PrecheckFailed, Ready, Terminated};
+        task = match Phase::ALL.into_iter().find(|phase| phase.as_str() == task.phase) {
+            // For a terminated task, the coordinator's refusal lists the allowed actions.
+            Some(NotStarted | PrecheckFailed | Ready | Failed | Terminated) => {
+                start(client, name, WaiveArgs::default(), format).await?
+            }
+            Some(Paused) => {
+                request(client, name, Admin::resume_task).await?.task.unwrap_or_default()
+            }
+            _ => task,
+        };
+    } else if needs_resume(&task) {
+        let resume = format!("tidewire task resume {name}");
+        if options.wait.is_some() {
+            let reason =
+                "failed before this document was applied, and remains Failed until it is resumed";
+            return Err(Failure::refused(format!("task {name}"), reason)
+                .remedy(format!("run `{resume} --wait`")));
+        }
+        progress(format, &format!("the task is still Failed: run `{resume}` to continue"));
+    }
+    Ok(task)
+}
+
+/// Carries out `--wait`, unless the task is not meant to run.
+pub(crate) async fn wait_if_requested(
+    client: &Client,
+    name: &TaskName,
+    task: pb::Task,
+    options: &TaskOptions,
+) -> Result<pb::Task, Failure> {
+    match options.wait.filter(|_| task.desired == Desired::Running.as_str()) {
+        Some(goal) => wait::until(client, name, goal.or(Phase::Synchronizing)).await,
+        None => Ok(task),
+    }
+}
+
+/// Whether the task has failed. Applying a corrected document does not restart it.
+pub(super) fn needs_resume(task: &pb::Task) -> bool {
+    task.desired == Desired::Running.as_str() && task.phase == Phase::Failed.as_str()
+}

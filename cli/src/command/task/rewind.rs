@@ -1,0 +1,54 @@
+//! Implements `tidewire task rewind`.
+
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::Phase;
+
+use crate::args::rewind::RewindTarget;
+use crate::args::task::RewindArgs;
+use crate::client::{Admin, Client, request_id};
+use crate::command::confirm;
+use crate::failure::Failure;
+use crate::output::note;
+
+/// Moves an inactive task to another position. Requires confirmation, because records are
+/// duplicated or skipped.
+pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, Failure> {
+    let RewindArgs { name, to, yes } = args;
+    let object = format!("task {name}");
+    let mut request = pb::RewindTaskRequest {
+        request_id: request_id(),
+        name: name.to_string(),
+        ..pb::RewindTaskRequest::default()
+    };
+    match to {
+        RewindTarget::Wal(position) => {
+            request.at = Some(position.into());
+            if !yes {
+                let dry_run = pb::RewindTaskRequest { look_only: true, ..request.clone() };
+                let effects = client.call(&object, dry_run, Admin::rewind_task).await?.moved;
+                confirm::rewind(&name, &effects)?;
+            }
+        }
+        RewindTarget::Topics(positions) => {
+            if !yes {
+                let reason = "moving a partition back copies its records a second time, and moving it \
+                     forward skips records permanently";
+                return Err(confirm::unconfirmed(&name, reason));
+            }
+            request.places = positions.into_iter().map(Into::into).collect();
+        }
+    }
+    let response = client.call_once(&object, request, Admin::rewind_task);
+    let response = response.await.map_err(|failure| match failure.code.as_str() {
+        "unknown_outcome" => failure.remedy(format!(
+            "the positions may have changed: check `tidewire positions show {name}`, and rewind \
+             again if they are wrong"
+        )),
+        _ => failure,
+    })?;
+    response.moved.iter().for_each(|moved| note(moved));
+    let task = response.task.unwrap_or_default();
+    let verb = if task.phase == Phase::PrecheckFailed.as_str() { "start" } else { "resume" };
+    note(&format!("to {verb} the task, run `tidewire task {verb} {name}`"));
+    Ok(task)
+}

@@ -1,0 +1,51 @@
+//! Builds tables column by column, in the borderless style that all commands use.
+
+use comfy_table::{ContentArrangement, presets};
+
+/// A table with one row per item.
+pub(super) struct Table<'a, T> {
+    items: &'a [T],
+    header: Vec<&'static str>,
+    rows: Vec<Vec<String>>,
+}
+
+impl<'a, T> Table<'a, T> {
+    pub(super) fn of(items: &'a [T]) -> Self {
+        Self { items, header: Vec::new(), rows: vec![Vec::new(); items.len()] }
+    }
+
+    pub(super) fn column<C: ToString>(
+        mut self,
+        title: &'static str,
+        cell: impl Fn(&'a T) -> C,
+    ) -> Self {
+        self.header.push(title);
+        for (row, item) in self.rows.iter_mut().zip(self.items) {
+            row.push(cell(item).to_string());
+        }
+        self
+    }
+
+    pub(super) fn column_if<C: ToString>(
+        self,
+        shown: bool,
+        title: &'static str,
+        cell: impl Fn(&'a T) -> C,
+    ) -> Self {
+        if shown { self.column(title, cell) } else { self }
+    }
+
+    pub(super) fn render(self) -> String {
+        comfy_table::Table::new()
+            .load_preset(presets::NOTHING)
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_header(self.header)
+            .add_rows(self.rows)
+            .trim_fmt()
+    }
+
+    /// Renders the table, or returns `empty` if it has no rows.
+    pub(super) fn render_or(self, empty: &str) -> String {
+        if self.items.is_empty() { empty.to_owned() } else { self.render() }
+    }
+}

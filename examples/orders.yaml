@@ -1,0 +1,14 @@
+# The smallest task: one table to one existing topic.
+apiVersion: tidewire/v1
+kind: postgres_to_kafka
+name: orders
+source:
+  hosts: [db1.example.com:5432]
+  database: shop
+  user: tidewire
+  password: {env: PGPASSWORD} # read by the node that runs the task
+target:
+  brokers: [kafka1.example.com:9092]
+objects:
+  - tables: [public.orders]
+    topic: orders

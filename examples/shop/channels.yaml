@@ -1,0 +1,6 @@
+# Where alerts go. The leading coordinator reads the URL.
+apiVersion: tidewire/v1
+kind: webhook_channel
+name: ops
+url: {env: SLACK_WEBHOOK_URL}
+shape: slack
