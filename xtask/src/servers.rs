@@ -14,7 +14,7 @@ use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::kafka_admin::KafkaAdmin;
 use tidewire_testbed::servers::postgres::PostgresAddress;
-use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
+use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions, shell_exports};
 
 use crate::{checks, screen};
 
@@ -39,6 +39,8 @@ pub(crate) enum ServersCommand {
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         partitions: u32,
     },
+    /// Print the addresses as shell variables, for `eval "$(cargo x servers env)"`
+    Env,
     /// Show the addresses of the running servers
     Status {
         /// Print one JSON object
@@ -66,6 +68,10 @@ pub(crate) fn run(command: ServersCommand) -> Result<()> {
         ServersCommand::Up { brokers, json } => up(brokers.parse()?, json),
         ServersCommand::Down => down(),
         ServersCommand::Topic { name, partitions } => topic(&name, partitions),
+        ServersCommand::Env => {
+            let servers = running()?;
+            screen::result(shell_exports(servers.postgres.as_ref(), &servers.bootstrap))
+        }
         ServersCommand::Status { json } => running()?.print(json),
     }
 }

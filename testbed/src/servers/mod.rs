@@ -26,6 +26,15 @@ pub use connect::{Connect, DebeziumConnector};
 pub use kafka::{Kafka, KafkaOptions};
 pub use postgres::{Postgres, PostgresOptions};
 
+/// Returns a shell command that exports `BROKERS` and libpq's connection variables.
+#[must_use]
+pub fn shell_exports(postgres: Option<&postgres::PostgresAddress>, brokers: &str) -> String {
+    let libpq = postgres.map(|postgres::PostgresAddress { host, port, user, password, database, .. }| {
+        format!(" PGHOST={host} PGPORT={port} PGUSER={user} PGPASSWORD={password} PGDATABASE={database}")
+    });
+    format!("export BROKERS={brokers}{}", libpq.unwrap_or_default())
+}
+
 /// Returns a free loopback port.
 ///
 /// The port is below the ephemeral range and this process never returns it twice, so it stays free
