@@ -110,7 +110,7 @@ pub(crate) enum Command {
     /// List and drain nodes.
     #[command(subcommand)]
     Nodes(NodesCommand),
-    /// Inspect the cluster.
+    /// Inspect the cluster and finalize upgrades.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Show the audit log: changes, rejected requests and task failures.
@@ -200,6 +200,13 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:
   tidewire cluster status -o json")]
     Status,
+    /// Enable the features of this release after all coordinators are upgraded.
+    ///
+    /// Raises the cluster version. Coordinators cannot be rolled back to the previous release
+    /// afterwards.
+    #[command(after_help = "Example:
+  tidewire cluster finalize-upgrade")]
+    FinalizeUpgrade,
 }
 
 #[derive(Debug, ClapArgs)]

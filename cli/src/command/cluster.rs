@@ -3,7 +3,7 @@
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::ClusterCommand;
-use crate::client::{Admin, Client};
+use crate::client::{Admin, Client, request_id};
 use crate::failure::Failure;
 use crate::output::cluster::{ClusterView, cluster_table};
 use crate::output::{Format, print};
@@ -13,7 +13,30 @@ pub(super) async fn run(
     command: ClusterCommand,
     format: Format,
 ) -> Result<(), Failure> {
-    let ClusterCommand::Status = command;
+    match command {
+        ClusterCommand::Status => show_status(client, format).await,
+        ClusterCommand::FinalizeUpgrade => finalize_upgrade(client, format).await,
+    }
+}
+
+async fn finalize_upgrade(client: &Client, format: Format) -> Result<(), Failure> {
+    let request = pb::FinalizeUpgradeRequest { request_id: request_id() };
+    let response = match client.call("cluster", request, Admin::finalize_upgrade).await {
+        Err(failure) if failure.code == "unimplemented" => {
+            let reason = "the leader or the contacted coordinator runs release 0.1.0";
+            return Err(
+                Failure::refused("cluster", reason).remedy("upgrade all coordinators first")
+            );
+        }
+        response => response?,
+    };
+    let (version, raised) = (response.cluster_version, response.raised);
+    let view = serde_json::json!({"clusterVersion": version, "raised": raised});
+    let verb = if raised { "raised to" } else { "is already" };
+    print(format, &view, |_| format!("cluster version {verb} {version}"))
+}
+
+async fn show_status(client: &Client, format: Format) -> Result<(), Failure> {
     let view = tokio::select! {
         status = status(client) => ClusterView::from(status?),
         // An explicit timeout is how scripts wait for a cluster to come back.

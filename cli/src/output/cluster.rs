@@ -16,18 +16,23 @@ pub(crate) struct ClusterView {
     leader: Option<String>,
     term: u64,
     committed_index: u64,
+    /// Null, like the other version keys, if release 0.1.0 answered.
+    cluster_version: Option<u32>,
+    finalization_pending: Option<bool>,
     members: Vec<MemberView>,
     nodes: Vec<NodeView>,
     tasks: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct MemberView {
     id: String,
     address: String,
     role: String,
     healthy: bool,
     lag: u64,
+    supported_version: Option<u32>,
 }
 
 /// JSON view of a node.
@@ -43,6 +48,7 @@ pub(crate) struct NodeView {
     last_heartbeat_ms: Option<u64>,
     version: String,
     pid: u32,
+    supported_version: Option<u32>,
 }
 
 impl From<pb::Node> for NodeView {
@@ -56,6 +62,7 @@ impl From<pb::Node> for NodeView {
             last_heartbeat_ms: node.last_heartbeat_ms,
             version: node.version,
             pid: node.pid,
+            supported_version: node.supported_version,
         }
     }
 }
@@ -68,6 +75,7 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             role: member.role,
             healthy: member.healthy,
             lag: member.lag,
+            supported_version: member.supported_version,
         };
         let mut members: Vec<_> = status.members.into_iter().map(member).collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
@@ -76,6 +84,10 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             leader: (!status.leader.is_empty()).then_some(status.leader),
             term: status.term,
             committed_index: status.committed_index,
+            cluster_version: status.cluster_version,
+            finalization_pending: status
+                .cluster_version
+                .map(|version| members.iter().any(|it| it.supported_version > Some(version))),
             members,
             nodes: status.nodes.into_iter().map(Into::into).collect(),
             tasks: status.tasks.into_iter().collect(),
@@ -90,18 +102,31 @@ pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
         .column("ROLE", |it| &it.role)
         .column("HEALTHY", |it| if it.healthy { "yes" } else { "no" })
         .column("LAG", |it| &it.lag)
+        .column("SUPPORTS", |it| version(it.supported_version))
         .render();
     let tasks: Vec<_> =
         view.tasks.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
     let tasks = if tasks.is_empty() { "none".to_owned() } else { tasks.join(", ") };
+    let upgrade = match view.finalization_pending {
+        Some(true) => {
+            "\nupgrade not finalized: run `tidewire cluster finalize-upgrade` after all \
+             coordinators are upgraded"
+        }
+        _ => "",
+    };
     format!(
-        "cluster {}, leader {}, term {}\n\n{}\n\n{}\n\ntasks: {tasks}",
+        "cluster {}, leader {}, term {}, version {}\n\n{}\n\n{}\n\ntasks: {tasks}{upgrade}",
         view.cluster_id,
         view.leader.as_deref().unwrap_or("unknown"),
         view.term,
+        version(view.cluster_version),
         members,
         node_table(&view.nodes, wide),
     )
+}
+
+fn version(version: Option<u32>) -> String {
+    version.map_or_else(|| "unknown".to_owned(), |it| it.to_string())
 }
 
 pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
@@ -113,6 +138,7 @@ pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
         .column("HEARTBEAT", |it| or_dash(it.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
         .column_if(wide, "VERSION", |it| &it.version)
         .column_if(wide, "PID", |it| &it.pid)
+        .column_if(wide, "SUPPORTS", |it| version(it.supported_version))
         .render_or("no nodes")
 }
 

@@ -78,7 +78,8 @@ fn fails_over_to_next_coordinator() {
 #[test]
 fn errors_map_to_exit_codes() {
     let endpoint = format!("http://{}", coordinator::serve());
-    let cases: [(&[&str], i32, &str); 10] = [
+    let cases: [(&[&str], i32, &str); 11] = [
+        (&["cluster", "finalize-upgrade"], 4, "runs release 0.1.0"),
         (
             &["task", "get", "nope"],
             3,
