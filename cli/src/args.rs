@@ -9,6 +9,7 @@ mod reference;
 pub(crate) mod rewind;
 pub(crate) mod secret;
 pub(crate) mod server;
+pub(crate) mod tail;
 pub(crate) mod task;
 
 use std::path::PathBuf;

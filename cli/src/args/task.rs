@@ -9,6 +9,7 @@ use tidewire_shared::{NodeName, TaskName};
 use super::apply::{TaskOptions, WaiveArgs};
 use super::goal::Goal;
 use super::rewind;
+use super::tail::TailArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
@@ -98,6 +99,11 @@ pub(crate) enum TaskCommand {
     #[command(after_help = "Example:
   tidewire task logs orders -f")]
     Logs(LogArgs),
+    /// Show the last records in a task's target topics, decoded.
+    #[command(after_help = "Examples:
+  tidewire task tail orders
+  tidewire task tail orders --topic 'shop.*' -n 100 -f -o json")]
+    Tail(TailArgs),
     /// Show one task.
     #[command(after_help = "Example:
   tidewire task get orders -o json")]

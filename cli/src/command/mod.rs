@@ -11,6 +11,7 @@ mod nodes;
 mod positions;
 mod secret;
 mod server;
+mod tail;
 mod task;
 mod wait;
 

@@ -15,7 +15,7 @@ use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Managed, PostgresSource};
 use tidewire_shared::{Phase, ShardId, TaskName, TaskSpec};
 
-use super::{confirm, wait};
+use super::{confirm, tail, wait};
 use crate::args::apply::TaskOptions;
 use crate::args::task::{
     PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskActionArgs, TaskCommand,
@@ -89,6 +89,7 @@ pub(super) async fn run(
             print(format, &view, |_| history_table(&view))
         }
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
+        TaskCommand::Tail(args) => tail::run(client, args, format).await,
         TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { name, goal } => {

@@ -13,6 +13,7 @@ pub(crate) mod precheck;
 mod retry;
 pub(crate) mod secret;
 mod table;
+pub(crate) mod tail;
 pub(crate) mod task;
 
 use std::io::{ErrorKind, Write};
