@@ -62,7 +62,7 @@ const PARTITIONS: u32 = 4;
 /// expected changes.
 #[expect(missing_debug_implementations, reason = "Client does not implement Debug")]
 pub struct Fixture<'k> {
-    /// The cluster, with three coordinators.
+    /// The Tidewire cluster.
     pub cluster: Cluster,
     /// A connection to the source for the test's own statements.
     pub client: Client,
@@ -128,8 +128,8 @@ impl FixtureSource {
 }
 
 impl<'k> Fixture<'k> {
-    /// Starts a cluster of `nodes` nodes and a task on the workload tables. `name` is used for the
-    /// database, the topic and the oracle slot.
+    /// Starts one coordinator, `nodes` nodes and a task on the workload tables. `name` is used for
+    /// the database, the topic and the oracle slot.
     ///
     /// # Errors
     /// Fails if the cluster or the task cannot start.
@@ -148,7 +148,21 @@ impl<'k> Fixture<'k> {
         tables: &[&str],
         create: impl FnOnce(&mut Client) -> Result<()>,
     ) -> Result<Self> {
-        let cluster = ClusterOptions { nodes, ..ClusterOptions::default() };
+        let cluster = ClusterOptions { coordinators: 1, nodes, ..ClusterOptions::default() };
+        Self::with_cluster(name, cluster, kafka, tables, create)
+    }
+
+    /// Like [`Fixture::with_tables`], but with a custom cluster, such as one that can lose a leader.
+    ///
+    /// # Errors
+    /// Fails if the cluster or the task cannot start.
+    pub fn with_cluster(
+        name: &str,
+        cluster: ClusterOptions,
+        kafka: &'k Kafka,
+        tables: &[&str],
+        create: impl FnOnce(&mut Client) -> Result<()>,
+    ) -> Result<Self> {
         let options = FixtureOptions { cluster, kafka, format: Format::DtsAvro };
         let source = FixtureSource::create(postgres(), name, tables, create)?;
         Self::with_options(options, source, |yaml| yaml)
@@ -165,7 +179,7 @@ impl<'k> Fixture<'k> {
         document: impl FnOnce(String) -> String,
     ) -> Result<Self> {
         let FixtureOptions { mut cluster, kafka, format } = options;
-        let FixtureSource { name, address, client, tables, oracle_slot: truth } = source;
+        let FixtureSource { name, address, client, tables, oracle_slot } = source;
         let points = FaultPoints::new()?;
         cluster.env.push(points.variable());
         let fixture = Self {
@@ -178,7 +192,7 @@ impl<'k> Fixture<'k> {
             catch_up_timeout: CATCH_UP_TIMEOUT,
             format,
             tables,
-            oracle_slot: truth,
+            oracle_slot,
         };
         fixture.start_task(TASK, &fixture.topic, format, document)?;
         Ok(fixture)

@@ -178,8 +178,9 @@ fn check_rate_limit() {
     let file = cluster().document("held-back", &unlimited_yaml).unwrap();
     let apply = ["task", "apply", "-f", file.to_str().unwrap(), "--timeout", "60s"];
     cluster().cli_ok(&apply).unwrap();
-    assert_eq!(task.verify_inserts(), 1_000);
-    assert!(started.elapsed() < Duration::from_secs(40), "the rate limit was not removed");
+    // At the old rate, these rows would take several times the catch-up timeout.
+    task.sql("INSERT INTO t SELECT g, repeat('x', 1000) FROM generate_series(1001, 6000) g");
+    assert_eq!(task.verify_inserts(), 6_000);
 }
 
 /// Starts a task and sets its role's connection limit to 0. The resulting error falls under

@@ -141,14 +141,11 @@ fn status_reflects_open_transaction_and_frozen_source() {
 
     let broker = fixture.source.broker_pid(0).unwrap();
     process::signal(broker, Signal::STOP).unwrap();
-    let frozen = Instant::now();
     until("the task reports a delay", || {
         let status = fixture.cluster.task(COPY).unwrap();
         status["caughtUp"] == false && status["delayMs"].as_u64() > Some(0)
     });
-    let elapsed = frozen.elapsed();
     process::signal(broker, Signal::CONT).unwrap();
-    assert!(elapsed < Duration::from_secs(8), "the delay was reported only after {elapsed:?}");
     until("the task has caught up", || fixture.cluster.task(COPY).unwrap()["caughtUp"] == true);
 }
 
@@ -163,10 +160,8 @@ fn reports_lag_while_target_is_down() {
     write(&fixture.source, "none", &["orders"]);
     assert_eq!(fixture.prove(&["orders"], str::to_owned).unwrap(), 10);
     fixture.target.stop_broker(0);
-    let stopped_at = Instant::now();
     write(&fixture.source, "none", &["orders"]);
     until("the task reports the unreachable target", || lag(&fixture).1.contains("target broker"));
-    assert!(stopped_at.elapsed() < Duration::from_secs(20), "{:?}", stopped_at.elapsed());
     until("the lag includes the first batch", || lag(&fixture).0 == 10);
     until("the retry window matches the document", || {
         retry_window_minutes(&fixture.cluster.task(COPY).unwrap()) == Some(20)

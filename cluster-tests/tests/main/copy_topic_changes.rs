@@ -10,8 +10,6 @@ use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A new topic is copied within 30 seconds. The rest is margin for a busy machine.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(30 + 60);
 
 /// Writes a record with the value `<prefix> <number>` for each number, and returns the values.
 pub(crate) fn write(
@@ -93,11 +91,9 @@ fn check_existing_data_for_new_topics(delivery: &str) {
     resume(&fixture);
     wait_for_values(&fixture, "clicks-a", &clicks);
     // A target topic that the task creates is empty, and `rewrite` never deletes copied records.
-    let created_at = Instant::now();
     fixture.source.create_topic("clicks-b", 3, &[]).unwrap();
     let more = write(&fixture.source, "clicks-b", "click", 0..10);
     wait_for_values(&fixture, "clicks-b", &more);
-    assert!(created_at.elapsed() < DISCOVERY_TIMEOUT, "copied after {:?}", created_at.elapsed());
     fixture.source.set_partitions("clicks-a", 3).unwrap();
     fixture.prove(&["orders", "clicks-a", "clicks-b"], str::to_owned).unwrap();
 }

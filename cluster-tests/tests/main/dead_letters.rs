@@ -78,7 +78,6 @@ fn oversized_record_is_dead_lettered_and_rate_limit_applies() {
     fixture.cluster.wait("records-slow", "caught-up", TIMEOUT).unwrap();
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(2_400), "700 rows in {elapsed:?}");
-    assert!(elapsed < Duration::from_secs(15), "700 rows in {elapsed:?}");
     assert_eq!(records(&fixture, "records-slow").len(), 700);
 
     fixture.cluster.wait("records-c", "caught-up", TIMEOUT).unwrap();

@@ -233,7 +233,7 @@ fn start_fixture<'k>(name: &str, kafka: &'k Kafka) -> Fixture<'k> {
     let create = |client: &mut postgres::Client| {
         Ok(client.batch_execute("CREATE TABLE public.t (id int PRIMARY KEY, note text)")?)
     };
-    Fixture::with_tables(name, 2, kafka, &["public.t"], create).unwrap()
+    Fixture::with_cluster(name, ClusterOptions::default(), kafka, &["public.t"], create).unwrap()
 }
 
 fn insert(fixture: &mut Fixture<'_>, id: i32) {

@@ -7,10 +7,15 @@ use tidewire_cluster_tests::faults::{coordinator_outage, kill_leader, kill_owner
 use tidewire_cluster_tests::{Fixture, kafka};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::process::{Signal, signal};
+use tidewire_testbed::workload::{TABLES, create_tables};
+
+fn with_three_coordinators(name: &str) -> Fixture<'static> {
+    Fixture::with_cluster(name, ClusterOptions::default(), kafka(), &TABLES, create_tables).unwrap()
+}
 
 #[test]
 fn task_survives_leader_failover() {
-    let mut fixture = Fixture::start("leader", 2, kafka()).unwrap();
+    let mut fixture = with_three_coordinators("leader");
     let proof = fixture.prove_under_load(|fixture| {
         kill_leader(fixture)?;
         // The new leader knows the owner and can replace it.
@@ -21,7 +26,7 @@ fn task_survives_leader_failover() {
 
 #[test]
 fn task_keeps_running_without_coordinators() {
-    let mut fixture = Fixture::start("headless", 2, kafka()).unwrap();
+    let mut fixture = with_three_coordinators("headless");
     let outage = Duration::from_secs(15);
     fixture.prove_under_load(|fixture| coordinator_outage(fixture, outage)).unwrap();
 }

@@ -65,6 +65,7 @@ fn dropped_enum_and_domain_array_keep_their_values() {
     client.batch_execute(migration).unwrap();
     let expected = json!({"id": 1, "s": "paid", "past": ["new"], "a": [1, 2]});
     assert_eq!(json(&delivered("retyped")[0])["after"], expected);
+    cluster().cli_ok(&["task", "delete", "retyped", "--yes"]).unwrap();
 }
 
 #[test]
@@ -85,6 +86,7 @@ fn key_column_renamed_during_a_pause_keeps_the_record_key() {
     until("the key change is logged", || {
         cluster().cli_ok(&["task", "logs", name]).unwrap().contains("changes from (id) to (k)")
     });
+    cluster().cli_ok(&["task", "delete", name, "--yes"]).unwrap();
 }
 
 #[test]
@@ -99,6 +101,7 @@ fn unconvertible_win1252_text_is_dead_lettered() {
     assert_eq!(rows, [json!({"id": 2, "n": "café €"})]);
     let dead: Vec<_> = records("western-dead").iter().map(|it| json(it)["row"].clone()).collect();
     assert_eq!(dead, [r#"{"new":{"id":"1","n":"\\xe2809d"}}"#]);
+    cluster().cli_ok(&["task", "delete", name, "--yes"]).unwrap();
 }
 
 #[test]
@@ -134,4 +137,5 @@ fn resuming_accepts_the_proposed_key_for_one_replacement_only() {
     }
     let keys: Vec<_> = records(name).into_iter().map(|record| record.key.unwrap()).collect();
     assert_eq!(keys, [br#"{"id":1}"#, br#"{"id":2}"#]);
+    cluster().cli_ok(&["task", "delete", name, "--yes"]).unwrap();
 }

@@ -189,6 +189,7 @@ fn invalid_utf8_fails_task_or_goes_to_dead_letter_topic() {
     let line = "wrote 1 change to dead-letter topic ascii-dead: table public.t at ";
     assert!(log.contains(line), "{log}");
     check_invalid_utf8_with_row_filter(&address, &mut client);
+    cluster().cli_ok(&["task", "delete", name, "--yes"]).unwrap();
 }
 
 /// Columns that `where` reads must be valid UTF-8. Other columns matter only in matching rows.
@@ -207,4 +208,5 @@ fn check_invalid_utf8_with_row_filter(address: &PostgresAddress, client: &mut Cl
     assert_eq!(ids(name), ["11"]);
     let keys: Vec<_> = records(dead).into_iter().map(|record| record.key.unwrap()).collect();
     assert_eq!(keys, [&b"{\"id\":\"13\"}"[..], b"{\"id\":\"14\"}"]);
+    cluster().cli_ok(&["task", "delete", name, "--yes"]).unwrap();
 }

@@ -1,8 +1,7 @@
-//! Test helpers and a broker shared by concurrent tests. The broker stops when the last of them
-//! ends.
+//! Test helpers and the broker shared by tests that do not disrupt it.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use tidewire_kafka::{Settings, TransactionalProducer};
@@ -14,15 +13,9 @@ use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 /// A generous timeout for any broker request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) fn broker() -> Arc<Kafka> {
-    static SHARED: Mutex<Weak<Kafka>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(kafka) = shared.upgrade() {
-        return kafka;
-    }
-    let kafka = Arc::new(Kafka::start(KafkaOptions::default()).expect("a broker"));
-    *shared = Arc::downgrade(&kafka);
-    kafka
+pub(crate) fn broker() -> &'static Kafka {
+    static SHARED: OnceLock<Kafka> = OnceLock::new();
+    SHARED.get_or_init(|| Kafka::start(KafkaOptions::default()).expect("a broker"))
 }
 
 pub(crate) fn settings_at(bootstrap: &str, record_bytes: u64) -> Settings {
