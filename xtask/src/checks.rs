@@ -1,5 +1,6 @@
 //! `cargo x verify`, `fix` and `test`.
 
+use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -47,6 +48,8 @@ pub(crate) enum TestScope {
 /// Runs the static checks and the tests. The test runner's summary is printed last.
 pub(crate) fn test(scope: TestScope) -> Result<()> {
     screen::step("fetch the test servers", fetch_servers)?;
+    // The getting-started page uses psql, which the PostgreSQL archives do not include.
+    maven::install(&[("psql", "postgresql-client")])?;
     verify()?;
     // Build with the whole workspace's features plus the fault points that cluster tests need, so
     // that nothing is compiled twice. Fault points are inert unless enabled by name. Use four
@@ -58,7 +61,7 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     let long = (scope == TestScope::All).then_some("--include-ignored");
     crates.extend(long);
     // A failure here is returned after the cluster tests, so that one run reports everything.
-    let crate_result = cargo::run("crate tests", &crates, &[QUICK_JAVA]);
+    let crate_result = cargo::run("crate tests", &crates, &[quick_java()]);
     let binary = cargo::move_fault_binary()?;
     if scope == TestScope::Quick {
         return crate_result;
@@ -71,13 +74,21 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     clusters.extend(["--", "--test-threads=3", "--show-output"]);
     clusters.extend(long);
     let binary = binary.to_string_lossy();
-    cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), QUICK_JAVA])
+    cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])
         .and(crate_result)
 }
 
-/// Limits JIT compilation, which does not pay off for brokers that live for seconds. The variable
-/// affects every JVM, so bench, demo and chaos do not set it.
-const QUICK_JAVA: (&str, &str) = ("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1");
+/// Returns options for JVMs that live for seconds: less JIT compilation and, where the kernel
+/// offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos omit them.
+fn quick_java() -> (&'static str, &'static str) {
+    let huge_pages = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    let options = if huge_pages.is_ok_and(|mode| mode.contains("[madvise]")) {
+        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UseTransparentHugePages"
+    } else {
+        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m"
+    };
+    ("JDK_JAVA_OPTIONS", options)
+}
 
 const CLUSTER_TESTS: &str = "tidewire-cluster-tests";
 /// No other package has a test target of this name.

@@ -194,18 +194,25 @@ fn maven() -> Result<Command> {
 /// # Errors
 /// Names the missing packages if they cannot be installed.
 pub fn install_tools() -> Result<()> {
-    let missing: Vec<&str> = [("javac", "default-jdk-headless"), ("mvn", "maven")]
-        .into_iter()
+    install(&[("javac", "default-jdk-headless"), ("mvn", "maven")])
+}
+
+/// Installs the Debian package of each missing program, given as `(program, package)`.
+///
+/// # Errors
+/// Fails if a program is missing and this process cannot run `apt-get` as root.
+pub fn install(programs: &[(&str, &str)]) -> Result<()> {
+    let missing: Vec<&str> = programs
+        .iter()
         .filter(|(program, _)| !installed(program))
-        .map(|(_, package)| package)
+        .map(|(_, package)| *package)
         .collect();
     if missing.is_empty() {
         return Ok(());
     }
     if !(rustix::process::geteuid().is_root() && installed("apt-get")) {
         return Err(anyhow!(
-            "a JDK (17 or later, with javac) and Maven are needed; install the packages {} \
-             (Debian's names) and try again",
+            "required programs are missing; install {} (Debian package names) and try again",
             missing.join(" and ")
         ));
     }
