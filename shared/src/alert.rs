@@ -2,23 +2,28 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AlertName, ChannelName};
 use crate::phase::Phase;
+use crate::schema::{Phases, between, distinct, non_empty, zero_or_between};
 use crate::unit::{ByteSize, Period};
 
 /// One alert of a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AlertRule {
     /// Name, unique within the task.
     pub name: AlertName,
-    /// The condition that fires the alert.
+    /// The conditions that fire the alert. All that are set must hold.
     pub when: When,
-    /// Channels to notify. Must not be empty.
+    /// Channels to notify.
+    #[schemars(length(min = 1, max = AlertRule::MAX_CHANNELS), transform = distinct())]
     pub to: Vec<ChannelName>,
     /// Interval between notifications while the alert is firing. Zero notifies once.
+    #[serde(default = "AlertRule::default_repeat")]
+    #[schemars(transform = zero_or_between(AlertRule::REPEAT_BOUNDS))]
     pub repeat: Period,
 }
 
@@ -31,6 +36,10 @@ impl AlertRule {
     pub const DEFAULT_REPEAT: Period = Period::from_mins(240);
     /// Inclusive bounds of a non-zero [`AlertRule::repeat`].
     pub const REPEAT_BOUNDS: (Period, Period) = (Period::from_mins(5), Period::from_mins(7 * 1440));
+
+    fn default_repeat() -> Period {
+        Self::DEFAULT_REPEAT
+    }
 
     /// Validates a task's alerts and describes the first problem, if any.
     #[must_use]
@@ -81,18 +90,21 @@ fn in_bounds((min, max): (Period, Period), period: Period) -> bool {
 }
 
 /// The conditions of an alert. All that are set must hold.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct When {
     /// The task is delayed by more than this.
+    #[schemars(transform = between(When::DELAY_BOUNDS))]
     pub delay_above: Option<Period>,
-    /// The task is in one of these phases. Empty matches any phase.
-    #[serde(rename = "phase")]
+    /// The task is in one of these phases. By default, any phase matches.
+    #[serde(default, rename = "phase")]
+    #[schemars(with = "Phases", transform = non_empty(), transform = distinct())]
     pub phases: Vec<Phase>,
-    /// The task's slot retains more WAL than this.
+    /// The task's slot retains more WAL than this. CDC tasks only.
     pub wal_above: Option<ByteSize>,
     /// How long the conditions must hold continuously.
-    #[serde(rename = "for")]
+    #[serde(default, rename = "for")]
+    #[schemars(transform = between((Period(0), When::MAX_DURATION)))]
     pub lasting: Period,
 }
 

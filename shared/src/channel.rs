@@ -1,9 +1,11 @@
 //! Alert channels: webhook and email destinations for notifications.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::redact;
 use crate::id::ChannelName;
+use crate::schema::{Mailbox, Pem, WebhookUrl, needs, non_empty, only_with};
 use crate::secret::SecretRef;
 
 /// A named destination for alert notifications.
@@ -30,24 +32,29 @@ pub enum ChannelTransport {
 }
 
 /// Settings of a webhook channel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Webhook {
     /// The URL. Treated as a secret because most receivers authenticate by URL alone.
+    #[schemars(with = "WebhookUrl")]
     pub url: SecretRef,
     /// Payload format.
+    #[serde(default)]
     pub shape: Shape,
     /// Signing key, if the receiver verifies signatures.
+    #[schemars(transform = only_with("shape", Shape::SIGNING))]
     pub sign: Option<SecretRef>,
     /// PEM CA for the receiver's certificate. Defaults to the public CAs.
+    #[schemars(with = "Option<Pem>")]
     pub ca: Option<SecretRef>,
 }
 
 /// Payload format of a webhook.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Shape {
     /// Tidewire's own JSON format (docs/guides/alerts.md).
+    #[default]
     Plain,
     /// Slack incoming webhook.
     Slack,
@@ -60,6 +67,8 @@ pub enum Shape {
 }
 
 impl Shape {
+    const SIGNING: [Self; 3] = [Self::Plain, Self::DingTalk, Self::Feishu];
+
     /// Returns the keyword used in documents.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -75,35 +84,44 @@ impl Shape {
     /// Whether this format supports signatures.
     #[must_use]
     pub fn signs(self) -> bool {
-        matches!(self, Self::Plain | Self::DingTalk | Self::Feishu)
+        Self::SIGNING.contains(&self)
     }
 }
 
 /// Settings of an email channel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Mail {
     /// `host:port` of the server.
     pub server: String,
     /// Encryption of the connection.
+    #[serde(default)]
     pub security: MailSecurity,
-    /// SMTP user. Empty if the server requires no authentication.
+    /// SMTP user, if the server requires authentication.
+    #[serde(default)]
+    #[schemars(transform = needs("password"))]
     pub user: String,
     /// SMTP password.
+    #[schemars(transform = needs("user"))]
     pub password: Option<SecretRef>,
     /// The sender: `name@host` or `Name <name@host>`.
+    #[schemars(with = "Mailbox")]
     pub from: String,
-    /// Recipients, in the same syntax as `from`. Must not be empty.
+    /// Recipients, in the same syntax as `from`.
+    #[schemars(with = "Vec<Mailbox>", transform = non_empty())]
     pub to: Vec<String>,
     /// PEM CA for the server's certificate. Defaults to the public CAs.
+    #[schemars(with = "Option<Pem>")]
+    #[schemars(transform = only_with("security", [MailSecurity::StartTls, MailSecurity::Tls]))]
     pub ca: Option<SecretRef>,
 }
 
 /// How the connection to a mail server is encrypted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MailSecurity {
     /// Requires STARTTLS before authenticating or sending mail.
+    #[default]
     StartTls,
     /// Implicit TLS.
     Tls,

@@ -5,11 +5,13 @@
 
 mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::ConnectionName;
+use crate::schema::{Brokers, Database, Hosts, Property, allowed};
 use crate::secret::SecretRef;
 use crate::spec::{Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls};
 
@@ -19,6 +21,18 @@ pub use report::{
 
 /// The text that replaces a redacted secret.
 pub const REDACTED: &str = "***";
+
+/// The default port of a PostgreSQL server.
+pub const POSTGRES_PORT: u16 = 5432;
+/// The default port of a Kafka broker.
+pub const KAFKA_PORT: u16 = 9092;
+
+/// Appends `port` to an address that has none.
+#[must_use]
+pub fn with_default_port(address: &str, port: u16) -> String {
+    let has_port = address.contains(':') && !address.ends_with(']');
+    if has_port { address.to_owned() } else { format!("{address}:{port}") }
+}
 
 /// A connection that is registered under a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,19 +58,22 @@ pub enum Endpoint {
 }
 
 /// Addresses and credentials of a PostgreSQL server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PostgresEndpoint {
     /// `host:port`, tried in order; the first that accepts writes is used.
+    #[schemars(with = "Hosts")]
     pub hosts: Vec<String>,
     /// Default database for tasks that do not specify one.
     #[serde(default)]
+    #[schemars(with = "Option<Database>")]
     pub database: Option<String>,
     /// Role with LOGIN and REPLICATION.
     pub user: String,
     /// The role's password, if any.
     pub password: Option<SecretRef>,
     /// Encryption of the connection.
+    #[serde(default)]
     pub tls: Tls,
     /// Server product.
     #[serde(default)]
@@ -64,10 +81,11 @@ pub struct PostgresEndpoint {
 }
 
 /// Addresses and credentials of a Kafka cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KafkaEndpoint {
     /// Bootstrap brokers, as `host:port`.
+    #[schemars(with = "Brokers")]
     pub brokers: Vec<String>,
     /// Encryption and login.
     #[serde(default)]
@@ -75,6 +93,8 @@ pub struct KafkaEndpoint {
     /// Default librdkafka properties, which tasks may override. Consumer-only and producer-only
     /// properties apply only to the matching side.
     #[serde(default)]
+    #[schemars(with = "BTreeMap<String, Property>")]
+    #[schemars(transform = allowed(KafkaEndpoint::allowed_properties()))]
     pub properties: BTreeMap<String, String>,
 }
 
@@ -199,6 +219,10 @@ impl KafkaEndpoint {
         source.brokers.clone_from(&self.brokers);
         source.security.clone_from(&self.security);
         self.fill_properties(&mut source.properties, Self::SOURCE);
+    }
+
+    fn allowed_properties() -> BTreeSet<&'static str> {
+        Self::SOURCE.iter().chain(Self::TARGET).copied().collect()
     }
 
     /// Whether a property is allowed on a source or on a target.

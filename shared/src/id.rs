@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 #[error("`{text}` is not a {what}: {rule}")]
 pub struct InvalidName {
     text: String,
-    what: &'static str,
-    rule: &'static str,
+    /// The kind of name that was expected.
+    pub what: &'static str,
+    /// How to write a valid one.
+    pub rule: &'static str,
 }
 
 macro_rules! name {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::SecretName;
@@ -32,7 +33,7 @@ impl fmt::Debug for Secret {
 
 /// A reference to a secret. The node that runs the task resolves `Env` and `File`. Coordinators
 /// replace `Stored` with the value before sending a spec to a node.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum SecretRef {
     /// An environment variable of the node.
@@ -40,7 +41,7 @@ pub enum SecretRef {
     /// A file on the node; a final newline is not part of the secret.
     File(String),
     /// An inline value in the document.
-    Value(String),
+    Value(#[schemars(length(min = 0))] String),
     /// The name of a secret stored by the coordinators.
     #[serde(rename = "secret")]
     Stored(SecretName),

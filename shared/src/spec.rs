@@ -1,8 +1,8 @@
 //! Task specifications, validated and with all defaults filled in.
 //!
-//! The `document` module of `tidewire-cli` parses user documents into a [`TaskSpec`], in which
-//! required fields are never optional. These types are stored as JSON in the Raft log, so new
-//! fields need a default and fields must never be renamed.
+//! Each field declares a document key, with its description, default and constraints (see
+//! [`crate::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
+//! and fields must never be renamed.
 
 mod format;
 mod kafka_task;
@@ -11,10 +11,12 @@ mod postgres_task;
 mod source;
 mod target;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
+use crate::schema::between;
 use crate::unit::{ByteSize, Period};
 
 pub use format::{
@@ -179,7 +181,7 @@ impl From<KafkaTask> for TaskSpec {
 }
 
 /// The delivery guarantee of a task.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Delivery {
     /// `read_committed` consumers see each change exactly once.
@@ -190,12 +192,14 @@ pub enum Delivery {
 }
 
 /// How long transient errors are retried before the task fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Retry {
     /// Time limit for connection failures.
+    #[schemars(transform = between(Retry::CONNECTION_BOUNDS))]
     pub connection: Period,
-    /// Time limit for other transient errors.
+    /// Time limit for other transient errors. At most `connection`.
+    #[schemars(transform = between(Retry::OTHER_BOUNDS))]
     pub other: Period,
 }
 
@@ -215,16 +219,15 @@ impl Default for Retry {
 }
 
 /// Record size and rate limits for writes to the target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
     /// Largest record (key and value) that is written.
+    #[schemars(transform = between((ByteSize(1), Limits::MAX_RECORD_BYTES)))]
     pub record_bytes: ByteSize,
     /// Maximum bytes of keys and values per second. Zero means unlimited.
-    #[serde(default)]
     pub bytes_per_second: ByteSize,
     /// Maximum records per second. Zero means unlimited.
-    #[serde(default)]
     pub rows_per_second: u64,
 }
 

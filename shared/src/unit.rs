@@ -1,4 +1,7 @@
 //! Sizes and durations with unit suffixes, such as `64KiB` and `720m`.
+//!
+//! Parsing is lenient. Formatting is exact and uses one unit, because stored specs contain the
+//! result and release 0.1.0 reads no other form.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,18 +14,31 @@ use serde::{Deserialize, Serialize};
 #[error("`{text}` is not a {what}; use a value such as {example}")]
 pub struct InvalidQuantity {
     text: String,
-    what: &'static str,
-    example: &'static str,
+    /// `size` or `duration`.
+    pub what: &'static str,
+    /// Some valid values.
+    pub example: &'static str,
 }
 
-fn number_and_unit(text: &str) -> Option<(u64, &str)> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at_checked(digits)?;
-    Some((number.parse().ok()?, unit))
+fn parse_bytes(text: &str) -> Option<u64> {
+    let bytes = text.parse::<bytesize::ByteSize>().ok()?.as_u64();
+    // `bytesize` saturates on overflow.
+    (bytes < u64::MAX || text == ByteSize(bytes).to_string()).then_some(bytes)
+}
+
+fn parse_millis(text: &str) -> Option<u64> {
+    // `humantime` counts `ms` in nanoseconds, which a stored value can overflow.
+    if let Some(Ok(millis)) = text.strip_suffix("ms").map(str::parse) {
+        return Some(millis);
+    }
+    // In lower case, `5M` is five minutes rather than five months.
+    let duration = humantime::parse_duration(&text.to_ascii_lowercase()).ok()?;
+    let millis = u64::try_from(duration.as_millis()).ok()?;
+    (Duration::from_millis(millis) == duration).then_some(millis)
 }
 
 macro_rules! quantity {
-    ($name:ident, $what:literal, $example:literal, $units:expr) => {
+    ($name:ident, $parse:ident, $what:literal, $example:literal, $units:expr) => {
         impl $name {
             const UNITS: &'static [(&'static str, u64)] = $units;
         }
@@ -31,17 +47,11 @@ macro_rules! quantity {
             type Err = InvalidQuantity;
 
             fn from_str(text: &str) -> Result<Self, Self::Err> {
-                number_and_unit(text)
-                    .and_then(|(number, unit)| {
-                        let (_, scale) = Self::UNITS.iter().find(|(name, _)| *name == unit)?;
-                        number.checked_mul(*scale).map(Self)
-                    })
-                    .or_else(|| (text == "0").then_some(Self(0)))
-                    .ok_or_else(|| InvalidQuantity {
-                        text: text.to_owned(),
-                        what: $what,
-                        example: $example,
-                    })
+                $parse(text).map(Self).ok_or_else(|| InvalidQuantity {
+                    text: text.to_owned(),
+                    what: $what,
+                    example: $example,
+                })
             }
         }
 
@@ -80,6 +90,7 @@ pub struct ByteSize(pub u64);
 
 quantity!(
     ByteSize,
+    parse_bytes,
     "size",
     "64KiB, 1MiB or 10GiB",
     &[("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)]
@@ -94,6 +105,7 @@ pub struct Period(pub u64);
 
 quantity!(
     Period,
+    parse_millis,
     "duration",
     "500ms, 10s, 5m or 12h",
     &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]
@@ -138,11 +150,29 @@ mod tests {
         }
         assert_eq!("720m".parse::<Period>().expect("period"), Period::from_mins(720));
         assert_eq!(Period::from_mins(720).to_string(), "12h");
-        for bad in ["1MB", "1 MiB", "-1s", "1", "5min", "99999999999TiB", ""] {
+        for bad in ["-1", "-1s", "5min", "99999999999TiB", ""] {
             assert!(bad.parse::<ByteSize>().is_err(), "{bad}");
         }
-        for bad in ["10", "5min", "1d", "s"] {
+        for bad in ["10", "1500us", "-1s", "s", "", "18446744073709551615s 1000ms"] {
             assert!(bad.parse::<Period>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn common_spellings_are_accepted() {
+        for (text, bytes) in [("1MB", 1_000_000), ("1048576", 1 << 20), ("1.5 kib", 1536)] {
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)));
+        }
+        for (text, seconds) in [("30 s", 30), ("5min", 300), ("5M", 300), ("1d 1h", 90_000)] {
+            assert_eq!(text.parse(), Ok(Period::from_secs(seconds)));
+        }
+    }
+
+    #[test]
+    fn extreme_stored_values_are_read_exactly() {
+        for number in [0, (1 << 53) + 1, u64::MAX / 3_600_000 * 3_600_000, u64::MAX] {
+            assert_eq!(ByteSize(number).to_string().parse(), Ok(ByteSize(number)));
+            assert_eq!(Period(number).to_string().parse(), Ok(Period(number)));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::filter::{Condition, SUPPORTED_SYNTAX};
+use tidewire_shared::filter::{Expression, SUPPORTED_SYNTAX};
 use tidewire_shared::spec::{
     ColumnChoice, NamePattern, ObjectRule, Operations, PartitionPolicy, Rename, TableName,
     TablePattern,
@@ -56,7 +56,7 @@ fn is_included(columns: &ColumnChoice, name: &String) -> bool {
 /// Validates the syntax of a `where` condition. The precheck verifies that its columns exist.
 fn condition(cursor: &Cursor<'_>) -> ParseResult<String> {
     let text = cursor.non_empty_text()?;
-    match Condition::parse(text) {
+    match Expression::parse(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => {
             let (problem, remedy) = error.split_once("; ").unwrap_or((&error, SUPPORTED_SYNTAX));

@@ -1,42 +1,36 @@
 //! Output record formats and their options.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::schema::{Headers, only_with};
+
 /// The record format of a CDC task (docs/formats.md).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Format {
     /// Format type.
+    #[schemars(rename = "type")]
     pub kind: FormatKind,
     /// Whether records carry a key.
     pub key: RecordKey,
     /// Whether headers with the identity of the change are added.
+    #[schemars(rename = "headers", with = "Headers")]
     pub identity_headers: bool,
-    /// Unit of `sourceTimestamp` in `dts_avro`.
+    /// Unit of `sourceTimestamp`.
+    #[schemars(transform = only_with("type", [FormatKind::DtsAvro]))]
     pub source_timestamp_unit: TimestampUnit,
     /// Options of `debezium_json`.
-    #[serde(default)]
+    #[schemars(transform = only_with("type", [FormatKind::DebeziumJson]))]
     pub debezium: DebeziumOptions,
 }
 
-/// Defaults to `dts_avro`, as Alibaba Cloud DTS does.
-impl Default for Format {
-    fn default() -> Self {
-        Self {
-            kind: FormatKind::DtsAvro,
-            key: RecordKey::Json,
-            identity_headers: false,
-            source_timestamp_unit: TimestampUnit::Milliseconds,
-            debezium: DebeziumOptions::default(),
-        }
-    }
-}
-
 /// Supported record formats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FormatKind {
     /// DTS Avro.
+    #[default]
     DtsAvro,
     /// SharePlex JSON as DTS writes it.
     ShareplexJson,
@@ -47,20 +41,22 @@ pub enum FormatKind {
 }
 
 /// Whether records carry a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RecordKey {
     /// JSON object of the key columns.
+    #[default]
     Json,
     /// No key.
     None,
 }
 
 /// Unit of `sourceTimestamp` in `dts_avro`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TimestampUnit {
-    /// Milliseconds, the default.
+    /// Milliseconds.
     #[serde(rename = "ms")]
+    #[default]
     Milliseconds,
     /// Seconds.
     #[serde(rename = "s")]
@@ -68,37 +64,37 @@ pub enum TimestampUnit {
 }
 
 /// Options of `debezium_json`. Each takes the values of the corresponding connector property.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DebeziumOptions {
-    /// `decimal.handling.mode`.
+    /// Debezium's `decimal.handling.mode`.
     pub decimal: DecimalMode,
-    /// `time.precision.mode`.
+    /// Debezium's `time.precision.mode`.
     pub time: TimeMode,
-    /// `interval.handling.mode`.
+    /// Debezium's `interval.handling.mode`.
     pub interval: IntervalMode,
-    /// `binary.handling.mode`.
+    /// Debezium's `binary.handling.mode`.
     pub binary: BinaryMode,
-    /// `hstore.handling.mode`.
+    /// Debezium's `hstore.handling.mode`.
     pub hstore: HstoreMode,
-    /// `include.unknown.datatypes`. Defaults to true, unlike in Debezium.
+    /// Debezium's `include.unknown.datatypes`. Defaults to true, unlike in Debezium.
     pub unknown_types: bool,
-    /// `tombstones.on.delete`.
+    /// Debezium's `tombstones.on.delete`.
     pub tombstones: bool,
-    /// `key.converter.schemas.enable` and `value.converter.schemas.enable`.
+    /// Debezium's `key.converter.schemas.enable` and `value.converter.schemas.enable`.
     pub schemas: bool,
-    /// `topic.prefix`; the task's name when absent.
+    /// Debezium's `topic.prefix`; the task's name when absent.
     pub topic_prefix: Option<String>,
 }
 
 impl Default for DebeziumOptions {
     fn default() -> Self {
         Self {
-            decimal: DecimalMode::Precise,
-            time: TimeMode::Adaptive,
-            interval: IntervalMode::Numeric,
-            binary: BinaryMode::Bytes,
-            hstore: HstoreMode::Json,
+            decimal: DecimalMode::default(),
+            time: TimeMode::default(),
+            interval: IntervalMode::default(),
+            binary: BinaryMode::default(),
+            hstore: HstoreMode::default(),
             unknown_types: true,
             tombstones: true,
             schemas: false,
@@ -111,7 +107,7 @@ impl Default for DebeziumOptions {
 macro_rules! keyword_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         pub enum $name {
             $($(#[$variant_doc])* #[serde(rename = $word)] $variant),+
         }
@@ -135,6 +131,7 @@ keyword_enum! {
     /// `decimal.handling.mode`.
     DecimalMode {
         /// Unscaled bytes in base64.
+        #[default]
         Precise = "precise",
         /// Text.
         String = "string",
@@ -147,8 +144,9 @@ keyword_enum! {
     /// `time.precision.mode`.
     TimeMode {
         /// Chooses the unit from the column's precision.
+        #[default]
         Adaptive = "adaptive",
-        /// Like `Adaptive`, but times of day are always in microseconds.
+        /// Like `adaptive`, but times of day are always in microseconds.
         AdaptiveTimeMicroseconds = "adaptive_time_microseconds",
         /// Kafka Connect's own types, in milliseconds.
         Connect = "connect",
@@ -161,6 +159,7 @@ keyword_enum! {
     /// `interval.handling.mode`.
     IntervalMode {
         /// Microseconds, months of 365.25 / 12 days.
+        #[default]
         Numeric = "numeric",
         /// ISO 8601 text.
         String = "string",
@@ -171,6 +170,7 @@ keyword_enum! {
     /// `binary.handling.mode`.
     BinaryMode {
         /// Bytes, which JSON shows in base64.
+        #[default]
         Bytes = "bytes",
         /// Base64 text.
         Base64 = "base64",
@@ -185,6 +185,7 @@ keyword_enum! {
     /// `hstore.handling.mode`.
     HstoreMode {
         /// A JSON text.
+        #[default]
         Json = "json",
         /// A map.
         Map = "map",

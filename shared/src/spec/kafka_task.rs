@@ -2,67 +2,88 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Delivery, KafkaSecurity, KafkaTarget, Limits, NamePattern, Retry};
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
+use crate::schema::{
+    Brokers, CopyTarget, Offsets, Property, Timestamp, TopicPattern, TopicRename, allowed,
+    inline_only, non_empty,
+};
 
 /// A task that copies topics between Kafka clusters.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KafkaTask {
-    /// Task name.
+    /// Task name: up to 64 characters from a-z, 0-9 and `-`.
     pub name: TaskName,
-    /// Free text.
+    /// Free text shown next to the name.
     #[serde(default)]
+    #[schemars(length(min = 0))]
     pub display_name: String,
     /// Source cluster.
     pub source: KafkaSource,
     /// Target cluster.
+    #[schemars(with = "CopyTarget")]
     pub target: KafkaTarget,
     /// Start position for the topics that exist at the first start.
+    #[serde(default)]
     pub start: KafkaStart,
     /// How to handle records that are already in the target topics.
+    #[serde(default)]
     pub existing_data: ExistingData,
-    /// Rules that select and rename topics. Must not be empty.
+    /// Rules that select and rename topics.
+    #[schemars(transform = non_empty())]
     pub topics: Vec<TopicRule>,
     /// Synchronization of topic configurations.
+    #[serde(default)]
     pub sync_configs: SyncConfigs,
     /// Consumer groups whose offsets are synchronized to the target.
     #[serde(default, skip_serializing_if = "SyncGroups::is_off")]
     pub sync_groups: SyncGroups,
     /// Whether the read ACLs of source topics are copied to their target topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
     pub sync_acls: bool,
     /// Number of shards, which limits how many nodes can share the task.
+    #[serde(default)]
     pub shards: Shards,
     /// Delivery guarantee.
     #[serde(default)]
     pub delivery: Delivery,
     /// How long transient errors are retried.
+    #[serde(default)]
     pub retry: Retry,
     /// Record size and rate limits.
+    #[serde(default)]
     pub limits: Limits,
     /// Alert rules.
     #[serde(default)]
+    #[schemars(length(max = AlertRule::MAX_PER_TASK))]
     pub alerts: Vec<AlertRule>,
 }
 
 /// Source cluster settings of a copy task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KafkaSource {
-    /// A registered connection that supplies brokers, security and default properties. If set,
-    /// `brokers` and `security` are empty.
+    /// A registered connection that supplies brokers, security and default properties.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionName>,
     /// Bootstrap brokers, as `host:port`.
+    #[serde(default)]
+    #[schemars(!default, with = "Brokers", transform = inline_only())]
     pub brokers: Vec<String>,
     /// Encryption and login.
     #[serde(default)]
+    #[schemars(transform = inline_only())]
     pub security: KafkaSecurity,
-    /// librdkafka properties that users may set; checked against [`KafkaSource::ALLOWED_PROPERTIES`].
+    /// librdkafka consumer properties.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, Property>")]
+    #[schemars(transform = allowed(KafkaSource::ALLOWED_PROPERTIES))]
     pub properties: BTreeMap<String, String>,
 }
 
@@ -95,7 +116,7 @@ impl KafkaSource {
 
 /// Start position for the topics that exist at the first start. Topics and partitions created later
 /// are copied from the beginning.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum KafkaStart {
     /// The oldest retained record.
@@ -103,9 +124,11 @@ pub enum KafkaStart {
     Earliest,
     /// The next record to be written.
     Latest,
-    /// The first record at or after this time, in Unix milliseconds.
+    /// The first record at or after this time: RFC 3339 in a document, stored as Unix milliseconds.
+    #[schemars(with = "Timestamp")]
     Timestamp(i64),
-    /// Explicit offsets. Unlisted partitions start at their oldest record.
+    /// Offsets by topic and partition. Unlisted partitions start at their oldest record.
+    #[schemars(with = "Offsets")]
     Offsets(Vec<StartOffset>),
 }
 
@@ -122,7 +145,7 @@ pub struct StartOffset {
 }
 
 /// How to handle records that are in the target topics before the first start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ExistingData {
     /// The task does not start.
@@ -135,21 +158,31 @@ pub enum ExistingData {
 }
 
 /// Selects source topics and names their target topics.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TopicRule {
-    /// Topics to copy; empty selects all except internal ones. Internal topics match only by exact
-    /// name.
+    /// Topics to copy, by name or with `*` and `?`. Internal topics match only by exact name. A
+    /// rule without any (`all: true`) selects all except internal ones.
+    #[serde(default)]
+    #[schemars(rename = "match", with = "Vec<TopicPattern>", transform = non_empty())]
     pub topics: Vec<NamePattern>,
     /// Topics to skip even if they match.
+    #[serde(default)]
+    #[schemars(with = "Vec<TopicPattern>")]
     pub exclude: Vec<NamePattern>,
     /// Target topic name, in which `{topic}` is replaced by the source name.
+    #[serde(default = "TopicRule::same_name")]
+    #[schemars(with = "TopicRename")]
     pub rename: String,
 }
 
 impl TopicRule {
     /// The template variable for the source topic name.
     pub const SAME_NAME: &str = "{topic}";
+
+    fn same_name() -> String {
+        Self::SAME_NAME.to_owned()
+    }
 
     /// Whether the rule selects `topic`.
     #[must_use]
@@ -176,8 +209,8 @@ pub fn is_internal(topic: &str) -> bool {
 }
 
 /// Synchronization of topic configuration changes to the target topics.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct SyncConfigs {
     /// Whether changes are synchronized.
     pub enabled: bool,
@@ -194,12 +227,14 @@ impl Default for SyncConfigs {
 }
 
 /// Consumer groups whose offsets are translated to the target, so that consumers can migrate.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SyncGroups {
-    /// Groups to synchronize. Empty disables synchronization.
+    /// Groups to synchronize, by name or with `*` and `?`.
+    #[schemars(rename = "match", transform = non_empty())]
     pub groups: Vec<NamePattern>,
     /// Groups to skip even if they match.
+    #[serde(default)]
     pub exclude: Vec<NamePattern>,
 }
 

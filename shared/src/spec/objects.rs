@@ -3,21 +3,29 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
+
 /// A set of tables and their replication settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ObjectRule {
-    /// Tables selected by exact name.
+    /// Tables to replicate, as `schema.table`. In a document, an entry with `*` or `?` is a
+    /// pattern, which also selects tables created later.
+    #[schemars(with = "Tables", transform = non_empty())]
     pub tables: Vec<TableName>,
-    /// Tables selected by pattern, including those created later.
+    /// The entries of the `tables` key that are patterns.
     #[serde(default)]
+    #[schemars(skip)]
     pub patterns: Vec<TablePattern>,
-    /// Tables excluded from `patterns`.
+    /// Tables that the patterns must not select.
     #[serde(default)]
     pub exclude: Vec<TablePattern>,
     /// Target topic. `{database}`, `{schema}` and `{table}` are replaced by the source names.
+    #[serde(default = "ObjectRule::default_topic")]
+    #[schemars(with = "TableTopic")]
     pub topic: String,
     /// Name overrides used in records.
     #[serde(default)]
@@ -25,15 +33,27 @@ pub struct ObjectRule {
     /// Columns to replicate.
     #[serde(default)]
     pub columns: ColumnChoice,
-    /// SQL row filter. Empty selects all rows.
+    /// SQL row filter. By default, all rows are replicated.
     #[serde(default)]
+    #[schemars(rename = "where", with = "RowFilter")]
     pub filter: String,
     /// Operations to replicate.
     #[serde(default)]
+    #[schemars(transform = non_empty())]
     pub operations: Operations,
-    /// Partitioning columns for [`super::PartitionPolicy::ByPrimaryKey`]. Defaults to the key
-    /// columns.
+    /// Partitioning columns for `partition: by_primary_key`. Defaults to the key columns.
+    #[serde(default)]
+    #[schemars(with = "Vec<Column>", transform = distinct())]
     pub partition_by: Vec<String>,
+}
+
+impl ObjectRule {
+    /// Default for [`ObjectRule::topic`].
+    pub const DEFAULT_TOPIC: &str = "{database}.{schema}.{table}";
+
+    fn default_topic() -> String {
+        Self::DEFAULT_TOPIC.to_owned()
+    }
 }
 
 /// A table by its schema and name, as PostgreSQL stores them (no quotes).
@@ -44,6 +64,11 @@ pub struct TableName {
     pub schema: String,
     /// Table.
     pub table: String,
+}
+
+impl TableName {
+    /// The schema of a table name that has none.
+    pub const DEFAULT_SCHEMA: &str = "public";
 }
 
 impl fmt::Display for TableName {
@@ -135,8 +160,8 @@ fn glob_matches(glob: &[char], name: &[char]) -> bool {
 }
 
 /// Names to use in records instead of the source names.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rename {
     /// Replacement database name.
     pub database: Option<String>,
@@ -149,12 +174,14 @@ pub struct Rename {
 }
 
 /// The columns to replicate. At most one of the lists is non-empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ColumnChoice {
     /// Columns to include. Empty selects all.
+    #[schemars(with = "Vec<Column>", transform = distinct())]
     pub include: Vec<String>,
-    /// Columns to exclude.
+    /// Columns to exclude. Cannot be combined with `include`.
+    #[schemars(with = "Vec<Column>", transform = distinct())]
     pub exclude: Vec<String>,
 }
 

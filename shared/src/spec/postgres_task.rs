@@ -1,38 +1,46 @@
 //! The specification of `postgres_to_kafka` (CDC) tasks.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry};
 use crate::alert::AlertRule;
 use crate::id::TaskName;
 use crate::lsn::Lsn;
+use crate::schema::{Topic, non_empty};
 
 /// A task that replicates changes from one PostgreSQL database into Kafka.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PostgresTask {
-    /// Task name.
+    /// Task name: up to 64 characters from a-z, 0-9 and `-`.
     pub name: TaskName,
-    /// Free text.
+    /// Free text shown next to the name.
     #[serde(default)]
+    #[schemars(length(min = 0))]
     pub display_name: String,
     /// Source database.
     pub source: PostgresSource,
     /// Target cluster.
     pub target: KafkaTarget,
-    /// Rules that map tables to topics. Must not be empty.
+    /// Rules that map tables to topics.
+    #[schemars(transform = non_empty())]
     pub objects: Vec<ObjectRule>,
     /// Record format.
+    #[serde(default)]
     pub format: Format,
     /// Partitioning policy.
+    #[serde(default)]
     pub partition: PartitionPolicy,
     /// How to emit an update that changes the partitioning columns.
+    #[serde(default)]
     pub key_change: KeyChange,
     /// Delivery guarantee.
     #[serde(default)]
     pub delivery: Delivery,
     /// Whether each source transaction becomes visible to consumers atomically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
     pub atomic: bool,
     /// Initial position.
     #[serde(default)]
@@ -41,40 +49,46 @@ pub struct PostgresTask {
     #[serde(default)]
     pub on_bad_record: BadRecord,
     /// How long transient errors are retried.
+    #[serde(default)]
     pub retry: Retry,
     /// Record size and rate limits.
+    #[serde(default)]
     pub limits: Limits,
     /// Alert rules.
     #[serde(default)]
+    #[schemars(length(max = AlertRule::MAX_PER_TASK))]
     pub alerts: Vec<AlertRule>,
 }
 
 /// How records are assigned to partitions (docs/formats.md).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionPolicy {
     /// Everything to partition 0.
+    #[schemars(rename = "all_to_partition_0")]
     AllToPartition0,
     /// One partition per table.
     ByTable,
     /// Hashes the key column values.
+    #[default]
     ByPrimaryKey,
     /// Hashes the record key, as Kafka's own clients do.
     ByRecordKey,
 }
 
 /// How to emit an update that changes the partitioning columns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyChange {
     /// A DELETE of the old key, then an INSERT of the new row.
+    #[default]
     Split,
     /// One UPDATE, to the new partition.
     Keep,
 }
 
 /// The initial position of a CDC task.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StartAt {
     /// The creation point of a managed slot, or the current position of an existing one.
@@ -85,12 +99,13 @@ pub enum StartAt {
 }
 
 /// How to handle a record that is too large or that the format cannot represent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BadRecord {
     /// Stops the task with an error that identifies the record.
     #[default]
     Stop,
     /// Writes a dead letter to this topic in the same transaction, and counts it.
+    #[schemars(rename = "deadLetterTopic", with = "Topic")]
     DeadLetter(String),
 }

@@ -1,42 +1,58 @@
 //! PostgreSQL source settings: connection, slot, publication, heartbeat and WAL budget.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::TableName;
 use crate::fault::{Fault, FaultKind};
 use crate::id::ConnectionName;
+use crate::schema::{Database, Hosts, Pem, Slot, between, inline_only, needs, only_with};
 use crate::secret::SecretRef;
 use crate::unit::{ByteSize, Period};
 
 /// Source settings of a CDC task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PostgresSource {
-    /// A registered connection that supplies hosts, user, password, TLS and flavor. If set, those
-    /// fields are empty.
+    /// A registered connection that supplies hosts, user, password, TLS and flavor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionName>,
     /// `host:port`, tried in order; the first that accepts writes is used.
+    #[serde(default)]
+    #[schemars(!default, with = "Hosts", transform = inline_only())]
     pub hosts: Vec<String>,
-    /// Database to replicate. If empty, the connection's database is used.
+    /// Database to replicate. Required unless the connection has one.
+    #[serde(default)]
+    #[schemars(with = "Database")]
     pub database: String,
     /// Role with LOGIN and REPLICATION.
+    #[serde(default)]
+    #[schemars(!default, transform = inline_only())]
     pub user: String,
     /// The role's password, if any.
+    #[schemars(transform = inline_only())]
     pub password: Option<SecretRef>,
     /// Encryption of the connection.
+    #[serde(default)]
+    #[schemars(transform = inline_only())]
     pub tls: Tls,
     /// Server product.
     #[serde(default)]
+    #[schemars(transform = inline_only())]
     pub flavor: Flavor,
     /// Managed or existing replication slot.
+    #[serde(default)]
+    #[schemars(with = "Slot")]
     pub slot: Managed,
     /// Whether a managed slot is a failover slot (PostgreSQL 17 and later).
     #[serde(default)]
+    #[schemars(skip)]
     pub slot_failover: SlotFailover,
     /// Managed or existing publication.
+    #[serde(default)]
     pub publication: Managed,
     /// Heartbeat writes, which keep the slot of an idle database from retaining WAL.
+    #[serde(default)]
     pub heartbeat: Heartbeat,
     /// How much WAL the slot may hold.
     #[serde(default)]
@@ -66,7 +82,7 @@ impl Managed {
 }
 
 /// The source's server product.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Flavor {
     /// Detected from the server.
@@ -79,7 +95,7 @@ pub enum Flavor {
 }
 
 /// Whether a managed slot is synchronized to standbys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SlotFailover {
     /// Enabled if the server supports it.
@@ -92,20 +108,22 @@ pub enum SlotFailover {
 }
 
 /// Periodic writes that advance the slot while the source is idle.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Heartbeat {
     /// How heartbeats are written.
     pub mode: HeartbeatMode,
     /// Time between heartbeats.
+    #[schemars(transform = between((Period::from_secs(1), Period::from_mins(60))))]
     pub interval: Period,
-    /// The table of [`HeartbeatMode::Table`]; `tidewire.dts_postgres_heartbeat` when absent.
+    /// The heartbeat table; `tidewire.dts_postgres_heartbeat` when absent.
+    #[schemars(transform = only_with("mode", [HeartbeatMode::Table]))]
     pub table: Option<TableName>,
 }
 
 impl Default for Heartbeat {
     fn default() -> Self {
-        Self { mode: HeartbeatMode::Auto, interval: Period::from_secs(10), table: None }
+        Self { mode: HeartbeatMode::default(), interval: Period::from_secs(10), table: None }
     }
 }
 
@@ -123,10 +141,11 @@ impl Heartbeat {
 }
 
 /// How heartbeats are written to the source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HeartbeatMode {
-    /// Same as `Message`.
+    /// Same as `message`.
+    #[default]
     Auto,
     /// `pg_logical_emit_message`.
     Message,
@@ -137,12 +156,12 @@ pub enum HeartbeatMode {
 }
 
 /// Thresholds for the WAL that a slot retains.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct WalBudget {
-    /// Warning threshold.
+    /// Warning threshold. If omitted, it is at most a fifth of `limit`.
     pub warn: ByteSize,
-    /// [`WalBudget::at_limit`] applies from this size on. Zero means no limit.
+    /// `atLimit` applies from this size on. Zero means no limit.
     pub limit: ByteSize,
     /// What happens at the limit.
     pub at_limit: AtLimit,
@@ -150,7 +169,7 @@ pub struct WalBudget {
 
 impl Default for WalBudget {
     fn default() -> Self {
-        Self { warn: ByteSize(10 << 30), limit: ByteSize(50 << 30), at_limit: AtLimit::Alert }
+        Self { warn: ByteSize(10 << 30), limit: ByteSize(50 << 30), at_limit: AtLimit::default() }
     }
 }
 
@@ -168,6 +187,13 @@ impl PostgresSource {
 }
 
 impl WalBudget {
+    /// Returns the default warning threshold, which a lower `limit` scales down in proportion.
+    #[must_use]
+    pub fn default_warn(limit: ByteSize) -> ByteSize {
+        let warn = Self::default().warn;
+        if limit.0 == 0 { warn } else { warn.min(ByteSize(limit.0 / 5)) }
+    }
+
     /// Classifies retained WAL. A zero limit is never reached, and a budget with neither a limit nor
     /// a warning size never warns: protobuf encodes an omitted size as zero.
     #[must_use]
@@ -207,10 +233,11 @@ impl WalState {
 }
 
 /// What happens when a slot holds too much WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AtLimit {
     /// Reports the condition and keeps the slot.
+    #[default]
     Alert,
     /// Drops the slot and fails the task, to protect the source.
     DropSlot,
@@ -239,21 +266,25 @@ impl SlotFailover {
 }
 
 /// TLS settings of a PostgreSQL connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Tls {
     /// Equivalent to libpq's `sslmode`.
     pub mode: TlsMode,
     /// Certificates to trust, PEM; the system's roots when absent.
+    #[schemars(with = "Option<Pem>", transform = only_with("mode", TlsMode::VERIFYING))]
     pub ca: Option<SecretRef>,
     /// Client certificate, PEM.
+    #[schemars(with = "Option<Pem>", transform = needs("key"))]
+    #[schemars(transform = only_with("mode", TlsMode::ENCRYPTING))]
     pub cert: Option<SecretRef>,
     /// Key of the client certificate, PEM.
+    #[schemars(with = "Option<Pem>", transform = needs("cert"))]
     pub key: Option<SecretRef>,
 }
 
 /// `sslmode`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum TlsMode {
     /// Never uses TLS.
@@ -265,8 +296,14 @@ pub enum TlsMode {
     Require,
     /// Requires TLS and a certificate from a trusted CA.
     VerifyCa,
-    /// Like `VerifyCa`, and also verifies the host name.
+    /// Like `verify-ca`, and also verifies the host name.
     VerifyFull,
+}
+
+impl TlsMode {
+    /// As in libpq, `require` verifies the certificate if a CA is given.
+    const VERIFYING: [Self; 3] = [Self::VerifyFull, Self::VerifyCa, Self::Require];
+    const ENCRYPTING: [Self; 4] = [Self::VerifyFull, Self::VerifyCa, Self::Require, Self::Prefer];
 }
 
 #[cfg(test)]

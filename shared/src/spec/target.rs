@@ -2,34 +2,46 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::ConnectionName;
+use crate::schema::{
+    Brokers, Pem, Property, TopicCreation, allowed, inline_only, needs, only_with,
+};
 use crate::secret::SecretRef;
 
 /// Target cluster settings of a task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KafkaTarget {
-    /// A registered connection that supplies brokers, security and default properties. If set,
-    /// `brokers` and `security` are empty.
+    /// A registered connection that supplies brokers, security and default properties.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionName>,
     /// Bootstrap brokers, as `host:port`.
+    #[serde(default)]
+    #[schemars(!default, with = "Brokers", transform = inline_only())]
     pub brokers: Vec<String>,
     /// Encryption and login.
     #[serde(default)]
+    #[schemars(transform = inline_only())]
     pub security: KafkaSecurity,
     /// Compression of produced batches.
-    pub compression: Compression,
-    /// librdkafka properties that users may set; checked against an allow-list.
-    pub properties: BTreeMap<String, String>,
-    /// Settings for creating missing topics. If `None`, they must already exist.
     #[serde(default)]
+    pub compression: Compression,
+    /// librdkafka producer properties.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, Property>")]
+    #[schemars(transform = allowed(KafkaTarget::ALLOWED_PROPERTIES))]
+    pub properties: BTreeMap<String, String>,
+    /// Creation of missing topics. By default, they must already exist.
+    #[serde(default)]
+    #[schemars(with = "TopicCreation")]
     pub create_topics: Option<CreateTopics>,
     /// What to do when a target topic is recreated or resized. CDC tasks only: the topics of a copy
     /// task grow with their source.
     #[serde(default, skip_serializing_if = "TopicChange::is_default")]
+    #[schemars(!skip_serializing_if)]
     pub on_topic_change: TopicChange,
 }
 
@@ -67,21 +79,28 @@ impl KafkaTarget {
 }
 
 /// Encryption and authentication of broker connections.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct KafkaSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
     /// SASL credentials. Present if and only if the protocol uses SASL.
+    #[schemars(transform = only_with("protocol", SecurityProtocol::SASL))]
     pub sasl: Option<Sasl>,
     /// Certificates to trust, PEM; the system's roots when absent.
+    #[schemars(with = "Option<Pem>", transform = only_with("protocol", SecurityProtocol::TLS))]
     pub ca: Option<SecretRef>,
     /// Client certificate, PEM.
+    #[schemars(with = "Option<Pem>", transform = needs("key"))]
+    #[schemars(transform = only_with("protocol", SecurityProtocol::TLS))]
     pub cert: Option<SecretRef>,
     /// Key of the client certificate, PEM.
+    #[schemars(with = "Option<Pem>", transform = needs("cert"))]
+    #[schemars(transform = only_with("protocol", SecurityProtocol::TLS))]
     pub key: Option<SecretRef>,
-    /// Accepts a broker certificate for any host name, provided that `ca` signed it.
-    /// Omitted from stored JSON when false, because release 0.1.0 rejects unknown fields.
+    /// Accepts a broker certificate for any host name, provided that `ca` signed it. Requires
+    /// cluster version 2.
+    // Omitted from stored JSON when false, because release 0.1.0 rejects unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_hostname_verification: bool,
 }
@@ -91,8 +110,7 @@ impl KafkaSecurity {
     /// then: anyone can get a certificate for some host name from the system's authorities.
     #[must_use]
     pub fn uses_custom_ca(&self) -> bool {
-        matches!(self.protocol, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
-            && self.ca.is_some()
+        SecurityProtocol::TLS.contains(&self.protocol) && self.ca.is_some()
     }
 
     /// Returns the principal under Kafka's default mapping, or `None` if it derives from the client
@@ -108,7 +126,7 @@ impl KafkaSecurity {
 }
 
 /// `security.protocol`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SecurityProtocol {
     /// No encryption, no login.
@@ -122,8 +140,13 @@ pub enum SecurityProtocol {
     SaslSsl,
 }
 
+impl SecurityProtocol {
+    const TLS: [Self; 2] = [Self::Ssl, Self::SaslSsl];
+    const SASL: [Self; 2] = [Self::SaslSsl, Self::SaslPlaintext];
+}
+
 /// SASL credentials.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sasl {
     /// Authentication mechanism.
@@ -135,7 +158,7 @@ pub struct Sasl {
 }
 
 /// `sasl.mechanism`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SaslMechanism {
     /// Sends the password unhashed.
     #[serde(rename = "PLAIN")]
@@ -149,7 +172,7 @@ pub enum SaslMechanism {
 }
 
 /// Compression of record batches.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
     /// None.
@@ -183,17 +206,25 @@ impl Compression {
 }
 
 /// Settings for creating missing topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct CreateTopics {
-    /// Partitions of a new topic; at least 1.
+    /// Partitions of a new topic.
+    #[schemars(range(min = 1, max = 10_000))]
     pub partitions: u32,
-    /// Replicas of each partition; at least 1.
+    /// Replicas of each partition.
+    #[schemars(range(min = 1, max = 100))]
     pub replication_factor: u16,
 }
 
+impl Default for CreateTopics {
+    fn default() -> Self {
+        Self { partitions: 4, replication_factor: 3 }
+    }
+}
+
 /// What a task does when a target topic is recreated or its partition count changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TopicChange {
     /// Stops with an error that describes the change.

@@ -2,9 +2,10 @@
 
 use std::cmp::Ordering;
 
+use tidewire_shared::filter::{Comparison, Expression, Operand, SUPPORTED_SYNTAX};
+
 use super::class::TypeClass;
 use super::like::Pattern;
-use super::parse::{Comparison, Condition, Expression, Operand};
 use crate::cdc::change::Value;
 use crate::cdc::precheck::identifier;
 
@@ -51,7 +52,28 @@ enum Term {
     Literal(String),
 }
 
+/// A parsed row filter that is not yet bound to a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    root: Expression,
+}
+
 impl Condition {
+    /// Parses a condition.
+    ///
+    /// # Errors
+    /// Returns a description of the problem and of the supported syntax.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let root = Expression::parse(text).map_err(|why| format!("{why}; {SUPPORTED_SYNTAX}"))?;
+        Ok(Self { root })
+    }
+
+    /// The referenced columns, sorted and deduplicated.
+    #[must_use]
+    pub fn columns(&self) -> Vec<&str> {
+        self.root.columns()
+    }
+
     /// Binds the condition to a table's columns.
     ///
     /// # Errors

@@ -7,13 +7,6 @@
 
 mod bound;
 mod class;
-mod lex;
 mod like;
-mod parse;
 
-pub use bound::{BoundCondition, FilterColumn, UnavailableColumn};
-pub use parse::Condition;
-
-/// A summary of the supported syntax, appended to parse errors after "; ".
-pub const SUPPORTED_SYNTAX: &str = "use only column names, numbers, 'strings', TRUE, FALSE, = <> < <= > >=, AND, OR, NOT, IS \
-     [NOT] NULL, [NOT] IN (…), [NOT] BETWEEN … AND … and [NOT] LIKE";
+pub use bound::{BoundCondition, Condition, FilterColumn, UnavailableColumn};

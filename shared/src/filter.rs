@@ -1,7 +1,14 @@
 //! Parses `where` conditions into expression trees.
 
-use super::SUPPORTED_SYNTAX;
-use super::lex::{Token, tokens};
+mod lex;
+
+use std::sync::Arc;
+
+use lex::{Token, tokens};
+
+/// A summary of the supported syntax, which is the remedy for a parse error.
+pub const SUPPORTED_SYNTAX: &str = "use only column names, numbers, 'strings', TRUE, FALSE, = <> < <= > >=, AND, OR, NOT, IS \
+     [NOT] NULL, [NOT] IN (…), [NOT] BETWEEN … AND … and [NOT] LIKE";
 
 /// The maximum length of a condition, in bytes.
 const MAX_BYTES: usize = 16 << 10;
@@ -10,63 +17,72 @@ const MAX_DEPTH: usize = 64;
 
 /// A parsed row filter that is not yet bound to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
-    pub(super) root: Expression,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Expression {
+pub enum Expression {
+    /// `AND`.
     All(Vec<Expression>),
+    /// `OR`.
     Any(Vec<Expression>),
+    /// `NOT`.
     Not(Box<Expression>),
-    Compare(Operand, Comparison, Operand),
+    /// A comparison. The entries of an IN list share their left operand, which may be long.
+    Compare(Arc<Operand>, Comparison, Operand),
+    /// `column IS NULL`.
     IsNull(String),
+    /// `column LIKE pattern`.
     Like(String, String),
     /// A bare boolean column or literal.
     IsTrue(Operand),
 }
 
+/// A column or a literal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Operand {
+pub enum Operand {
+    /// A column name.
     Column(String),
     /// A number as written, including any minus sign.
     Number(String),
     /// A number in an IN list with several literals. PostgreSQL casts these to the column's type,
     /// whereas other comparisons use the wider of the two types.
     ListNumber(String),
+    /// A string literal.
     Text(String),
+    /// `TRUE` or `FALSE`.
     Bool(bool),
 }
 
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub enum Comparison {
+    /// `=`.
     Equal,
+    /// `<>` or `!=`.
     NotEqual,
+    /// `<`.
     Less,
+    /// `<=`.
     LessOrEqual,
+    /// `>`.
     Greater,
+    /// `>=`.
     GreaterOrEqual,
 }
 
-impl Condition {
+impl Expression {
     /// Parses a condition.
     ///
     /// # Errors
-    /// Returns a description of the problem. Syntax errors also list the supported syntax.
+    /// Returns a description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let with_syntax_hint = |what: String| format!("{what}; {SUPPORTED_SYNTAX}");
         if text.len() > MAX_BYTES {
             return Err(format!("is longer than {MAX_BYTES} bytes"));
         }
-        let mut parser =
-            Parser { tokens: tokens(text).map_err(with_syntax_hint)?, at: 0, depth: 0 };
-        let root = parser.any().map_err(with_syntax_hint)?;
+        let mut parser = Parser { tokens: tokens(text)?, at: 0, depth: 0 };
+        let root = parser.any()?;
         match parser.next() {
-            None => Ok(Self { root }),
-            Some(token) => Err(with_syntax_hint(format!(
-                "has {} after the end of the expression",
-                describe_token(&token)
-            ))),
+            None => Ok(root),
+            Some(token) => {
+                Err(format!("has {} after the end of the expression", describe_token(&token)))
+            }
         }
     }
 
@@ -74,7 +90,7 @@ impl Condition {
     #[must_use]
     pub fn columns(&self) -> Vec<&str> {
         let mut columns = Vec::new();
-        collect(&self.root, &mut columns);
+        collect(self, &mut columns);
         columns.sort_unstable();
         columns.dedup();
         columns
@@ -179,7 +195,7 @@ impl Parser {
     fn predicate(&mut self) -> ParseResult<Expression> {
         let left = self.operand()?;
         if let Some(comparison) = self.comparison() {
-            return Ok(Expression::Compare(left, comparison, self.operand()?));
+            return Ok(Expression::Compare(left.into(), comparison, self.operand()?));
         }
         if self.accept_keyword("is") {
             let negated = self.accept_keyword("not");
@@ -190,10 +206,10 @@ impl Parser {
         }
         let negated = self.accept_keyword("not");
         if self.accept_keyword("in") {
-            return Ok(negate(negated, self.in_list(&left)?));
+            return Ok(negate(negated, self.in_list(&left.into())?));
         }
         if self.accept_keyword("between") {
-            return Ok(negate(negated, self.between(left)?));
+            return Ok(negate(negated, self.between(left.into())?));
         }
         if self.accept_keyword("like") {
             return match self.next() {
@@ -218,7 +234,7 @@ impl Parser {
         }
     }
 
-    fn in_list(&mut self, left: &Operand) -> ParseResult<Expression> {
+    fn in_list(&mut self, left: &Arc<Operand>) -> ParseResult<Expression> {
         self.expect_symbol("(")?;
         let mut values = vec![self.operand()?];
         while self.accept_symbol(",") {
@@ -232,19 +248,19 @@ impl Parser {
                 Operand::Number(digits) if several => Operand::ListNumber(digits),
                 value => value,
             };
-            Expression::Compare(left.clone(), Comparison::Equal, value)
+            Expression::Compare(Arc::clone(left), Comparison::Equal, value)
         });
         Ok(Expression::Any(parts.collect()))
     }
 
-    fn between(&mut self, left: Operand) -> ParseResult<Expression> {
+    fn between(&mut self, left: Arc<Operand>) -> ParseResult<Expression> {
         let low = self.operand()?;
         if !self.accept_keyword("and") {
             return Err("is missing AND after BETWEEN".to_owned());
         }
         let high = self.operand()?;
         Ok(Expression::All(vec![
-            Expression::Compare(left.clone(), Comparison::GreaterOrEqual, low),
+            Expression::Compare(Arc::clone(&left), Comparison::GreaterOrEqual, low),
             Expression::Compare(left, Comparison::LessOrEqual, high),
         ]))
     }
