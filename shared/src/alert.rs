@@ -40,53 +40,6 @@ impl AlertRule {
     fn default_repeat() -> Period {
         Self::DEFAULT_REPEAT
     }
-
-    /// Validates a task's alerts and describes the first problem, if any.
-    #[must_use]
-    pub fn validation_error(rules: &[Self]) -> Option<String> {
-        if rules.len() > Self::MAX_PER_TASK {
-            return Some(format!(
-                "has {} alerts; the maximum is {}",
-                rules.len(),
-                Self::MAX_PER_TASK
-            ));
-        }
-        let duplicate = rules
-            .iter()
-            .enumerate()
-            .find(|(at, rule)| rules.iter().take(*at).any(|other| other.name == rule.name));
-        if let Some((_, rule)) = duplicate {
-            return Some(format!("duplicate alert name {}", rule.name));
-        }
-        rules.iter().find_map(Self::rule_error)
-    }
-
-    fn rule_error(&self) -> Option<String> {
-        let Self { name, when, to, repeat } = self;
-        if when.is_empty() {
-            return Some(format!("alert {name} has no condition"));
-        }
-        if when.delay_above.is_some_and(|delay| !in_bounds(When::DELAY_BOUNDS, delay)) {
-            return Some(format!("the delay threshold of alert {name} is out of range"));
-        }
-        if when.lasting > When::MAX_DURATION {
-            return Some(format!(
-                "the `for` duration of alert {name} exceeds {}",
-                When::MAX_DURATION
-            ));
-        }
-        if to.is_empty() || to.len() > Self::MAX_CHANNELS {
-            return Some(format!("alert {name} has no channels, or too many"));
-        }
-        if repeat.0 != 0 && !in_bounds(Self::REPEAT_BOUNDS, *repeat) {
-            return Some(format!("the repeat interval of alert {name} is out of range"));
-        }
-        None
-    }
-}
-
-fn in_bounds((min, max): (Period, Period), period: Period) -> bool {
-    (min..=max).contains(&period)
 }
 
 /// The conditions of an alert. All that are set must hold.
@@ -168,29 +121,5 @@ mod tests {
         assert_eq!(broken.to_string(), "phase Failed");
         let heavy = When { wal_above: Some(ByteSize(10 << 30)), ..broken };
         assert_eq!(heavy.to_string(), "phase Failed and held WAL above 10GiB");
-    }
-
-    #[test]
-    fn invalid_alerts_are_rejected() {
-        assert_eq!(AlertRule::validation_error(&[rule("late"), rule("later")]), None);
-        let is_invalid = |change: fn(&mut AlertRule)| {
-            let mut changed = rule("late");
-            change(&mut changed);
-            AlertRule::validation_error(&[changed]).is_some()
-        };
-        assert!(is_invalid(|rule| rule.to.clear()));
-        assert!(is_invalid(|rule| rule.repeat = Period(1)));
-        assert!(is_invalid(|rule| rule.when.delay_above = Some(Period(0))));
-        assert!(is_invalid(|rule| rule.when.lasting = Period::from_mins(1441)));
-        assert!(is_invalid(|rule| {
-            rule.when.delay_above = None;
-            rule.when.phases.clear();
-        }));
-        assert_eq!(
-            AlertRule::validation_error(&[rule("late"), rule("late")]).as_deref(),
-            Some("duplicate alert name late")
-        );
-        let many: Vec<AlertRule> = (0..21).map(|at| rule(&format!("a{at}"))).collect();
-        assert!(AlertRule::validation_error(&many).is_some());
     }
 }
