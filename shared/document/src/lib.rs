@@ -1,83 +1,186 @@
-//! Parses YAML or JSON task documents into a [`TaskSpec`].
+//! Parses, validates and explains task, connection and channel documents, and provides their JSON
+//! Schema.
 //!
-//! [`node`] builds a tree with line and column numbers, [`cursor`] navigates it by key, and each
-//! document section has its own module. Invalid keys, values, units and combinations are reported
-//! with their location, path and the nearest valid name. Planned features are reported as not yet
-//! supported.
+//! A key is declared by a field of a spec type in `tidewire-shared`. `yaml` parses text into a
+//! tree, `read` checks the tree against the schema of those types and converts it to their stored
+//! JSON, and serde builds the spec. `explain` converts in the other direction. `rules` holds what
+//! a schema cannot express. A spec from another source is validated by explaining it and reading
+//! the result, so both paths apply the same rules.
 
-mod alerts;
-mod channel;
-mod connection;
 mod cursor;
-mod error;
 mod explain;
-mod format;
-mod kafka_task;
+mod kind;
 mod node;
-mod objects;
-mod postgres_task;
-mod secret;
-mod source;
-mod table_name;
-mod target;
+mod problem;
+mod read;
+mod registry;
+mod rules;
+mod schema;
+mod yaml;
 
 #[cfg(test)]
 mod tests;
 
-use tidewire_shared::TaskSpec;
+use std::collections::BTreeMap;
 
-pub use channel::{ChannelDocument, ExplainedChannel};
-pub use connection::{ConnectionDocument, ExplainedConnection};
-use cursor::Cursor;
-pub use error::DocumentError;
-pub use explain::Explained;
+use tidewire_shared::{Channel, Connection, TaskSpec};
 
-/// A parsed and validated task document.
+use cursor::{Cursor, Report};
+pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
+pub use kind::KINDS;
+use kind::{Family, read_document};
+pub use problem::{Problem, Problems};
+pub use schema::{schema, schema_of};
+pub use yaml::MAX_BYTES;
+
+/// What a document defines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Document {
-    /// The parsed task.
-    pub spec: TaskSpec,
+#[allow(clippy::large_enum_variant, reason = "a text holds few documents")]
+pub enum Resource {
+    /// A registered connection.
+    Connection(Connection),
+    /// An alert channel.
+    Channel(Channel),
+    /// A task.
+    Task(TaskSpec),
+}
+
+impl Resource {
+    fn family(&self) -> Family {
+        match self {
+            Self::Connection(_) => Family::Connection,
+            Self::Channel(_) => Family::Channel,
+            Self::Task(_) => Family::Task,
+        }
+    }
+
+    /// Returns `connection`, `channel` or `task`.
+    #[must_use]
+    pub fn noun(&self) -> &'static str {
+        self.family().into()
+    }
+
+    /// Returns a sort key that puts a resource after those that it may refer to.
+    #[must_use]
+    pub fn apply_order(&self) -> u8 {
+        self.family() as u8
+    }
+
+    /// Returns the name, which is unique among resources with the same noun.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Connection(connection) => connection.name.as_str(),
+            Self::Channel(channel) => channel.name.as_str(),
+            Self::Task(task) => task.name().as_str(),
+        }
+    }
+}
+
+/// A valid document of any kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parsed {
+    /// What the document defines.
+    pub resource: Resource,
     /// Warnings for the user, one line each.
     pub warnings: Vec<String>,
+    /// The line on which the document starts.
+    pub line: u64,
 }
 
-impl Document {
-    /// Parses YAML or JSON text.
-    ///
-    /// # Errors
-    /// The first problem found, with its line, column and path.
-    pub fn parse(text: &str) -> Result<Self, DocumentError> {
-        let node = node::read(text)?;
-        let top = Cursor::root(&node);
-        let kind = kind(&top)?;
-        let mut warnings = Vec::new();
-        let spec = match kind {
-            Kind::PostgresToKafka => postgres_task::task(&top, &mut warnings)?.into(),
-            Kind::KafkaToKafka => kafka_task::task(&top, &mut warnings)?.into(),
-        };
-        Ok(Self { spec, warnings })
-    }
+/// Parses one or more YAML or JSON documents, and sorts them by [`Resource::apply_order`].
+///
+/// # Errors
+/// The problems of all documents.
+pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
+    let report = Report::default();
+    let mut lines = BTreeMap::new();
+    let documents = read::all(yaml::parse(text)?.iter().map(|node| {
+        let at = Cursor::root(node, &report);
+        let resource = read_document(&at, None)?;
+        let (noun, name, line) = (resource.noun(), resource.name(), node.position.0);
+        if let Some(earlier) = lines.insert((noun, name.to_owned()), line) {
+            let problem = format!("{noun} {name} is already defined on line {earlier}");
+            at.key("name").error(problem, "rename or remove one of them");
+        }
+        Some(Parsed { resource, warnings: report.warnings.take(), line })
+    }));
+    let mut documents: Vec<Parsed> = report.finish(documents)?;
+    documents.sort_by_key(|document| document.resource.apply_order());
+    Ok(documents)
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    PostgresToKafka,
-    KafkaToKafka,
+fn parse_one(text: &str, family: Family, report: &Report) -> Result<Option<Resource>, Problem> {
+    let documents = yaml::parse(text)?;
+    if let Some(second) = documents.get(1) {
+        let problem = Problem::new("contains more than one document", "use `tidewire apply`");
+        return Err(problem.at(second.position));
+    }
+    Ok(documents.first().and_then(|node| read_document(&Cursor::root(node, report), Some(family))))
 }
 
-/// `apiVersion` and `kind` decide which keys are known, so they are read first.
-fn kind(top: &Cursor<'_>) -> Result<Kind, DocumentError> {
-    let heading = top.unchecked_keys()?;
-    heading.require("apiVersion")?.keyword(&[("tidewire/v1", ())])?;
-    let kind = heading.require("kind")?;
-    if matches!(kind.as_text(), Some("postgres_connection" | "kafka_connection")) {
-        return kind.error("is a connection, not a task", "use `tidewire connection apply`");
-    }
-    if matches!(kind.as_text(), Some("webhook_channel" | "mail_channel")) {
-        return kind.error("is a channel, not a task", "use `tidewire alert apply`");
-    }
-    kind.keyword(&[
-        ("postgres_to_kafka", Kind::PostgresToKafka),
-        ("kafka_to_kafka", Kind::KafkaToKafka),
-    ])
+macro_rules! single_document {
+    ($name:ident { $field:ident: $spec:ty }, $family:ident) => {
+        #[doc = concat!("A valid document that defines a [`", stringify!($spec), "`].")]
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct $name {
+            /// What the document defines.
+            pub $field: $spec,
+            /// Warnings for the user, one line each.
+            pub warnings: Vec<String>,
+        }
+
+        impl $name {
+            /// Parses YAML or JSON text that holds exactly one document.
+            ///
+            /// # Errors
+            /// All problems, each with its line, column and path.
+            pub fn parse(text: &str) -> Result<Self, Problems> {
+                let report = Report::default();
+                let document = match parse_one(text, Family::$family, &report)? {
+                    Some(Resource::$family($field)) => {
+                        Some(Self { $field, warnings: report.warnings.take() })
+                    }
+                    _ => None,
+                };
+                report.finish(document)
+            }
+        }
+    };
+}
+
+single_document!(Document { spec: TaskSpec }, Task);
+single_document!(ConnectionDocument { connection: Connection }, Connection);
+single_document!(ChannelDocument { channel: Channel }, Channel);
+
+/// Validates a task that was not parsed from text, before its connections are filled in.
+///
+/// # Errors
+/// The problems of the task's document, with paths but without positions.
+pub fn validate_task(spec: &TaskSpec) -> Result<(), Problems> {
+    validate(&spec.into(), |at| rules::check_unwritable(at, spec))
+}
+
+/// Validates a connection that was not parsed from text.
+///
+/// # Errors
+/// As for [`validate_task`].
+pub fn validate_connection(connection: &Connection) -> Result<(), Problems> {
+    validate(&connection.into(), |_| ())
+}
+
+/// Validates a channel that was not parsed from text.
+///
+/// # Errors
+/// As for [`validate_task`].
+pub fn validate_channel(channel: &Channel) -> Result<(), Problems> {
+    validate(&channel.into(), |_| ())
+}
+
+fn validate(document: &Explained, check: impl FnOnce(&Cursor<'_>)) -> Result<(), Problems> {
+    let report = Report { from_spec: true, ..Report::default() };
+    let at = Cursor::root(&document.0, &report);
+    let resource = read_document(&at, None);
+    check(&at);
+    report.finish(resource).map(drop)
 }

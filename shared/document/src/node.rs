@@ -1,142 +1,192 @@
-//! Parses YAML, and therefore JSON, into a tree in which every value has a line and column.
+//! The document tree. Unlike a JSON value, it keeps positions and the order of keys.
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{Budget, Location, Options, Spanned};
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Value, json};
+use serde_saphyr::Spanned;
 
-use super::DocumentError;
+/// One value of a document.
+#[derive(Clone, Default)]
+pub(crate) struct Node {
+    pub(crate) data: Data,
+    /// Line and column, or zeros if the value does not come from text.
+    pub(crate) position: (u64, u64),
+    /// The position of the value's key, if it is in a mapping.
+    pub(crate) key_position: (u64, u64),
+}
 
-/// A value with its source location.
-pub(super) type Marked = Spanned<Node>;
-
-/// One value of the document.
-#[derive(Debug)]
-pub(super) enum Node {
+#[derive(Clone, Default)]
+pub(crate) enum Data {
+    #[default]
     Null,
-    Bool(bool),
-    Integer(i64),
-    Float(f64),
-    Text(String),
-    List(Vec<Marked>),
-    Map(Vec<(Spanned<String>, Marked)>),
+    Scalar(Value),
+    List(Vec<Node>),
+    Map(Vec<(String, Node)>),
 }
 
 impl Node {
-    /// Describes the value's type for error messages.
-    pub(super) fn type_name(&self) -> &'static str {
-        match self {
-            Self::Null => "an empty value",
-            Self::Bool(_) => "a boolean",
-            Self::Integer(_) => "a number",
-            Self::Float(_) => "a decimal number",
-            Self::Text(_) => "a string",
-            Self::List(_) => "a list",
-            Self::Map(_) => "a mapping",
+    /// Builds the tree of a value's JSON form, with fields in declaration order.
+    pub(crate) fn of(value: impl Serialize) -> Self {
+        let json = serde_json::to_string(&value).unwrap_or_default();
+        serde_json::from_str(&json).unwrap_or_default()
+    }
+
+    pub(crate) fn to<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_value(json!(self)).ok()
+    }
+
+    /// Returns the JSON Schema name of the value's type.
+    pub(crate) fn json_type(&self) -> &'static str {
+        match &self.data {
+            Data::Null => "null",
+            Data::Scalar(Value::Bool(_)) => "boolean",
+            Data::Scalar(Value::String(_)) => "string",
+            Data::Scalar(number) if number.is_f64() => "number",
+            Data::Scalar(_) => "integer",
+            Data::List(_) => "array",
+            Data::Map(_) => "object",
+        }
+    }
+
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(self.data, Data::Null)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        match &self.data {
+            Data::Scalar(value) => value == "",
+            _ => self.items().is_empty() && self.entries().is_empty(),
+        }
+    }
+
+    pub(crate) fn text(&self) -> Option<&str> {
+        if let Data::Scalar(value) = &self.data { value.as_str() } else { None }
+    }
+
+    pub(crate) fn items(&self) -> &[Self] {
+        if let Data::List(items) = &self.data { items } else { &[] }
+    }
+
+    pub(crate) fn entries(&self) -> &[(String, Self)] {
+        if let Data::Map(entries) = &self.data { entries } else { &[] }
+    }
+
+    /// Returns the value of `key`. A key without a value counts as absent.
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        let (_, value) = self.entries().iter().find(|(name, _)| name == key)?;
+        (!value.is_null()).then_some(value)
+    }
+
+    /// Replaces the entry `key` of a mapping with `new`, or appends `new` if there is none.
+    pub(crate) fn splice(&mut self, key: &str, new: impl IntoIterator<Item = (String, Self)>) {
+        let Data::Map(entries) = &mut self.data else { return };
+        match entries.iter().position(|(name, _)| name == key) {
+            Some(index) => drop(entries.splice(index..=index, new)),
+            None => entries.extend(new),
+        }
+    }
+
+    /// Sets the key at a dotted path, creating the mappings that lead to it.
+    pub(crate) fn set(&mut self, path: &str, value: Self) {
+        let Some((key, rest)) = path.split_once('.') else {
+            return self.splice(path, [(path.to_owned(), value)]);
+        };
+        let empty = Self { data: Data::Map(Vec::new()), ..value };
+        let mut section = self.get(key).cloned().unwrap_or(empty);
+        section.set(rest, value);
+        self.set(key, section);
+    }
+
+    pub(crate) fn prepend(&mut self, key: &str, value: impl Serialize) {
+        if let Data::Map(entries) = &mut self.data {
+            entries.insert(0, (key.to_owned(), Self::of(value)));
         }
     }
 }
 
-/// The size and depth limits are far above what a real document needs.
-const MAX_BYTES: usize = 1 << 20;
-const MAX_DEPTH: usize = 32;
-
-/// Reads one document.
-pub(super) fn read(text: &str) -> Result<Marked, DocumentError> {
-    if text.len() > MAX_BYTES {
-        return Err(DocumentError::new(
-            "is larger than 1MiB",
-            "split it into one document per file",
-        ));
+/// Omits the value, which may be a secret.
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.json_type())
     }
-    serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
-        let location = error.location();
-        if error.to_string().starts_with("multiple YAML documents") {
-            let problem = "contains more than one document";
-            return DocumentError::new(problem, "split it into one document per file")
-                .at(location.unwrap_or(Location::UNKNOWN));
-        }
-        let suffix = location.map(|at| format!(" at line {}, column {}", at.line(), at.column()));
-        let message = error.to_string();
-        let message = suffix.and_then(|suffix| message.strip_suffix(&suffix)).unwrap_or(&message);
-        // Strip the parser's advice about its API, which does not help users.
-        let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or(message);
-        let remedy = "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: \
-             value`";
-        DocumentError::new(message, remedy).at(location.unwrap_or(Location::UNKNOWN))
-    })
 }
 
-fn options() -> Options {
-    let mut budget = Budget::default();
-    budget.max_depth = MAX_DEPTH;
-    let mut options = Options::default();
-    options.budget = Some(budget);
-    // `off` is a keyword in documents and must not parse as a boolean.
-    options.strict_booleans = true;
-    // A snippet would echo the line, which may contain a password.
-    options.with_snippet = false;
-    options
+impl Serialize for Node {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Partition numbers are written without quotes in YAML.
+        let key = |name: &str| match name.parse::<u32>() {
+            Ok(number) if number.to_string() == name => json!(number),
+            _ => json!(name),
+        };
+        match &self.data {
+            Data::Null => serializer.serialize_unit(),
+            Data::Scalar(value) => value.serialize(serializer),
+            Data::List(items) => serializer.collect_seq(items),
+            Data::Map(entries) => serializer.collect_map(entries.iter().map(|(k, v)| (key(k), v))),
+        }
+    }
+}
+
+impl From<Data> for Node {
+    fn from(data: Data) -> Self {
+        Self { data, ..Self::default() }
+    }
+}
+
+fn position<T>(value: &Spanned<T>) -> (u64, u64) {
+    (value.referenced.line(), value.referenced.column())
 }
 
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(AnyNode)
+        let data = Spanned::<Data>::deserialize(deserializer)?;
+        Ok(Self { position: position(&data), ..data.value.into() })
     }
 }
 
-struct AnyNode;
+impl<'de> Deserialize<'de> for Data {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(DataVisitor)
+    }
+}
 
-impl<'de> Visitor<'de> for AnyNode {
-    type Value = Node;
+struct DataVisitor;
+
+macro_rules! visit_scalars {
+    ($($method:ident($scalar:ty)),+) => {$(
+        fn $method<E>(self, value: $scalar) -> Result<Data, E> {
+            Ok(Data::Scalar(value.into()))
+        }
+    )+};
+}
+
+impl<'de> Visitor<'de> for DataVisitor {
+    type Value = Data;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_unit<E>(self) -> Result<Node, E> {
-        Ok(Node::Null)
+    visit_scalars!(visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64));
+    visit_scalars!(visit_str(&str));
+
+    fn visit_unit<E>(self) -> Result<Data, E> {
+        Ok(Data::Null)
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
-        Ok(Node::Bool(value))
+    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Data, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(items)).map(Data::List)
     }
 
-    fn visit_i64<E>(self, number: i64) -> Result<Node, E> {
-        Ok(Node::Integer(number))
-    }
-
-    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Node, E> {
-        i64::try_from(number)
-            .map(Node::Integer)
-            .map_err(|_| E::custom(format_args!("the number {number} is too large")))
-    }
-
-    fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
-        Ok(Node::Float(number))
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Node, E> {
-        Ok(Node::Text(text.to_owned()))
-    }
-
-    fn visit_string<E>(self, text: String) -> Result<Node, E> {
-        Ok(Node::Text(text))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<Node, A::Error> {
-        let mut list = Vec::new();
-        while let Some(value) = values.next_element()? {
-            list.push(value);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Data, A::Error> {
+        let mut entries = Vec::new();
+        while let Some((key, value)) = map.next_entry::<Spanned<String>, Node>()? {
+            let key_position = position(&key);
+            entries.push((key.value, Node { key_position, ..value }));
         }
-        Ok(Node::List(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Node, A::Error> {
-        let mut map = Vec::new();
-        while let Some(entry) = entries.next_entry()? {
-            map.push(entry);
-        }
-        Ok(Node::Map(map))
+        Ok(Data::Map(entries))
     }
 }

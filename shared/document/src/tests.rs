@@ -11,7 +11,10 @@ use super::{Document, Explained};
 mod arbitrary;
 mod channels;
 mod connections;
+mod input;
+mod reference;
 mod refusals;
+mod specs;
 
 const PLAIN: &str = "\
 apiVersion: tidewire/v1
@@ -93,12 +96,19 @@ fn inline_secret_warning_omits_the_value() {
     assert!(!warnings[0].contains("hunter2"));
 }
 
+fn seeded() -> ProptestConfig {
+    ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() }
+}
+
 proptest! {
+    #![proptest_config(seeded())]
+
     #[test]
     fn explained_tasks_round_trip(spec in arbitrary::spec()) {
         let yaml = Explained::new(&spec).yaml().expect("it writes");
         let read = Document::parse(&yaml).map(|document| document.spec);
         prop_assert_eq!(read, Ok(spec.clone()), "{}", yaml);
+        prop_assert_eq!(crate::validate_task(&spec), Ok(()));
         let json = serde_json::to_string(&Explained::new(&spec)).expect("it writes");
         prop_assert_eq!(Document::parse(&json).map(|document| document.spec), Ok(spec));
     }
@@ -131,7 +141,7 @@ proptest! {
 fn password_in_a_connection_string_is_not_echoed() {
     for address in ["'postgres://app:hunter2@db/shop'", "'host=db password=hunter2'"] {
         let error = Document::parse(&PLAIN.replace("db2", address)).expect_err("not an address");
-        assert_eq!(error.path, "source.hosts[1]");
+        assert_eq!(error.first().path, "source.hosts[1]");
         assert!(!error.to_string().contains("hunter2"), "{error}");
     }
 }

@@ -3,8 +3,8 @@
 use tidewire_shared::SecretRef;
 use tidewire_shared::channel::{ChannelTransport, MailSecurity, Shape};
 
-use super::super::channel::{ChannelDocument, ExplainedChannel};
-use super::super::{ConnectionDocument, Document};
+use crate::{ChannelDocument, ExplainedChannel};
+use crate::{ConnectionDocument, Document};
 
 const HOOK: &str = "\
 apiVersion: tidewire/v1
@@ -61,6 +61,7 @@ fn channels_round_trip() {
     let mail = format!("{MAIL}security: tls\nca: {{file: /etc/ca.pem}}\n");
     for text in [HOOK, MAIL, &slack, &ding, &mail] {
         let channel = ChannelDocument::parse(text).expect("it parses").channel;
+        assert_eq!(crate::validate_channel(&channel.clone().redacted()), Ok(()));
         let yaml = serde_saphyr::to_string(&ExplainedChannel::new(&channel)).expect("it writes");
         let read = ChannelDocument::parse(&yaml).map(|document| document.channel);
         assert_eq!(read, Ok(channel), "{yaml}");
@@ -88,8 +89,7 @@ fn invalid_channels_report_exact_errors() {
             HOOK,
             "hunter2\n",
             "hunter2\nshape: wecom\nsign: {env: A}\n",
-            "6:7: sign: has no effect: wecom does not verify signatures; remove it, or choose \
-             another `shape`",
+            "6:7: sign: applies only with shape: plain or dingtalk or feishu; remove it, or change `shape`",
         ),
         (
             HOOK,
@@ -116,7 +116,7 @@ fn invalid_channels_report_exact_errors() {
             MAIL,
             "from:",
             "security: none\nca: /x\nfrom:",
-            "8:5: ca: has no effect with security: none; remove it, or choose another `security`",
+            "8:5: ca: applies only with security: starttls or tls; remove it, or change `security`",
         ),
     ] {
         assert_eq!(refusal(&text.replace(old, new)), expected);

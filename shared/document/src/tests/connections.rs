@@ -5,9 +5,9 @@ use tidewire_shared::SecretRef;
 use tidewire_shared::connection::{Connection, Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::Flavor;
 
-use super::super::connection::{ConnectionDocument, ExplainedConnection};
-use super::super::{Document, Explained};
 use super::{PLAIN, arbitrary, spec};
+use crate::{ConnectionDocument, ExplainedConnection};
+use crate::{Document, Explained};
 
 const SHOP: &str = "\
 apiVersion: tidewire/v1
@@ -97,13 +97,13 @@ fn connection_name_conflicts_with_inline_fields() {
             named().replace("connection: shop-db", &format!("connection: shop-db\n  {line}"));
         let error = Document::parse(&text).expect_err("refused").to_string();
         assert!(
-            error.contains(&format!("source.connection: cannot be combined with `{key}`")),
+            error.contains(&format!("source.{key}: cannot be combined with a connection")),
             "{error}"
         );
     }
     let text = named().replace("connection: bus", "connection: bus\n  brokers: [k1]");
     let error = Document::parse(&text).expect_err("refused").to_string();
-    assert!(error.contains("target.connection: cannot be combined with `brokers`"), "{error}");
+    assert!(error.contains("target.brokers: cannot be combined with a connection"), "{error}");
 }
 
 #[test]
@@ -144,11 +144,14 @@ fn connections() -> impl Strategy<Value = Connection> {
 }
 
 proptest! {
+    #![proptest_config(super::seeded())]
+
     #[test]
     fn explained_connections_round_trip(connection in connections()) {
         let yaml = serde_saphyr::to_string(&ExplainedConnection::new(&connection)).expect("YAML");
         let read = ConnectionDocument::parse(&yaml).map(|document| document.connection);
         prop_assert_eq!(read, Ok(connection.clone()), "{}", yaml);
+        prop_assert_eq!(crate::validate_connection(&connection), Ok(()));
         let json = serde_json::to_string(&ExplainedConnection::new(&connection)).expect("JSON");
         let read = ConnectionDocument::parse(&json).map(|document| document.connection);
         prop_assert_eq!(read, Ok(connection));

@@ -3,38 +3,75 @@
 //!
 //! <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-IDENTIFIERS>
 
+use tidewire_shared::schema::{Column, Tables};
 use tidewire_shared::spec::{NamePattern, TableName, TablePattern};
 
-use super::cursor::{Cursor, ParseResult};
+use crate::Problem;
+use crate::registry::Registry;
 
 /// PostgreSQL truncates longer identifiers (NAMEDATALEN - 1).
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
+pub(super) fn register(types: &mut Registry) {
+    types.of::<Column>().parse(column).write(|name: String| quoted(&name));
+    types
+        .of::<TableName>()
+        .parse(table)
+        .write(|it: TableName| format!("{}.{}", quoted(&it.schema), quoted(&it.table)));
+    types
+        .of::<TablePattern>()
+        .parse(table_pattern)
+        .write(|it: TablePattern| format!("{}.{}", pattern(&it.schema), pattern(&it.table)));
+    types
+        .of::<Tables>()
+        .form(|_, mut patterns: Vec<TablePattern>| {
+            let names: Vec<_> = patterns.iter().filter_map(exact).collect();
+            patterns.retain(|pattern| exact(pattern).is_none());
+            Some((names, patterns))
+        })
+        .write(|(names, patterns): (Vec<TableName>, Vec<TablePattern>)| {
+            let names = names.into_iter().map(|name| TablePattern {
+                schema: NamePattern::Exact(name.schema),
+                table: NamePattern::Exact(name.table),
+            });
+            names.chain(patterns).collect::<Vec<_>>()
+        });
+}
+
+fn invalid<T>(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Result<T, Problem> {
+    Err(Problem::new(problem, remedy))
+}
+
 /// Parses `schema.table`. In unquoted parts, `*` and `?` are wildcards.
-pub(super) fn table_pattern(cursor: &Cursor<'_>) -> ParseResult<TablePattern> {
-    let mut parts = identifiers(cursor, cursor.non_empty_text()?, Wildcards::Allowed)?.into_iter();
+fn table_pattern(text: &str) -> Result<TablePattern, Problem> {
+    let mut parts = identifiers(text, Wildcards::Allowed)?.into_iter();
     match (parts.next(), parts.next(), parts.next()) {
         (Some(schema), Some(table), None) => Ok(TablePattern { schema, table }),
-        (Some(table), None, None) => cursor.error(
+        (Some(table), None, None) => invalid(
             "has no schema",
             format!("qualify it with a schema, such as public.{}", pattern(&table)),
         ),
-        _ => cursor.error("has more than two parts", "use SCHEMA.TABLE"),
+        _ => invalid("has more than two parts", "use SCHEMA.TABLE"),
     }
 }
 
 /// Parses `schema.table`, rejecting wildcards.
-pub(super) fn table(cursor: &Cursor<'_>) -> ParseResult<TableName> {
-    match table_pattern(cursor)? {
-        TablePattern { schema: NamePattern::Exact(schema), table: NamePattern::Exact(table) } => {
-            Ok(TableName { schema, table })
-        }
-        _ => cursor.error("must not be a pattern", "specify a single table"),
-    }
+pub(super) fn table(text: &str) -> Result<TableName, Problem> {
+    exact(&table_pattern(text)?)
+        .ok_or_else(|| Problem::new("must not be a pattern", "specify a single table"))
+}
+
+/// Returns the table of a pattern without wildcards.
+pub(super) fn exact(pattern: &TablePattern) -> Option<TableName> {
+    let (NamePattern::Exact(schema), NamePattern::Exact(table)) = (&pattern.schema, &pattern.table)
+    else {
+        return None;
+    };
+    Some(TableName { schema: schema.clone(), table: table.clone() })
 }
 
 /// Formats a pattern in the syntax of [`table_pattern`].
-pub(super) fn pattern(name: &NamePattern) -> String {
+fn pattern(name: &NamePattern) -> String {
     match name {
         NamePattern::Exact(name) => quoted(name),
         NamePattern::Glob(glob) => glob.clone(),
@@ -49,11 +86,11 @@ enum Wildcards {
 }
 
 /// Reads one column name.
-pub(super) fn column(cursor: &Cursor<'_>) -> ParseResult<String> {
-    let mut parts = identifiers(cursor, cursor.non_empty_text()?, Wildcards::Refused)?;
+fn column(text: &str) -> Result<String, Problem> {
+    let mut parts = identifiers(text, Wildcards::Refused)?;
     match (parts.pop(), parts.is_empty()) {
         (Some(NamePattern::Exact(column)), true) => Ok(column),
-        _ => cursor.error(
+        _ => invalid(
             "is not a single column name",
             "use the unqualified column name, in quotes if it contains a dot",
         ),
@@ -61,7 +98,7 @@ pub(super) fn column(cursor: &Cursor<'_>) -> ParseResult<String> {
 }
 
 /// Quotes a name if necessary, so that [`column`] and [`table`] parse it unchanged.
-pub(super) fn quoted(name: &str) -> String {
+fn quoted(name: &str) -> String {
     let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$';
     if first && name.bytes().all(plain) {
@@ -70,25 +107,21 @@ pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn identifiers(
-    cursor: &Cursor<'_>,
-    text: &str,
-    wildcards: Wildcards,
-) -> ParseResult<Vec<NamePattern>> {
+fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, Problem> {
     let mut parts = Vec::new();
     let mut rest = text;
     loop {
         let (part, after) = match rest.strip_prefix('"') {
             Some(inner) => {
-                let (name, after) = in_quotes(cursor, inner)?;
+                let (name, after) = in_quotes(inner)?;
                 (NamePattern::Exact(name), after)
             }
-            None => bare(cursor, rest, wildcards)?,
+            None => bare(text, rest, wildcards)?,
         };
         let (NamePattern::Exact(name) | NamePattern::Glob(name)) = &part;
         if name.len() > MAX_IDENTIFIER_BYTES {
-            return cursor.error(
-                format_args!("`{name}` is longer than 63 bytes"),
+            return invalid(
+                format!("`{name}` is longer than 63 bytes"),
                 "use the truncated name shown in pg_class",
             );
         }
@@ -97,15 +130,17 @@ fn identifiers(
             return Ok(parts);
         }
         let Some(next) = after.strip_prefix('.') else {
-            return cursor
-                .error("has characters after the closing quote", "separate the parts with a dot");
+            return invalid(
+                "has characters after the closing quote",
+                "separate the parts with a dot",
+            );
         };
         rest = next;
     }
 }
 
 /// Parses up to the closing quote, unescaping `""`. Returns the name and the remaining input.
-fn in_quotes<'t>(cursor: &Cursor<'_>, text: &'t str) -> ParseResult<(String, &'t str)> {
+fn in_quotes(text: &str) -> Result<(String, &str), Problem> {
     let mut name = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('"') {
@@ -116,28 +151,27 @@ fn in_quotes<'t>(cursor: &Cursor<'_>, text: &'t str) -> ParseResult<(String, &'t
                 rest = more;
             }
             None if name.is_empty() => {
-                return cursor.error("has an empty part", "use SCHEMA.TABLE");
+                return invalid("has an empty part", "use SCHEMA.TABLE");
             }
             None => return Ok((name, after)),
         }
     }
-    cursor
-        .error("is missing a closing quote", "close the quote, and escape embedded quotes as \"\"")
+    invalid("is missing a closing quote", "close the quote, and escape embedded quotes as \"\"")
 }
 
 /// Parses an unquoted name up to the next dot. Returns it in lower case, with the remaining input.
 fn bare<'t>(
-    cursor: &Cursor<'_>,
+    whole: &str,
     text: &'t str,
     wildcards: Wildcards,
-) -> ParseResult<(NamePattern, &'t str)> {
+) -> Result<(NamePattern, &'t str), Problem> {
     let end = text.find('.').unwrap_or(text.len());
     let (name, after) = text.split_at_checked(end).unwrap_or((text, ""));
     let is_wildcard = |c: char| wildcards == Wildcards::Allowed && matches!(c, '*' | '?');
     let starts = |c: char| c.is_alphabetic() || c == '_' || is_wildcard(c);
     let continues = |c: char| c.is_alphanumeric() || c == '_' || c == '$' || is_wildcard(c);
     match name.chars().next() {
-        None => cursor.error("has an empty part", "use SCHEMA.TABLE"),
+        None => invalid("has an empty part", "use SCHEMA.TABLE"),
         Some(first) if starts(first) && name.chars().all(continues) => {
             let folded = name.to_ascii_lowercase();
             let is_glob = name.contains(is_wildcard);
@@ -148,15 +182,15 @@ fn bare<'t>(
             if wildcards == Wildcards::Allowed
                 && name.contains(['(', '|', '[', '\\', '^', '+']) =>
         {
-            cursor.error(
-                format_args!("`{name}` is not a valid unquoted name"),
+            invalid(
+                format!("`{name}` is not a valid unquoted name"),
                 "patterns are globs, not regular expressions: use * and ?, or list the tables",
             )
         }
         Some(_) => {
-            let whole = cursor.non_empty_text()?.replacen(name, &quoted(name), 1);
-            cursor.error(
-                format_args!("`{name}` is not a valid unquoted name"),
+            let whole = whole.replacen(name, &quoted(name), 1);
+            invalid(
+                format!("`{name}` is not a valid unquoted name"),
                 format!("put it in quotes: '{whole}'"),
             )
         }

@@ -1,0 +1,122 @@
+//! The kinds of documents, and the `apiVersion` and `kind` keys that select one.
+
+use std::borrow::Cow;
+
+use schemars::JsonSchema;
+use serde_json::{Value, from_value, json};
+use tidewire_shared::channel::{Mail, Webhook};
+use tidewire_shared::connection::{KafkaEndpoint, PostgresEndpoint};
+use tidewire_shared::spec::{KafkaTask, PostgresTask};
+use tidewire_shared::{ChannelName, ConnectionName};
+
+use crate::Resource;
+use crate::cursor::Cursor;
+use crate::read::read;
+use crate::registry::{Registry, Steps};
+
+pub(crate) const API_VERSION: &str = "tidewire/v1";
+
+/// The values of a document's `kind`.
+pub const KINDS: [&str; 6] =
+    [CDC.name, COPY.name, POSTGRES.name, KAFKA.name, WEBHOOK.name, MAIL.name];
+
+pub(crate) const ALL: [Kind; 6] = [CDC, COPY, POSTGRES, KAFKA, WEBHOOK, MAIL];
+pub(crate) const CDC: Kind = Kind::new::<PostgresTask>("postgres_to_kafka", Family::Task);
+pub(crate) const COPY: Kind = Kind::new::<KafkaTask>("kafka_to_kafka", Family::Task);
+pub(crate) const POSTGRES: Kind =
+    Kind::new::<PostgresEndpoint>("postgres_connection", Family::Connection);
+pub(crate) const KAFKA: Kind = Kind::new::<KafkaEndpoint>("kafka_connection", Family::Connection);
+pub(crate) const WEBHOOK: Kind = Kind::new::<Webhook>("webhook_channel", Family::Channel);
+pub(crate) const MAIL: Kind = Kind::new::<Mail>("mail_channel", Family::Channel);
+
+/// What a kind defines. Each family may refer to those before it.
+#[derive(Clone, Copy, PartialEq, Eq, strum::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum Family {
+    Connection,
+    Channel,
+    Task,
+}
+
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    family: Family,
+    type_name: fn() -> Cow<'static, str>,
+    steps: fn(&mut Registry) -> Steps<'_>,
+}
+
+impl Kind {
+    const fn new<T: JsonSchema>(name: &'static str, family: Family) -> Self {
+        Self { name, family, type_name: T::schema_name, steps: Registry::of::<T> }
+    }
+
+    pub(crate) fn schema(&self) -> Value {
+        json!({"$ref": format!("#/$defs/{}", (self.type_name)())})
+    }
+
+    fn read(&self, at: &Cursor<'_>) -> Option<Resource> {
+        let body = read(at, &self.schema())?;
+        // `postgres_connection` is stored as the variant `postgres`.
+        let variant = self.name.trim_end_matches(&format!("_{}", self.family));
+        let named = |field: &str| {
+            let name = at.key("name").node;
+            let name = name.text().map_or_else(|| json!(name).to_string(), str::to_owned);
+            let display_name = at.key("displayName").text();
+            json!({"name": name, "displayName": display_name, field: {variant: body}})
+        };
+        let resource = match self.family {
+            Family::Connection => from_value(named("endpoint")).map(Resource::Connection),
+            Family::Channel => from_value(named("way")).map(Resource::Channel),
+            Family::Task => from_value(json!({variant: body})).map(Resource::Task),
+        };
+        resource.ok()
+    }
+}
+
+fn keywords<'a>(words: impl IntoIterator<Item = &'a str>) -> Value {
+    words.into_iter().map(|word| json!({"type": "string", "const": word})).collect()
+}
+
+/// Adds the keys that every document has.
+pub(crate) fn register(types: &mut Registry) {
+    const NAME: &str = "The name that tasks use: up to 64 characters from a-z, 0-9 and `-`.";
+    for kind in ALL {
+        let mut root = (kind.steps)(types);
+        root = match kind.family {
+            Family::Connection => root.key::<ConnectionName>("name", NAME),
+            Family::Channel => root.key::<ChannelName>("name", NAME),
+            Family::Task => root,
+        };
+        if kind.family != Family::Task {
+            root = root.require("name").key::<String>("displayName", "Free text.");
+            root.schema()["properties"]["displayName"]["minLength"] = 0.into();
+        }
+        for (key, value, description) in [
+            ("kind", kind.name, "What the document defines."),
+            ("apiVersion", API_VERSION, "Version of the document format."),
+        ] {
+            root = root.key::<String>(key, description).require(key);
+            root.schema()["properties"][key]["oneOf"] = keywords([value]);
+        }
+    }
+}
+
+/// Reads a document of the `expected` family, or of any.
+pub(crate) fn read_document(at: &Cursor<'_>, expected: Option<Family>) -> Option<Resource> {
+    let name = at.key("kind");
+    match (ALL.iter().find(|kind| kind.name.eq_ignore_ascii_case(name.text())), expected) {
+        (Some(Kind { family, .. }), Some(expected)) if *family != expected => {
+            let command = if *family == Family::Channel { "alert" } else { family.into() };
+            let remedy = format!("use `tidewire {command} apply`");
+            name.error(format!("is a {family}, not a {expected}"), remedy);
+        }
+        (Some(kind), _) => return kind.read(at),
+        (None, _) if at.node.json_type() != "object" => drop(read(at, &json!({"type": "object"}))),
+        (None, _) if !at.has("kind") => at.missing("kind"),
+        (None, _) => {
+            let kinds = ALL.iter().filter(|kind| expected.is_none_or(|it| it == kind.family));
+            read(&name, &json!({"oneOf": keywords(kinds.map(|kind| kind.name))}));
+        }
+    }
+    None
+}

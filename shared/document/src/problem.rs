@@ -1,0 +1,131 @@
+//! The problems of an invalid document.
+
+use std::fmt;
+use std::ops::Deref;
+
+/// Reading stops after this many problems.
+pub(crate) const MAX_PROBLEMS: usize = 50;
+/// Longer messages are cut, because they may quote a value of any length.
+const MAX_MESSAGE_CHARS: usize = 1_000;
+
+/// One problem in a document, with its location and a remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// One-based line, or 0 if unknown.
+    pub line: u64,
+    /// One-based column in characters, or 0 if unknown.
+    pub column: u64,
+    /// Path of the key, like `source.tls.mode`; empty for the document as a whole.
+    pub path: String,
+    /// Description of the problem.
+    pub problem: String,
+    /// How to fix the document.
+    pub remedy: String,
+}
+
+impl Problem {
+    pub(crate) fn new(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
+        let cut = |text: &str| text.chars().take(MAX_MESSAGE_CHARS).collect();
+        let (problem, remedy) = (cut(problem.as_ref()), cut(remedy.as_ref()));
+        Self { line: 0, column: 0, path: String::new(), problem, remedy }
+    }
+
+    pub(crate) fn at(self, (line, column): (u64, u64)) -> Self {
+        Self { line, column, ..self }
+    }
+
+    /// Returns a problem if `text` contains a shell variable. The variable is named only if it is
+    /// the whole text, because it could otherwise be part of a password.
+    pub(crate) fn unexpanded_variable(text: &str) -> Option<Self> {
+        let (before, rest) = text.split_once("${")?;
+        let (name, after) = rest.split_once('}')?;
+        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let name = if is_name && before.is_empty() && after.is_empty() { name } else { "…" };
+        Some(Self::new(
+            format!("contains the unexpanded variable ${{{name}}}"),
+            "substitute it first, for example with envsubst; a secret can use {env: NAME}",
+        ))
+    }
+
+    /// Formats `LINE:COLUMN: PATH`, omitting unknown parts.
+    #[must_use]
+    pub fn location(&self) -> String {
+        match (self.line, self.path.as_str()) {
+            (0, path) => path.to_owned(),
+            (line, "") => format!("{line}:{}", self.column),
+            (line, path) => format!("{line}:{}: {path}", self.column),
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let location = self.location();
+        if !location.is_empty() {
+            write!(f, "{location}: ")?;
+        }
+        write!(f, "{}; {}", self.problem, self.remedy)
+    }
+}
+
+/// One or more problems, in the order of the text. Displays one per line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problems(Vec<Problem>);
+
+impl Problems {
+    pub(crate) fn new(mut problems: Vec<Problem>) -> Option<Self> {
+        problems.sort_by_key(|problem| (problem.line, problem.column));
+        if let Some(extra) = problems.get_mut(MAX_PROBLEMS) {
+            let problem = format!("has more than {MAX_PROBLEMS} problems");
+            *extra = Problem::new(problem, "fix these to see the others");
+        }
+        (!problems.is_empty()).then_some(Self(problems))
+    }
+
+    /// Returns the first problem.
+    #[must_use]
+    pub fn first(&self) -> &Problem {
+        &self.0[0]
+    }
+}
+
+impl From<Problem> for Problems {
+    fn from(problem: Problem) -> Self {
+        Self(vec![problem])
+    }
+}
+
+impl Deref for Problems {
+    type Target = [Problem];
+
+    fn deref(&self) -> &[Problem] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+impl std::error::Error for Problems {}
+
+/// Returns the known name that `text` most likely misspells.
+pub(crate) fn nearest<'a>(text: &str, known: &[&'a str]) -> Option<&'a str> {
+    let text = text.chars().take(64).collect::<String>().to_lowercase();
+    known
+        .iter()
+        .map(|name| (strsim::jaro_winkler(&text, &name.to_lowercase()), *name))
+        .filter(|(similarity, _)| *similarity > 0.75)
+        .max_by(|(left, _), (right, _)| left.total_cmp(right))
+        .map(|(_, name)| name)
+}
+
+/// Suggests the nearest known name, or lists all of them if none is close.
+pub(crate) fn suggestion(text: &str, known: &[&str]) -> String {
+    match nearest(text, known) {
+        Some(name) => format!("did you mean `{name}`?"),
+        None => format!("expected one of: {}", known.join(", ")),
+    }
+}

@@ -1,0 +1,268 @@
+//! Checks a document tree against its schema and converts it to stored JSON, in one pass.
+//!
+//! Reading continues after a problem. A function returns `None` if it has no value to continue
+//! with; the rules of the enclosing sections are then skipped, so they report no follow-up errors.
+
+use std::collections::HashSet;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use tidewire_shared::schema::{NEEDS, ONLY_WITH, RANGE};
+use tidewire_shared::{ByteSize, Period};
+
+use crate::cursor::{Cursor, likely_cause};
+use crate::problem::{nearest, suggestion};
+use crate::registry::Type;
+use crate::schema::{applies, keys, leaves, referenced, strings, type_name, variants};
+
+/// Reads the value at the cursor.
+pub(crate) fn read(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    if at.report.is_full() {
+        return None;
+    }
+    let value = match (referenced(schema), at.node.json_type()) {
+        (Some(of), _) => named(at, of),
+        _ if !accepts(schema, at) => wrong_type(at, schema),
+        _ if !variants(schema).is_empty() => variant(at, schema),
+        (_, "object") if schema.get("properties").is_some() => section(at, schema),
+        (_, "object") => map(at, schema),
+        (_, "array") => all(at.items().map(|item| read(&item, &schema["items"]))),
+        _ => scalar(at, schema),
+    }?;
+    check_list(at, schema, &value);
+    match (schema.get(RANGE), type_name(schema)) {
+        (Some(range), Some("Period")) => check_range::<Period>(at, "duration", range, &value),
+        (Some(range), _) => check_range::<ByteSize>(at, "size", range, &value),
+        (None, _) => {}
+    }
+    Some(value)
+}
+
+/// Like `collect`, but evaluates every item, so that all problems are reported.
+pub(crate) fn all<T, C: FromIterator<T>>(items: impl Iterator<Item = Option<T>>) -> Option<C> {
+    items.collect::<Vec<_>>().into_iter().collect()
+}
+
+fn named(at: &Cursor<'_>, of: &Type) -> Option<Value> {
+    let before = at.report.count();
+    let expanded = of.expand.and_then(|expand| expand(at));
+    if at.report.count() > before {
+        return None;
+    }
+    let at = Cursor { node: expanded.as_ref().unwrap_or(at.node), ..at.clone() };
+    of.read.iter().try_fold(read(&at, &of.schema)?, |value, step| step(&at, value))
+}
+
+fn accepts(schema: &Value, at: &Cursor<'_>) -> bool {
+    leaves(schema).iter().any(|leaf| strings(&leaf["type"]).contains(&at.node.json_type()))
+}
+
+fn describe(json_type: &str) -> &'static str {
+    match json_type {
+        "null" => "an empty value",
+        "boolean" => "a boolean",
+        "integer" => "a number",
+        "number" => "a decimal number",
+        "array" => "a list",
+        "object" => "a mapping",
+        _ => "a string",
+    }
+}
+
+/// Lists what a value may be, such as `now` and `{lsn: …}`.
+fn choices(schema: &Value) -> Vec<String> {
+    let leaves = leaves(schema);
+    let choice = |leaf: &&Value| match (leaf["const"].as_str(), keys(leaf).next()) {
+        (Some(keyword), _) => keyword.to_owned(),
+        (_, Some((key, _))) if leaves.len() > 1 => format!("{{{key}: …}}"),
+        _ if leaf["type"] == "boolean" => "true or false".to_owned(),
+        _ if leaf["type"] == "integer" => "an integer".to_owned(),
+        _ => describe(leaf["type"].as_str().unwrap_or_default()).to_owned(),
+    };
+    leaves.iter().map(choice).collect()
+}
+
+fn wrong_type(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    let expected = match choices(schema).as_slice() {
+        [only] => only.clone(),
+        several => format!("one of {}", several.join(", ")),
+    };
+    let found = at.node.json_type();
+    let remedy = match found {
+        "boolean" if schema["properties"].get("enabled").is_some() => {
+            format!("use {}: {{enabled: {}}}", at.path, json!(at.node))
+        }
+        "boolean" | "integer" | "number" if schema["type"] == "string" => {
+            "put it in quotes".to_owned()
+        }
+        _ => format!("use {expected}"),
+    };
+    at.fail(format!("expected {expected}, found {}", describe(found)), remedy)
+}
+
+/// Reads an enum: a keyword, a mapping with one key, or the untagged variant of the value's type.
+fn variant(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    if schema.get("anyOf").is_some() {
+        return read(at, variants(schema).iter().find(|variant| accepts(variant, at))?);
+    }
+    let Some(text) = at.node.text() else {
+        let value = section(at, schema)?;
+        if value.as_object()?.len() == 1 {
+            return Some(value);
+        }
+        let names: Vec<_> = keys(schema).map(|(name, _)| name).collect();
+        return at.fail("must have exactly one key", format!("set one of {}", names.join(", ")));
+    };
+    let mut keywords = variants(schema).iter().filter_map(|variant| variant["const"].as_str());
+    keywords.find(|keyword| keyword.eq_ignore_ascii_case(text)).map(Value::from).or_else(|| {
+        let choices = choices(schema);
+        let choices: Vec<_> = choices.iter().map(String::as_str).collect();
+        at.fail(format!("unknown value `{text}`"), suggestion(text, &choices))
+    })
+}
+
+/// Reads a mapping with fixed keys.
+fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    let misspelled = unknown_keys(at, schema);
+    let required = strings(&schema["required"]);
+    let mut complete = misspelled.is_empty();
+    let mut values = Map::new();
+    // A key that depends on the value of another is read after it.
+    let mut keys: Vec<_> = keys(schema).collect();
+    keys.sort_by_key(|(_, key)| key.get(ONLY_WITH).is_some());
+    for (name, key) in keys {
+        let sibling = key[ONLY_WITH]["key"].as_str();
+        if sibling
+            .is_some_and(|it| misspelled.contains(it) || at.has(it) && !values.contains_key(it))
+        {
+            continue;
+        }
+        match (at.has(name), applies(key, schema, at.node)) {
+            (true, true) => {
+                let value = read(&at.key(name), key);
+                complete &= value.is_some();
+                values.extend(value.map(|value| (name.to_owned(), value)));
+                if let Some(other) = key[NEEDS].as_str().filter(|other| !at.has(other)) {
+                    at.key(name).error(format!("has no {other}"), format!("add `{other}`"));
+                }
+            }
+            (true, false) => inapplicable(&at.key(name), &key[ONLY_WITH]),
+            (false, true) if required.contains(&name) && !misspelled.contains(name) => {
+                at.missing(name);
+                complete = false;
+            }
+            (false, _) => {}
+        }
+    }
+    complete.then(|| values.into())
+}
+
+fn inapplicable(at: &Cursor<'_>, only_with: &Value) {
+    match only_with["key"].as_str() {
+        Some(key) => at.error(
+            format!("applies only with {key}: {}", strings(&only_with["values"]).join(" or ")),
+            format!("remove it, or change `{key}`"),
+        ),
+        None => at.error(
+            "cannot be combined with a connection",
+            "keep the registered connection or the inline fields, not both",
+        ),
+    }
+}
+
+/// Reports unknown keys, and returns the absent keys that they seem to misspell.
+fn unknown_keys<'s>(at: &Cursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
+    let known: Vec<_> = keys(schema).map(|(name, _)| name).collect();
+    let mut misspelled = HashSet::new();
+    let unknown = at.entries().filter(|(name, _)| !known.contains(name));
+    for (name, value) in unknown.take_while(|_| !at.report.is_full()) {
+        let has_key =
+            |key| referenced(key).is_some_and(|of| of.schema["properties"][name].is_object());
+        let below: Vec<_> = keys(schema).filter(|(_, key)| has_key(key)).map(|it| it.0).collect();
+        let remedy = match below.first() {
+            Some(first) => format!("it belongs under `{}`: `{first}.{name}`", below.join("` or `")),
+            None => {
+                misspelled.extend(nearest(name, &known).filter(|key| !at.has(key)));
+                suggestion(name, &known)
+            }
+        };
+        value.on_key().error("unknown key", remedy);
+    }
+    misspelled
+}
+
+/// Reads a mapping whose keys the user chooses.
+fn map(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    let allowed = strings(&schema["propertyNames"]["enum"]);
+    let remedy = format!("allowed properties: {}", allowed.join(", "));
+    all(at.entries().map(|(name, value)| {
+        if !allowed.is_empty() && !allowed.contains(&name) {
+            value.error("may not be set", &remedy);
+        }
+        Some((name, read(&value, &schema["additionalProperties"])?))
+    }))
+}
+
+fn scalar(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+    let value = json!(at.node);
+    if schema["type"] == "integer" {
+        let min = schema["minimum"].as_i64().unwrap_or(0);
+        let max = schema["maximum"].as_i64().unwrap_or(i64::MAX);
+        if !value.as_i64().is_some_and(|number| (min..=max).contains(&number)) {
+            let remedy = format!("use a number from {min} to {max}");
+            return at.fail(format!("{value} is out of range"), remedy);
+        }
+    }
+    let text = match &value {
+        Value::String(text) => text,
+        _ if !strings(&schema["type"]).contains(&"string") => return Some(value),
+        _ if value.is_f64() => &value.as_f64()?.to_string(),
+        _ => &value.to_string(),
+    };
+    let is_free_text = schema["minLength"] == 0;
+    if !is_free_text && text.is_empty() {
+        return at.fail("is empty", "provide a value");
+    }
+    if !is_free_text && text.contains(char::is_control) {
+        return at.fail("contains control characters", "remove them");
+    }
+    // A role or a password may really be written like this, so it is not an error.
+    if let Some(cause) = likely_cause(text) {
+        at.warn(cause.to_string());
+    }
+    Some(text.as_str().into())
+}
+
+fn check_list(at: &Cursor<'_>, schema: &Value, value: &Value) {
+    let length = at.node.items().len() as u64;
+    if schema["minItems"] == 1 && at.node.is_empty() {
+        at.error("is empty", "add at least one entry");
+    }
+    if let Some(max) = schema["maxItems"].as_u64().filter(|max| length > *max) {
+        at.error(format!("has {length} entries"), format!("use at most {max}"));
+    }
+    if schema["uniqueItems"] == true {
+        let mut seen = HashSet::new();
+        for (item, value) in at.items().zip(value.as_array().into_iter().flatten()) {
+            if !seen.insert(value) {
+                item.error("is listed twice", "list it once");
+            }
+        }
+    }
+}
+
+fn check_range<T: DeserializeOwned + Ord>(
+    at: &Cursor<'_>,
+    what: &str,
+    range: &Value,
+    value: &Value,
+) {
+    let texts = [&range["min"], value, &range["max"]];
+    let allows_zero = range["orZero"] == true;
+    if !(texts.is_sorted_by_key(|text| T::deserialize(*text).ok()) || allows_zero && value == "0") {
+        let [min, value, max] = texts.map(|text| text.as_str().unwrap_or_default());
+        let zero = if allows_zero { ", or 0" } else { "" };
+        let remedy = format!("use a {what} from {min} to {max}{zero}");
+        at.error(format!("{value} is out of range"), remedy);
+    }
+}

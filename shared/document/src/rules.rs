@@ -1,0 +1,101 @@
+//! What the schema cannot express: the syntax inside strings, rules that involve several keys, and
+//! the keys whose document form differs from the JSON that release 0.1.0 stores.
+
+mod address;
+mod alert;
+mod cdc;
+mod copy;
+mod kafka;
+mod objects;
+mod postgres;
+mod secret;
+mod table_name;
+mod topic;
+
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidewire_shared::id::InvalidName;
+use tidewire_shared::spec::{Flavor, Retry, SecurityProtocol, TlsMode};
+use tidewire_shared::unit::InvalidQuantity;
+use tidewire_shared::{
+    AlertName, ByteSize, ChannelName, ConnectionName, Period, SecretName, TaskName, TaskSpec,
+};
+
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+
+pub(crate) use copy::check_unwritable;
+
+/// A value with a short form.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum Either<S, L> {
+    Short(S),
+    Long(L),
+}
+
+pub(crate) fn register(types: &mut Registry) {
+    types.of::<AlertName>().parse(name::<AlertName>);
+    types.of::<ChannelName>().parse(name::<ChannelName>);
+    types.of::<ConnectionName>().parse(name::<ConnectionName>);
+    types.of::<SecretName>().parse(name::<SecretName>);
+    types.of::<TaskName>().parse(name::<TaskName>);
+    types.of::<ByteSize>().parse(quantity::<ByteSize>);
+    types.of::<Period>().parse(quantity::<Period>);
+    types.of::<Retry>().check(retry);
+    address::register(types);
+    alert::register(types);
+    cdc::register(types);
+    copy::register(types);
+    kafka::register(types);
+    objects::register(types);
+    postgres::register(types);
+    secret::register(types);
+    table_name::register(types);
+    topic::register(types);
+}
+
+fn name<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, Problem> {
+    T::from_str(text)
+        .map_err(|error| Problem::new(format!("`{text}` is not a {}", error.what), error.rule))
+}
+
+fn quantity<T: FromStr<Err = InvalidQuantity>>(text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|InvalidQuantity { what, example, .. }| {
+        Problem::new(format!("`{text}` is not a {what}"), format!("use a value such as {example}"))
+    })
+}
+
+fn retry(at: &Cursor<'_>, Retry { connection, other }: &mut Retry) {
+    if other > connection && at.has("other") {
+        at.error(
+            format!("`other` ({other}) is longer than `connection` ({connection})"),
+            "shorten `other` or lengthen `connection`",
+        );
+    }
+}
+
+/// Returns the task as it runs. The gRPC API of release 0.1.0 required some fields even where they
+/// have no effect, so their values are neither shown nor rejected.
+pub(crate) fn effective(mut spec: TaskSpec) -> TaskSpec {
+    if spec.target().connection.is_some() {
+        spec.target_mut().security.protocol = SecurityProtocol::default();
+    }
+    match &mut spec {
+        TaskSpec::PostgresToKafka(task) => {
+            if task.source.connection.is_some() {
+                task.source.tls.mode = TlsMode::default();
+                task.source.flavor = Flavor::default();
+            }
+            cdc::resolve_format(task);
+        }
+        TaskSpec::KafkaToKafka(task) if task.source.connection.is_some() => {
+            task.source.security.protocol = SecurityProtocol::default();
+        }
+        TaskSpec::KafkaToKafka(_) => {}
+    }
+    spec
+}

@@ -1,0 +1,160 @@
+//! Host and broker addresses, Kafka listener schemes and PostgreSQL URLs.
+//!
+//! Errors here never quote their input, because any part of a mistyped address may be a password.
+
+use percent_encoding::percent_decode_str;
+use tidewire_shared::connection::{KAFKA_PORT, POSTGRES_PORT};
+use tidewire_shared::schema::{Brokers, Hosts};
+
+use super::Either;
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::node::Node;
+use crate::registry::Registry;
+
+type Addresses = Either<String, Vec<String>>;
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<Hosts>().form(|at, _: Addresses| Some(addresses(at, POSTGRES_PORT, |host| host)));
+    types.of::<Brokers>().form(|at, _: Addresses| {
+        Some(addresses(at, KAFKA_PORT, |broker| listener(broker).map_or(broker, |it| it.1)))
+    });
+}
+
+/// Returns the entries of a list, or a single string.
+fn entries<'a>(at: &Cursor<'a>) -> impl Iterator<Item = Cursor<'a>> + use<'a> {
+    at.items().chain(at.node.text().map(|_| at.clone()))
+}
+
+fn addresses(at: &Cursor<'_>, port: u16, strip_scheme: fn(&str) -> &str) -> Vec<String> {
+    if at.node.is_empty() {
+        at.error("is empty", "add at least one entry");
+    }
+    let read = |entry: Cursor<'_>| {
+        let parts = entry.text().split(',').map(|part| address(strip_scheme(part.trim()), port));
+        entry.ok(match at.report.from_spec {
+            true => address(entry.text(), port).map(|address| vec![address]),
+            false => parts.collect(),
+        })
+    };
+    entries(at).filter_map(read).flatten().collect()
+}
+
+fn address(text: &str, default_port: u16) -> Result<String, Problem> {
+    if text.contains(['@', '=']) || text.contains("://") {
+        return Err(Problem::new(
+            "is a connection string, not an address",
+            "use HOST:PORT; a PostgreSQL URL belongs in `url`",
+        ));
+    }
+    let (host, port) = match text.find(']').filter(|_| text.starts_with('[')) {
+        Some(bracket) => text.split_at(bracket + 1),
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    let is_invalid = |c: char| c.is_whitespace() || matches!(c, '/' | ',' | '?' | '{');
+    if host.is_empty() || host.contains(is_invalid) {
+        return Err(Problem::new("is not a valid address", "use HOST:PORT"));
+    }
+    match port.strip_prefix(':').map_or(Ok(default_port), str::parse) {
+        Ok(port @ 1..) => Ok(format!("{host}:{port}")),
+        _ => Err(Problem::new("has an invalid port", "use HOST:PORT with a port from 1 to 65535")),
+    }
+}
+
+/// Splits `SASL_SSL://host:port` into a security protocol and an address.
+fn listener(text: &str) -> Option<(&'static str, &str)> {
+    let (scheme, address) = text.trim().split_once("://")?;
+    let mut protocols = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"].into_iter();
+    Some((protocols.find(|protocol| protocol.eq_ignore_ascii_case(scheme))?, address))
+}
+
+/// Sets `security.protocol` from the schemes in `brokers`. They must all agree, so that a
+/// connection is never less secure than any part of the document says.
+pub(super) fn expand_listeners(at: &Cursor<'_>) -> Option<Node> {
+    let brokers = at.key("brokers");
+    let mut schemes = entries(&brokers).flat_map(|it| it.text().split(',')).filter_map(listener);
+    let (scheme, _) = schemes.next()?;
+    if schemes.any(|(other, _)| other != scheme) {
+        return brokers.fail("mixes security protocols", "use the same scheme for every broker");
+    }
+    let protocol = at.key("security").key("protocol");
+    if !protocol.node.is_null() && !protocol.text().eq_ignore_ascii_case(scheme) {
+        let problem = format!("differs from {}:// in `brokers`", scheme.to_uppercase());
+        return protocol.fail(problem, "use the protocol of the brokers' listener in both places");
+    }
+    let mut section = at.node.clone();
+    section.set("security.protocol", Node { position: brokers.position, ..Node::of(scheme) });
+    Some(section)
+}
+
+/// Describes the `url` key.
+pub(super) const URL: &str = "`postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE`, in place \
+    of the keys for the parts that it contains.";
+
+/// The supported parameters of a URL, and the keys that they set.
+const PARAMETERS: [(&str, &str); 7] = [
+    ("dbname", "database"),
+    ("user", "user"),
+    ("password", "password"),
+    ("sslmode", "tls.mode"),
+    ("sslrootcert", "tls.ca"),
+    ("sslcert", "tls.cert"),
+    ("sslkey", "tls.key"),
+];
+
+/// Replaces `url` with the keys that it stands for.
+pub(super) fn expand_url(at: &Cursor<'_>) -> Option<Node> {
+    let url = at.has("url").then(|| at.key("url"))?;
+    if at.has("connection") {
+        return url.fail("cannot be combined with a connection", "keep one of them");
+    }
+    let mut section = at.node.clone();
+    section.splice("url", []);
+    for (path, text) in url.ok(url_keys(url.text()))? {
+        if path.split('.').try_fold(&section, Node::get).is_some() {
+            return url.fail(format!("sets {path}, which is already set"), "set it in one place");
+        }
+        let path = if path == "password" { "password.value" } else { path };
+        section.set(path, Node { position: url.position, ..Node::of(text) });
+    }
+    Some(section)
+}
+
+/// Parses a libpq connection URI. Generic URL parsers reject its list of hosts.
+fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, Problem> {
+    let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
+        let remedy =
+            "use postgres://USER@HOST:PORT/DATABASE; a secret reference goes in `password`";
+        return Err(Problem::new("is not a PostgreSQL URL", remedy));
+    };
+    let unescaped = || {
+        let remedy = "write @ as %40, / as %2F, ? as %3F and % as %25 in names and passwords";
+        Problem::new("is not correctly percent-encoded", remedy)
+    };
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if database.contains('@') || query.contains('@') || !url.split('%').skip(1).all(is_escape) {
+        return Err(unescaped());
+    }
+    let mut keys =
+        vec![("hosts", hosts), ("user", user), ("password", password), ("database", database)];
+    keys.retain(|(_, value)| !value.is_empty());
+    // Tidewire always connects to the host that accepts writes.
+    let implied = ["", "target_session_attrs=read-write", "target_session_attrs=primary"];
+    for parameter in query.split('&').filter(|parameter| !implied.contains(parameter)) {
+        if parameter == "sslrootcert=system" {
+            return Err(Problem::new("sets sslrootcert=system", "use sslmode=verify-full instead"));
+        }
+        let (name, value) = parameter.split_once('=').unwrap_or_default();
+        let Some((_, key)) = PARAMETERS.iter().find(|(known, _)| *known == name) else {
+            let remedy = format!("use only {}", PARAMETERS.map(|(name, _)| name).join(", "));
+            return Err(Problem::new("has an unsupported parameter", remedy));
+        };
+        keys.push((key, value));
+    }
+    let decode = |value| percent_decode_str(value).decode_utf8().map_err(|_| unescaped());
+    keys.into_iter().map(|(key, value)| Ok((key, decode(value)?.into_owned()))).collect()
+}

@@ -1,0 +1,71 @@
+//! Alert rules and mail channels.
+
+use std::collections::BTreeSet;
+
+use tidewire_shared::channel::{Mail, MailSecurity};
+use tidewire_shared::schema::{Mailbox, Phases};
+use tidewire_shared::{AlertRule, Phase};
+
+use super::Either;
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<Phases>().form(|_, phases: Either<Phase, _>| match phases {
+        Either::Short(phase) => Some(vec![phase]),
+        Either::Long(phases) => Some(phases),
+    });
+    types.of::<Mailbox>().syntax(mailbox);
+    types.of::<Mail>().check(mail);
+}
+
+/// Checks the alerts of a task. Only a task with a replication slot retains WAL.
+pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
+    let mut names = BTreeSet::new();
+    for (at, alert) in at.items().zip(alerts) {
+        if !names.insert(&alert.name) {
+            at.key("name").error("duplicate alert name", "give each alert a unique name");
+        }
+        let when = at.key("when");
+        if alert.when.is_empty() {
+            let wal = if has_slot { ", `walAbove`" } else { "" };
+            when.error(
+                "has no condition",
+                format!("set one or more of `delayAbove`, `phase`{wal}"),
+            );
+        }
+        if alert.when.wal_above.is_some() && !has_slot {
+            when.key("walAbove").error("applies only to PostgreSQL tasks", "remove it");
+        }
+    }
+}
+
+fn mail(at: &Cursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
+    let (host, port) = server.rsplit_once(':').unwrap_or_default();
+    if host.is_empty() || host.contains('@') || !matches!(port.parse::<u16>(), Ok(1..)) {
+        at.key("server").error("is not HOST:PORT", "use the form smtp.example.com:587");
+    }
+    if *security == MailSecurity::None {
+        let what = if user.is_empty() { "messages" } else { "messages and the password" };
+        at.key("security").warn(format!("none: {what} go to {server} in the clear"));
+    }
+}
+
+/// Checks for `name@host` or `Name <name@host>`. The mail library validates fully when sending.
+fn mailbox(text: &str) -> Result<(), Problem> {
+    let address = match text.split_once('<') {
+        Some((_, rest)) => rest.strip_suffix('>').unwrap_or_default(),
+        None => text,
+    };
+    let (name, host) = address.split_once('@').unwrap_or_default();
+    if name.is_empty()
+        || host.is_empty()
+        || host.contains('@')
+        || address.contains(char::is_whitespace)
+    {
+        let remedy = "use the form ops@example.com or Name <ops@example.com>";
+        return Err(Problem::new("is not a valid email address", remedy));
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! The top-level keys and the `format` section of a `postgres_to_kafka` document.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidewire_shared::spec::{
+    BadRecord, Compression, DebeziumOptions, Delivery, Format, FormatKind, Managed,
+    PartitionPolicy, PostgresTask, StartAt, TimestampUnit,
+};
+use tidewire_shared::{Lsn, schema};
+
+use super::{alert, objects};
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Headers {
+    /// Adds the identity headers.
+    Identity,
+    /// Adds no headers.
+    None,
+}
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<PostgresTask>().check(task);
+    types.of::<PartitionPolicy>().rename("all_to_partition_0", "all_to_partition0");
+    types.of::<BadRecord>().rename("deadLetterTopic", "dead_letter");
+    types.of::<Lsn>().parse(lsn).write(|lsn: Lsn| lsn.to_string());
+    types
+        .of::<Format>()
+        .rename("type", "kind")
+        .rename("headers", "identityHeaders")
+        .flatten::<DebeziumOptions>("debezium");
+    types
+        .of::<schema::Headers>()
+        .form(|_, headers: Headers| Some(headers == Headers::Identity))
+        .write(|identity| if identity { Headers::Identity } else { Headers::None });
+}
+
+fn lsn(text: &str) -> Result<Lsn, Problem> {
+    text.parse()
+        .map_err(|_| Problem::new(format!("`{text}` is not a valid LSN"), "use the form 0/16B3748"))
+}
+
+fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
+    // Normalize an explicit default, so that the spec equals one that omits it.
+    task.format.debezium.topic_prefix.take_if(|prefix| prefix == task.name.as_str());
+    objects::check(&at.key("objects"), task);
+    alert::check(&at.key("alerts"), &task.alerts, true);
+    if task.target.compression == Compression::Keep {
+        let remedy = "choose a codec such as lz4";
+        at.key("target").key("compression").error("`keep` applies only to copy tasks", remedy);
+    }
+    if task.atomic && task.delivery == Delivery::AtLeastOnce {
+        let remedy = "set delivery: exactly_once, or set atomic: false";
+        at.key("atomic").error("requires Kafka transactions", remedy);
+    }
+    if matches!(task.start, StartAt::Lsn(_)) && task.source.slot == Managed::Managed {
+        let remedy = "add slot: {mode: existing, name: …}";
+        at.key("start").key("lsn").error("requires an existing slot", remedy);
+    }
+    if let BadRecord::DeadLetter(topic) = &task.on_bad_record
+        && task.objects.iter().any(|rule| rule.topic == *topic)
+    {
+        let at = at.key("onBadRecord").key("deadLetterTopic");
+        at.error("is also used for table changes", "use a separate topic for dead letters");
+    }
+}
+
+/// Fills in the default topic prefix, and resets the options of other formats.
+pub(super) fn resolve_format(PostgresTask { format, name, .. }: &mut PostgresTask) {
+    if format.kind == FormatKind::DebeziumJson {
+        format.debezium.topic_prefix.get_or_insert_with(|| name.to_string());
+    } else {
+        format.debezium = DebeziumOptions::default();
+    }
+    if format.kind != FormatKind::DtsAvro {
+        format.source_timestamp_unit = TimestampUnit::default();
+    }
+}

@@ -1,0 +1,154 @@
+//! The keys of a `kafka_to_kafka` document.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidewire_shared::TaskSpec;
+use tidewire_shared::schema::{Offsets, Timestamp};
+use tidewire_shared::spec::{
+    KafkaStart, KafkaTask, NamePattern, Shards, StartOffset, SyncGroups, TopicRule,
+};
+
+use super::alert;
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::node::Node;
+use crate::registry::Registry;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum ShardCount {
+    Keyword(AutoShards),
+    Count(#[schemars(range(min = 1, max = Shards::MAX))] u32),
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum AutoShards {
+    /// Six shards.
+    Auto,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Partitions {
+    /// As many as the source topic has.
+    Keep,
+}
+
+type ByPartition<P> = BTreeMap<String, BTreeMap<P, i64>>;
+
+pub(super) fn register(types: &mut Registry) {
+    types
+        .of::<KafkaTask>()
+        .key::<Partitions>("partitions", "Partitions of a target topic.")
+        .explain(|task| task.set("partitions", Node::of(Partitions::Keep)))
+        .check(task);
+    types.of::<Partitions>().expand(|at| {
+        let remedy = "remove it: a target topic has as many partitions as its source topic";
+        if !at.text().eq_ignore_ascii_case("keep") {
+            at.error("only `keep` is supported", remedy);
+        }
+        None
+    });
+    types
+        .of::<TopicRule>()
+        .expand(|at| {
+            let name = at.node.text()?;
+            at.fail(format!("`{name}` is a name, not a rule"), format!("use `- match: [{name}]`"))
+        })
+        .key::<bool>("all", "Selects all topics except internal ones, in place of `match`.")
+        .explain(|rule| {
+            if rule.get("match").is_none_or(Node::is_empty) {
+                rule.prepend("all", true);
+            }
+        })
+        .rename("match", "topics")
+        .check(topic_rule);
+    types.of::<SyncGroups>().rename("match", "groups");
+    types
+        .of::<Shards>()
+        .form(|_, shards| match shards {
+            ShardCount::Keyword(AutoShards::Auto) => Some(Shards::Auto),
+            ShardCount::Count(count) => Some(Shards::Count(count)),
+        })
+        .write(|shards| match shards {
+            Shards::Auto => ShardCount::Keyword(AutoShards::Auto),
+            Shards::Count(count) => ShardCount::Count(count),
+        });
+    types.of::<Timestamp>().parse(timestamp).write(|ms: i64| {
+        jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |at| at.to_string())
+    });
+    types.of::<Offsets>().form(offsets).write(|starts: Vec<StartOffset>| {
+        let mut topics = ByPartition::new();
+        for start in starts {
+            topics.entry(start.topic).or_default().insert(start.partition, start.offset);
+        }
+        topics
+    });
+}
+
+fn task(at: &Cursor<'_>, task: &mut KafkaTask) {
+    alert::check(&at.key("alerts"), &task.alerts, false);
+    let mut seen = BTreeSet::new();
+    for (at, rule) in at.key("topics").items().zip(&task.topics) {
+        for (at, topic) in at.key("match").items().zip(&rule.topics) {
+            if matches!(topic, NamePattern::Exact(_)) && !seen.insert(topic) {
+                let remedy = "list it once: a task copies each topic to one target topic";
+                at.error(format!("`{topic}` is listed twice"), remedy);
+            }
+        }
+    }
+}
+
+fn topic_rule(at: &Cursor<'_>, rule: &mut TopicRule) {
+    if at.key("all").node.to().unwrap_or(false) == at.has("match") {
+        at.error("must have exactly one topic selector", "set either `match` or `all: true`");
+    }
+    // A placeholder other than `{topic}` has been reported already.
+    if !rule.rename.contains('{') && !matches!(rule.topics.as_slice(), [NamePattern::Exact(_)]) {
+        at.key("rename").error(
+            "maps several topics to the same name",
+            "use a template with `{topic}`, or a separate rule for each topic",
+        );
+    }
+}
+
+fn timestamp(text: &str) -> Result<i64, Problem> {
+    let invalid = |_| Problem::new("is not a valid timestamp", "use the form 2026-01-01T00:00:00Z");
+    text.parse().map(jiff::Timestamp::as_millisecond).map_err(invalid)
+}
+
+fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> {
+    let mut starts = Vec::new();
+    for (topic, partitions) in at.entries() {
+        // The name is copied for every partition.
+        if topic.len() > 249 {
+            return partitions.fail("has too long a topic name", "use at most 249 characters");
+        }
+        for (partition, at) in partitions.entries() {
+            let (topic, offset) = (topic.to_owned(), at.node.to()?);
+            match partition.parse() {
+                Ok(partition) => starts.push(StartOffset { topic, partition, offset }),
+                Err(_) => at.error("is not a partition number", "use the form PARTITION: OFFSET"),
+            }
+        }
+    }
+    starts.sort();
+    Some(starts)
+}
+
+/// Reports the mistakes in a spec that are lost when it is written as a document.
+pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
+    let TaskSpec::KafkaToKafka(task) = spec else { return };
+    if task.sync_groups.is_off() && !task.sync_groups.exclude.is_empty() {
+        at.key("syncGroups").missing("match");
+    }
+    let mut seen = BTreeSet::new();
+    if let KafkaStart::Offsets(starts) = &task.start
+        && !starts.iter().all(|start| seen.insert((&start.topic, start.partition)))
+    {
+        at.key("start").key("offsets").error("lists a partition twice", "list it once");
+    }
+}

@@ -1,0 +1,59 @@
+//! The Kafka source and target of a task, and Kafka connections.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidewire_shared::connection::KafkaEndpoint;
+use tidewire_shared::schema::{CopyTarget, Property, TopicCreation};
+use tidewire_shared::spec::{
+    Compression, CreateTopics, KafkaSecurity, KafkaSource, KafkaTarget, Sasl,
+};
+
+use super::address::expand_listeners;
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+use crate::schema::remove_key;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Creation {
+    /// Whether missing topics are created.
+    #[serde(default)]
+    enabled: bool,
+    #[serde(flatten)]
+    topics: CreateTopics,
+}
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<KafkaEndpoint>().expand(expand_listeners);
+    types.of::<KafkaSource>().expand(expand_listeners);
+    types.of::<KafkaTarget>().expand(expand_listeners);
+    types.of::<KafkaSecurity>().flatten::<Sasl>("sasl").check(security);
+    *types.of::<Property>().schema() =
+        json!({"type": ["string", "integer", "number", "boolean"], "minLength": 0});
+    types
+        .of::<TopicCreation>()
+        .form(|_, Creation { enabled, topics }| Some(enabled.then_some(topics)))
+        .write(|topics: Option<_>| Creation {
+            enabled: topics.is_some(),
+            topics: topics.unwrap_or_default(),
+        });
+
+    let mut copy = types.of::<CopyTarget>().like::<KafkaTarget>().expand(expand_listeners);
+    remove_key(copy.schema(), "createTopics");
+    remove_key(copy.schema(), "onTopicChange");
+    copy.schema()["properties"]["compression"]["default"] = json!(Compression::Keep);
+    copy.check(|at, target: &mut KafkaTarget| {
+        if !at.has("compression") {
+            target.compression = Compression::Keep;
+        }
+    });
+}
+
+fn security(at: &Cursor<'_>, security: &mut KafkaSecurity) {
+    if security.skip_hostname_verification && !security.uses_custom_ca() {
+        at.key("skipHostnameVerification").error(
+            "requires TLS and a ca",
+            "use protocol ssl or sasl_ssl and set `ca` to the brokers' certificate authority",
+        );
+    }
+}

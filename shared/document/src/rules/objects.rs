@@ -1,0 +1,103 @@
+//! The `objects` section of a `postgres_to_kafka` document, which maps tables to topics.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidewire_shared::filter::{Expression, SUPPORTED_SYNTAX};
+use tidewire_shared::schema::RowFilter;
+use tidewire_shared::spec::{ObjectRule, Operations, PartitionPolicy, PostgresTask};
+
+use super::table_name::{exact, table};
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Operation {
+    /// New rows.
+    Insert,
+    /// Changed rows.
+    Update,
+    /// Deleted rows.
+    Delete,
+    /// Emptied tables.
+    Truncate,
+}
+
+const OPERATIONS: [Operation; 4] =
+    [Operation::Insert, Operation::Update, Operation::Delete, Operation::Truncate];
+
+pub(super) fn register(types: &mut Registry) {
+    types
+        .of::<ObjectRule>()
+        .rename("where", "filter")
+        .split("tables", "patterns")
+        .check(exclusions)
+        .check(columns);
+    // The precheck verifies that the columns exist.
+    types.of::<RowFilter>().syntax(|text| {
+        Expression::parse(text).map(drop).map_err(|why| Problem::new(why, SUPPORTED_SYNTAX))
+    });
+    types
+        .of::<Operations>()
+        .form(|_, list: Vec<Operation>| {
+            let [insert, update, delete, truncate] = OPERATIONS.map(|it| list.contains(&it));
+            Some(Operations { insert, update, delete, truncate })
+        })
+        .write(|Operations { insert, update, delete, truncate }| {
+            let all = OPERATIONS.into_iter().zip([insert, update, delete, truncate]);
+            all.filter_map(|(operation, wanted)| wanted.then_some(operation)).collect::<Vec<_>>()
+        });
+}
+
+/// Checks the rules against each other and against the task.
+pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
+    let mut seen = BTreeSet::new();
+    for (at, rule) in at.items().zip(&task.objects) {
+        for entry in at.key("tables").items() {
+            if let Some(name) = table(entry.text()).ok().and_then(|name| seen.replace(name)) {
+                entry.error(format!("{name} is listed twice"), "list each table once");
+            }
+        }
+        if !rule.partition_by.is_empty() && task.partition != PartitionPolicy::ByPrimaryKey {
+            let remedy = "set partition: by_primary_key, or remove it";
+            at.key("partitionBy").error("has no effect with this partition policy", remedy);
+        }
+    }
+}
+
+fn exclusions(at: &Cursor<'_>, rule: &mut ObjectRule) {
+    let at = at.key("exclude");
+    let named: BTreeSet<_> = rule.tables.iter().collect();
+    for (at, pattern) in at.items().zip(&rule.exclude) {
+        if let Some(name) = exact(pattern).filter(|name| named.contains(name)) {
+            let remedy = "remove it from one of the lists";
+            at.error(format!("{name} is also listed in `tables`"), remedy);
+        }
+    }
+    if rule.patterns.is_empty() && !rule.exclude.is_empty() {
+        at.error("has no effect unless `tables` contains a pattern", "remove it");
+    }
+}
+
+fn columns(at: &Cursor<'_>, rule: &mut ObjectRule) {
+    let [include, exclude] =
+        [&rule.columns.include, &rule.columns.exclude].map(BTreeSet::from_iter);
+    if !include.is_empty() && !exclude.is_empty() {
+        at.key("columns").error("has both include and exclude", "keep one of them");
+    }
+    let is_excluded =
+        |name| exclude.contains(name) || !include.is_empty() && !include.contains(name);
+    if let Some(name) = rule.partition_by.iter().find(|name| is_excluded(*name)) {
+        let remedy = "include it, or partition by another column";
+        at.key("partitionBy").error(format!("column {name} is excluded by `columns`"), remedy);
+    }
+    let mut names = BTreeSet::new();
+    for (_, name) in at.key("rename").key("columns").entries() {
+        if !names.insert(name.text()) {
+            name.error("renames two columns to the same name", "give each column a unique name");
+        }
+    }
+}

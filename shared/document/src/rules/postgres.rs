@@ -1,0 +1,110 @@
+//! The PostgreSQL source of a task, and PostgreSQL connections.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidewire_shared::connection::PostgresEndpoint;
+use tidewire_shared::schema::{self, Database};
+use tidewire_shared::spec::{AtLimit, Managed, PostgresSource, SlotFailover, WalBudget};
+
+use super::address::{URL, expand_url};
+use crate::cursor::Cursor;
+use crate::registry::Registry;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Ownership {
+    /// Defaults to `existing` if `name` is set, and otherwise to `managed`.
+    mode: Option<OwnershipMode>,
+    /// The name of the existing object.
+    name: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum OwnershipMode {
+    /// Created, monitored and dropped by Tidewire.
+    Managed,
+    /// Created externally. Tidewire only uses it.
+    Existing,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Slot {
+    #[serde(flatten)]
+    ownership: Ownership,
+    /// Whether a managed slot is a failover slot (PostgreSQL 17 and later).
+    #[serde(default)]
+    failover: SlotFailover,
+}
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<PostgresEndpoint>().expand(expand_url).key::<String>("url", URL);
+    types
+        .of::<PostgresSource>()
+        .expand(expand_url)
+        .key::<String>("url", URL)
+        .split("slot", "slotFailover")
+        .check(source);
+    types.of::<Database>().expand(|at| {
+        at.node.items().first()?;
+        at.fail("is a list, but a task reads exactly one database", "create one task per database")
+    });
+    types.of::<Managed>().form(managed).write(ownership);
+    types
+        .of::<schema::Slot>()
+        .form(slot)
+        .write(|(slot, failover)| Slot { ownership: ownership(slot), failover });
+    types.of::<WalBudget>().check(wal_budget);
+}
+
+fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
+    if source.connection.is_none() && source.database.is_empty() {
+        at.missing("database");
+    }
+    if source.wal_budget.at_limit == AtLimit::DropSlot && source.slot != Managed::Managed {
+        at.key("walBudget").error(
+            "atLimit: drop_slot requires a managed slot",
+            "set atLimit: alert, or set source.slot.mode: managed",
+        );
+    }
+}
+
+fn managed(at: &Cursor<'_>, Ownership { mode, name }: Ownership) -> Option<Managed> {
+    match (mode, name) {
+        (Some(OwnershipMode::Managed), Some(_)) => {
+            at.key("name").fail("cannot be set with mode: managed", "set mode: existing")
+        }
+        (Some(OwnershipMode::Existing), None) => {
+            at.fail("mode: existing requires a name", "add `name`")
+        }
+        (_, name) => Some(name.map_or(Managed::Managed, Managed::Existing)),
+    }
+}
+
+fn ownership(object: Managed) -> Ownership {
+    let (mode, name) = match object {
+        Managed::Managed => (OwnershipMode::Managed, None),
+        Managed::Existing(name) => (OwnershipMode::Existing, Some(name)),
+    };
+    Ownership { mode: Some(mode), name }
+}
+
+fn slot(at: &Cursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
+    let name = slot.ownership.name.as_deref().unwrap_or_default();
+    if name.len() > 63 || !name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
+        at.key("name").error(
+            format!("`{name}` is not a valid slot name"),
+            "use the slot_name from pg_replication_slots: at most 63 characters from a-z, 0-9 and _",
+        );
+    }
+    Some((managed(at, slot.ownership)?, slot.failover))
+}
+
+fn wal_budget(at: &Cursor<'_>, WalBudget { warn, limit, .. }: &mut WalBudget) {
+    if !at.has("warn") {
+        *warn = WalBudget::default_warn(*limit);
+    }
+    if limit.0 > 0 && warn > limit {
+        let problem = format!("`warn` ({warn}) is above `limit` ({limit})");
+        at.error(problem, "lower `warn` or raise `limit`");
+    }
+}

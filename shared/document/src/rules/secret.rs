@@ -1,0 +1,58 @@
+//! Secret references, and the keys that also accept a plain string.
+
+use tidewire_shared::SecretRef;
+use tidewire_shared::channel::origin;
+use tidewire_shared::connection::REDACTED;
+use tidewire_shared::schema::{Pem, WebhookUrl};
+
+use super::Either;
+use crate::cursor::Cursor;
+use crate::node::Node;
+use crate::registry::Registry;
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<SecretRef>().expand(reject_string).check(warn_if_inline);
+    types.of::<Pem>().form(|_, pem| match pem {
+        Either::Short(path) => Some(SecretRef::File(path)),
+        Either::Long(reference) => Some(reference),
+    });
+    types.of::<WebhookUrl>().form(webhook_url);
+}
+
+fn reject_string(at: &Cursor<'_>) -> Option<Node> {
+    at.node.text()?;
+    at.fail(
+        "must be a secret reference, not a string",
+        "use {secret: NAME}, {env: NAME}, {file: PATH} or, if it is not confidential, {value: TEXT}",
+    )
+}
+
+fn warn_if_inline(at: &Cursor<'_>, secret: &mut SecretRef) {
+    let is_certificate = matches!(at.path.rsplit('.').next(), Some("ca" | "cert"));
+    if matches!(secret, SecretRef::Value(_)) && !is_certificate {
+        at.warn(INLINE);
+    }
+}
+
+const INLINE: &str = "the secret is stored in plain text in the document and the coordinators' \
+    log; use {secret: NAME}, {env: NAME} or {file: PATH}";
+
+fn webhook_url(at: &Cursor<'_>, url: Either<String, SecretRef>) -> Option<SecretRef> {
+    let url = match url {
+        Either::Short(url) => {
+            at.warn(INLINE);
+            SecretRef::Value(url)
+        }
+        Either::Long(reference) => reference,
+    };
+    if let SecretRef::Value(text) = &url
+        && text != REDACTED
+    {
+        match origin(text) {
+            None => at.error("is not a valid URL", "use the form https://host/path"),
+            Some(host) if host.starts_with("http:") => at.warn(format!("{host} is not encrypted")),
+            Some(_) => {}
+        }
+    }
+    Some(url)
+}

@@ -1,0 +1,70 @@
+//! Topic names, patterns and templates.
+
+use tidewire_shared::schema::{TableTopic, Topic, TopicPattern, TopicRename};
+use tidewire_shared::spec::NamePattern;
+
+use crate::cursor::Cursor;
+use crate::node::Node;
+use crate::problem::{Problem, nearest};
+use crate::registry::Registry;
+
+const TABLE_VARIABLES: [&str; 3] = ["database", "schema", "table"];
+
+pub(super) fn register(types: &mut Registry) {
+    let write = |pattern: NamePattern| pattern.to_string();
+    types.of::<Topic>().syntax(|text| target(text, text));
+    types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
+    types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
+    types.of::<NamePattern>().parse(pattern).write(write);
+    types
+        .of::<TopicPattern>()
+        .syntax(|text| name(text, &text.replace(['*', '?'], "x")))
+        .parse(pattern)
+        .write(write);
+}
+
+fn pattern(text: &str) -> Result<NamePattern, Problem> {
+    let form = if text.contains(['*', '?']) { NamePattern::Glob } else { NamePattern::Exact };
+    Ok(form(text.to_owned()))
+}
+
+/// Reports `topic: {table}`, which YAML reads as a mapping.
+fn unquoted(at: &Cursor<'_>) -> Option<Node> {
+    let (name, _) = at.node.entries().first().filter(|(_, value)| value.is_null())?;
+    let remedy = format!("put the template in quotes: \"{{{name}}}\"");
+    at.fail("expected a string, found a mapping", remedy)
+}
+
+fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
+    let placeholders: Vec<_> = variables.iter().map(|name| format!("{{{name}}}")).collect();
+    let plain = placeholders.iter().fold(text.to_owned(), |plain, it| plain.replace(it, "x"));
+    let known = format!("placeholders are {}", placeholders.join(", "));
+    if let Some((name, _)) = plain.split_once('{').and_then(|(_, rest)| rest.split_once('}')) {
+        let remedy = nearest(name, variables).map_or(known, |it| format!("did you mean {{{it}}}?"));
+        return Err(Problem::new(format!("unknown {{{name}}}"), remedy));
+    }
+    if plain.contains(['{', '}']) {
+        return Err(Problem::new(format!("`{text}` contains an unmatched brace"), known));
+    }
+    target(text, &plain)
+}
+
+/// Like [`name`], but also rejects the topics of Kafka and Tidewire.
+fn target(text: &str, plain: &str) -> Result<(), Problem> {
+    if matches!(text, "__tidewire_positions" | "__consumer_offsets" | "__transaction_state") {
+        return Err(Problem::new(format!("{text} is an internal topic"), "choose another topic"));
+    }
+    name(text, plain)
+}
+
+/// Applies Kafka's naming rules to `plain`, which is `text` without placeholders and wildcards.
+fn name(text: &str, plain: &str) -> Result<(), Problem> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
+    if plain.len() > 249 || matches!(plain, "." | "..") || !plain.bytes().all(is_allowed) {
+        return Err(Problem::new(
+            format!("`{text}` is not a valid topic name"),
+            "use at most 249 characters from a-z, A-Z, 0-9, `.`, `_` and `-`",
+        ));
+    }
+    Ok(())
+}

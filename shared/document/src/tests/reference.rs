@@ -1,0 +1,168 @@
+//! Generates the key reference from the schema, and tests the published schema.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tidewire_shared::schema::{INLINE_ONLY, NEEDS, ONLY_WITH, RANGE};
+
+use crate::registry::TYPES;
+use crate::schema::{default, keys, leaves, strings, type_name};
+use crate::{KINDS, kind, schema, schema_of};
+
+const INTRODUCTION: &str = "\
+<!-- Generated from the spec types in shared/src by shared/document/src/tests/reference.rs. -->
+# Document keys
+
+[Documents](documents.md) describes the syntax of values. `tidewire schema` prints the same keys as a JSON Schema.
+A secret is `{secret: NAME}`, `{env: NAME}`, `{file: PATH}` or `{value: TEXT}`.
+A required key is needed only if its section is present and the key applies.
+";
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
+}
+
+fn code(words: &Value) -> String {
+    format!("`{}`", strings(words).join("`, `"))
+}
+
+/// Names the types that are not described key by key.
+fn well_known(key: &Value) -> Option<&'static str> {
+    match type_name(key)? {
+        "Period" => Some("duration"),
+        "ByteSize" => Some("size"),
+        "SecretRef" => Some("secret"),
+        "Pem" => Some("path or secret"),
+        "WebhookUrl" => Some("URL or secret"),
+        _ => None,
+    }
+}
+
+fn value_type(key: &Value) -> String {
+    let name = |leaf: &Value| match strings(&leaf["type"])[0] {
+        _ if leaf.get("const").is_some() => "keyword".to_owned(),
+        "integer" if leaf.get("maximum").is_some() => {
+            format!("{} to {}", leaf["minimum"], leaf["maximum"])
+        }
+        "array" => "list".to_owned(),
+        "object" => "mapping".to_owned(),
+        other => other.to_owned(),
+    };
+    let mut names: Vec<_> = leaves(key).into_iter().map(name).collect();
+    names.dedup();
+    well_known(key).map_or_else(|| names.join(" or "), str::to_owned)
+}
+
+/// Returns the schemas of a key's value, or of its entries if it is a list.
+fn contents(key: &Value) -> (&'static str, Vec<&Value>) {
+    match leaves(key).as_slice() {
+        _ if well_known(key).is_some() => ("", Vec::new()),
+        [list] if list["type"] == "array" => ("[]", leaves(&list["items"])),
+        others => ("", others.to_vec()),
+    }
+}
+
+fn constraints(key: &Value) -> String {
+    let notes = [
+        key.get(RANGE).map(|it| format!(" From {} to {}.", text(&it["min"]), text(&it["max"]))),
+        key.get("maxItems").map(|max| format!(" At most {max}.")),
+        key.get(ONLY_WITH)
+            .map(|it| format!(" Only with {}: {}.", code(&it["key"]), code(&it["values"]))),
+        key.get(INLINE_ONLY).map(|_| " Not with `connection`.".to_owned()),
+        key.get(NEEDS).map(|other| format!(" Needs {}.", code(other))),
+        key.get("propertyNames").map(|names| format!(" Allowed: {}.", code(&names["enum"]))),
+    ];
+    let keywords = contents(key).1.into_iter().filter_map(|leaf| {
+        let meaning = leaf.get("description").map(|it| format!(": {}", text(it)));
+        Some(format!("<br>{}{}", code(leaf.get("const")?), meaning.unwrap_or_default()))
+    });
+    notes.into_iter().flatten().chain(keywords).collect()
+}
+
+#[derive(Default)]
+struct Page {
+    lines: Vec<String>,
+    kind: &'static str,
+    /// Where each section's schema was first described.
+    described: BTreeMap<String, String>,
+}
+
+impl Page {
+    fn section(&mut self, prefix: &str, section: &Value, is_variant: bool) {
+        let required = strings(&section["required"]);
+        let mut keys: Vec<_> = keys(section).collect();
+        keys.sort_by_key(|(name, _)| {
+            required.iter().position(|it| it == name).unwrap_or(usize::MAX)
+        });
+        for (name, key) in keys {
+            let path = format!("{prefix}{name}");
+            let description = &if is_variant { section } else { key }["description"];
+            assert!(description.is_string(), "{path} has no doc comment");
+            let mut description = text(description) + &constraints(key);
+            let default = match default(key) {
+                Some(default) => format!("`{}`", text(&json!(default))),
+                None if required.contains(&name) && !is_variant => "required".to_owned(),
+                None => String::new(),
+            };
+            let (brackets, mut nested) = contents(key);
+            if nested.iter().any(|leaf| leaf.get("properties").is_some()) {
+                let here = format!("`{path}` in [{0}](#{0})", self.kind);
+                let first =
+                    self.described.entry(json!(nested).to_string()).or_insert_with(|| here.clone());
+                if *first != here {
+                    description += &format!(" Same keys as {first}.");
+                    nested.clear();
+                }
+            }
+            self.lines
+                .push(format!("| `{path}` | {} | {default} | {description} |", value_type(key)));
+            for leaf in &nested {
+                self.section(&format!("{path}{brackets}."), leaf, nested.len() > 1);
+            }
+        }
+    }
+}
+
+#[test]
+fn key_reference_is_current() {
+    let mut page = Page::default();
+    for kind in kind::ALL {
+        let schema = kind.schema();
+        let root = leaves(&schema)[0];
+        page.kind = kind.name;
+        page.lines.push(format!("\n## {}\n\n{}\n", kind.name, text(&root["description"])));
+        page.lines.push("| Key | Value | Default | Description |\n|---|---|---|---|".to_owned());
+        page.section("", root, false);
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/document-keys.md");
+    expect_test::expect_file![path]
+        .assert_eq(&format!("{INTRODUCTION}{}\n", page.lines.join("\n")));
+}
+
+#[test]
+fn every_named_syntax_has_a_rule_and_every_keyword_a_description() {
+    for (name, of) in TYPES.iter() {
+        assert!(of.schema.get("enum").is_none(), "the variants of {name} need doc comments");
+        let has_rule = !of.read.is_empty() || of.expand.is_some();
+        assert!(has_rule || of.schema != json!({"type": "string"}), "{name} is not registered");
+    }
+}
+
+#[test]
+fn published_schema_describes_the_document_form() {
+    let schema = schema();
+    let types = &schema["$defs"];
+    let operations = &types["ObjectRule"]["properties"]["operations"];
+    assert_eq!(operations["default"], json!(["insert", "update", "delete"]));
+    assert_eq!(operations["anyOf"][1], json!({"type": "null"}));
+    assert_eq!(types["PostgresEndpoint"]["required"], json!(["apiVersion", "kind", "name"]));
+    assert_eq!(types["KafkaSecurity"]["required"], json!([]));
+    assert_eq!(types["Slot"]["additionalProperties"], false);
+    assert_eq!(types["TimestampUnit"]["anyOf"][2]["pattern"], "^([mM][sS]|[sS])$");
+    for kind in KINDS {
+        let root = schema_of(kind).expect("a kind");
+        let root = &types[type_name(&root).expect("a reference")];
+        assert_eq!(root["properties"]["kind"]["anyOf"][0]["const"], kind);
+    }
+    assert_eq!(schema_of("mysql"), None);
+}

@@ -1,0 +1,67 @@
+//! Parses YAML, and therefore JSON, with bounded work and without quoting it in errors.
+
+use serde_saphyr::{Budget, Error, Options};
+
+use crate::Problem;
+use crate::node::Node;
+
+/// The largest text that is parsed, in bytes.
+pub const MAX_BYTES: usize = 1 << 20;
+const MAX_DEPTH: usize = 32;
+const MAX_DOCUMENTS: usize = 1_024;
+/// This limit and the next count an aliased value each time it is used.
+const MAX_VALUES: usize = 250_000;
+const MAX_EXPANDED_BYTES: usize = 4 * MAX_BYTES;
+
+/// Returns the documents that are not empty. There is at least one.
+pub(crate) fn parse(text: &str) -> Result<Vec<Node>, Problem> {
+    if text.len() > MAX_BYTES {
+        return Err(Problem::new("is larger than 1MiB", "split it into several files"));
+    }
+    let text = text.trim_start_matches('\u{feff}');
+    let documents: Vec<Node> = serde_saphyr::from_str_multiple_with_options(text, options())
+        .map_err(|error| syntax_problem(text, &error))?;
+    if documents.is_empty() {
+        let remedy = "add a document; `tidewire task explain --help` shows one";
+        return Err(Problem::new("is empty", remedy));
+    }
+    Ok(documents)
+}
+
+fn options() -> Options {
+    let mut budget = Budget::default();
+    budget.max_depth = MAX_DEPTH;
+    budget.max_documents = MAX_DOCUMENTS;
+    budget.max_nodes = MAX_VALUES;
+    budget.max_total_scalar_bytes = MAX_EXPANDED_BYTES;
+    let mut options = Options::default();
+    options.budget = Some(budget);
+    // `off` is a keyword in documents and must not parse as a boolean.
+    options.strict_booleans = true;
+    // A snippet would echo the line, which may contain a password.
+    options.with_snippet = false;
+    options
+}
+
+fn syntax_problem(text: &str, error: &Error) -> Problem {
+    let position = error.location().map_or((0, 0), |at| (at.line(), at.column()));
+    let message = error.to_string();
+    // The parser flattens an error inside an alias to text, so its variant cannot be matched.
+    if message.contains("budget breached") {
+        let remedy = format!(
+            "use at most {MAX_DOCUMENTS} documents, {MAX_DEPTH} levels and {MAX_VALUES} values, \
+             and fewer aliases"
+        );
+        return Problem::new("is too complex", remedy).at(position);
+    }
+    // Cut quoted input, the position and advice about the parser's API.
+    let message = [" `", " at line ", ", set DuplicateKeyPolicy"]
+        .iter()
+        .fold(message.as_str(), |message, cut| message.split(cut).next().unwrap_or(message));
+    let remedy =
+        "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`";
+    // `[${BROKERS}]` is a syntax error because of its braces.
+    let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.0);
+    let variable = line.and_then(|(_, line)| Problem::unexpanded_variable(line));
+    variable.unwrap_or_else(|| Problem::new(message, remedy)).at(position)
+}
