@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tidewire_cluster_tests::faults::{kill_leader, kill_owner};
 use tidewire_cluster_tests::{FaultTarget as _, Fixture, TASK, kafka};
-use tidewire_testbed::cluster::{Cluster, binary};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions, binary};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,7 +71,14 @@ fn log_stream_survives_owner_and_leader_failover() {
     let create = |client: &mut postgres::Client| {
         Ok(client.batch_execute("CREATE TABLE public.t (id int PRIMARY KEY, note text)")?)
     };
-    let mut fixture = Fixture::with_tables("followed", 2, kafka(), &["public.t"], create).unwrap();
+    let mut fixture = Fixture::with_cluster(
+        "followed",
+        ClusterOptions::default(),
+        kafka(),
+        &["public.t"],
+        create,
+    )
+    .unwrap();
     let mut tail = LogTail::start(&fixture.cluster, &["task", "logs", TASK]);
     let owner = fixture.settled_owner().unwrap();
     tail.wait_for_line(&[&format!("assigned to {}", owner.name)]);
