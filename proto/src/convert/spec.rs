@@ -170,9 +170,7 @@ map_message!(ObjectRule => pb::ObjectRule {
     columns: ColumnChoice { include: include_columns, exclude: exclude_columns },
 });
 map_message!(TableName => pb::TableName { schema = Self::DEFAULT_SCHEMA.to_owned(), table });
-map_message!(TablePattern => pb::TablePattern {
-    schema = NamePattern::Exact(TableName::DEFAULT_SCHEMA.to_owned()), table,
-});
+map_message!(TablePattern => pb::TablePattern { schema, table });
 map_message!(Rename => pb::Rename { database, schema, table, columns });
 map_message!(Operations => pb::Operations { insert, update, delete, truncate });
 

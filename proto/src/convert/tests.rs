@@ -5,7 +5,7 @@ mod arbitrary;
 use proptest::prelude::*;
 use prost::Message;
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{DebeziumOptions, PostgresTask, TaskSpec, WalBudget};
+use tidewire_shared::spec::{DebeziumOptions, NamePattern, PostgresTask, TaskSpec, WalBudget};
 use tidewire_shared::{Channel, Fault, KafkaPosition, PgPosition, PositionHint, ShardReport};
 use tonic::{Code, Status};
 
@@ -89,7 +89,8 @@ fn every_undecodable_field_is_reported_by_path() {
     let mut message = task::PostgresTask::from(arbitrary::plain_spec());
     message.name = "Orders".into();
     message.key_change = 77;
-    message.objects[0].patterns.push(task::TablePattern::default());
+    let schema = Some(NamePattern::Exact("public".into()).into());
+    message.objects[0].patterns.push(task::TablePattern { schema, table: None });
     let source = message.source.as_mut().expect("source");
     source.password = Some(task::SecretRef { place: None });
     source.tls.as_mut().expect("tls").mode = 77;
