@@ -47,7 +47,7 @@ pub(super) fn not_found(object: &str, remedy: &str) -> Status {
 
 /// The task does not exist.
 pub(super) fn task_not_found(object: &str) -> Status {
-    error::not_found(object, "run `tidewire task list` to see existing tasks")
+    not_found(object, "run `tidewire task list` to see existing tasks")
 }
 
 /// The task does not exist. Suggests a task with a similar name if there is one.
