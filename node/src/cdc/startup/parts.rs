@@ -12,9 +12,7 @@ use tidewire_node_core::delivery::takeover::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::spec::{
-    BadRecord, Delivery, FormatKind, HeartbeatMode, PostgresTask, TableName,
-};
+use tidewire_shared::spec::{BadRecord, Delivery, HeartbeatMode, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -75,10 +73,12 @@ impl PipelineBuilder<'_> {
         };
         let (heartbeat_writer, heartbeat_request) =
             heartbeats.start(&source, task, stream_lsn_rx).unzip();
+        let encoder = self.encoder(stream.server_version)?;
         let monitor_context = (meter, &kill, ended);
         Ok(PostgresParts {
             reader: stream.reader,
             decoder: Decoder::new(Options {
+                hold: encoder.needs_transaction_size() || task.atomic,
                 types: stream.types,
                 charset: stream.charset,
                 catalog_lsn: stream.catalog_lsn,
@@ -86,7 +86,7 @@ impl PipelineBuilder<'_> {
                 resumed_over: self.dead_letters().map_or(stream.resumed_over, |_| Vec::new()),
                 ..self.decoder_options(heartbeat, &objects)
             }),
-            encoder: self.encoder(stream.server_version)?,
+            encoder,
             source_monitor: SourceMonitor {
                 source: source.clone(),
                 slot,
@@ -146,7 +146,6 @@ impl PipelineBuilder<'_> {
         options.names = objects.published();
         options.keys.clone_from(objects.keys());
         options.resume = self.start.claim.position.inside;
-        options.hold = self.task.format.kind == FormatKind::ShareplexJson || self.task.atomic;
         let size = |max: usize, requested: Option<u64>| {
             requested
                 .and_then(|requested| usize::try_from(requested).ok())

@@ -1,47 +1,71 @@
-//! Writes a row as JSON object members with string values, for `shareplex_json` and `canal_json`.
+//! Writes columns as a JSON object with string values, for record keys, dead letters and the
+//! formats without typed values.
 
 use super::json;
-use super::row::OldImage;
+use crate::cdc::batch::Image;
 use crate::cdc::change::Value;
 use crate::cdc::schema::Relation;
 
-/// The serialized `"name":` prefix of each column in a table.
+/// Each column's index in row images and its serialized `"name":` prefix.
 #[derive(Debug)]
-pub(crate) struct Columns(Vec<Vec<u8>>);
+pub(crate) struct Columns(Vec<(usize, Vec<u8>)>);
 
 impl Columns {
-    pub(crate) fn new(relation: &Relation) -> Self {
-        let names = relation.columns.iter().map(|column| {
-            let mut name = quoted(&column.out_name);
-            name.push(b':');
-            name
-        });
-        Self(names.collect())
+    pub(crate) fn new<'a>(names: impl Iterator<Item = (usize, &'a String)>) -> Self {
+        Self(names.map(|(index, name)| (index, [&*quoted(name), b":"].concat())).collect())
     }
 
-    /// Each `"name":`, in column order.
+    /// All columns, under their output names.
+    pub(crate) fn all(relation: &Relation) -> Self {
+        Self::new(relation.columns.iter().map(|column| &column.out_name).enumerate())
+    }
+
+    /// The key columns in key order, under their output names.
+    pub(crate) fn key(relation: &Relation) -> Self {
+        Self::new(relation.key.iter().map(|index| (*index, &relation.columns[*index].out_name)))
+    }
+
+    /// Each `"name":` prefix.
     pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().map(Vec::as_slice)
+        self.0.iter().map(|(_, name)| name.as_slice())
     }
 
-    /// Writes the members of an object; columns that were not sent are left out.
+    /// Writes an object without the columns that are missing.
     #[inline]
-    pub(crate) fn members<'a>(&self, out: &mut Vec<u8>, value: impl Fn(usize) -> Value<'a>) {
+    pub(crate) fn write<'a>(&self, out: &mut Vec<u8>, value: impl Fn(usize) -> Value<'a>) {
+        out.push(b'{');
         let mut first = true;
-        for (index, name) in self.0.iter().enumerate() {
-            let value = value(index);
+        for (index, name) in &self.0 {
+            let value = value(*index);
             if value == Value::Missing {
                 continue;
             }
-            if !first {
+            if !std::mem::take(&mut first) {
                 out.push(b',');
             }
-            first = false;
             out.extend_from_slice(name);
             match value {
                 Value::Text(text) => json::string(out, text),
                 Value::Null | Value::Missing => out.extend_from_slice(b"null"),
             }
+        }
+        out.push(b'}');
+    }
+
+    /// Writes an object of the values in `image` that differ from those in `other`.
+    #[inline]
+    pub(crate) fn write_changed(&self, out: &mut Vec<u8>, image: Image<'_>, other: Image<'_>) {
+        self.write(out, |index| match image.value(index) {
+            same if same == other.value(index) => Value::Missing,
+            changed => changed,
+        });
+    }
+
+    /// Writes an object, or nothing if there are no columns.
+    #[inline]
+    pub(crate) fn write_key(&self, out: &mut Vec<u8>, image: Image<'_>) {
+        if !self.0.is_empty() {
+            self.write(out, |index| image.value(index));
         }
     }
 }
@@ -51,10 +75,4 @@ pub(crate) fn quoted(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     json::string(&mut out, text.as_bytes());
     out
-}
-
-/// The old value of the column at `index`.
-#[inline]
-pub(crate) fn old<'a>(relation: &Relation, before: &OldImage<'a>, index: usize) -> Value<'a> {
-    relation.columns.get(index).map_or(Value::Missing, |column| before.value(index, column))
 }

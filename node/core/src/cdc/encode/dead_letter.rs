@@ -3,12 +3,10 @@
 
 use tidewire_shared::spec::RecordKey;
 
-use super::key::KeyPlan;
+use super::columns::Columns;
 use super::partitioner::{Partitioner, key_hash};
+use super::row::Row;
 use super::{EncodedBatch, Record, columns, json, partition, text};
-use crate::cdc::batch::Image;
-use crate::cdc::change::{Change, Identity, Operation, Transaction, Value};
-use crate::cdc::schema::Relation;
 
 /// Bytes reserved in each record for JSON punctuation, field names and numbers.
 const ENVELOPE_BYTES: usize = 512;
@@ -37,27 +35,21 @@ pub(super) struct DeadLetterWriter {
     pub(super) record_bytes: usize,
 }
 
-/// A change that could not be encoded.
-pub(super) struct RejectedChange<'a> {
-    pub(super) change: &'a Change,
-    pub(super) transaction: &'a Transaction,
-    pub(super) relation: &'a Relation,
-    pub(super) key: &'a KeyPlan,
-    pub(super) old: Image<'a>,
-    pub(super) new: Image<'a>,
-    pub(super) reason: &'a str,
-}
-
 impl DeadLetterWriter {
     /// Writes the dead-letter records for one change and returns their count.
-    pub(super) fn write(&self, out: &mut EncodedBatch, rejected: &RejectedChange<'_>) -> u64 {
-        let use_new = matches!(rejected.change.operation, Operation::Insert | Operation::Update);
-        let image = if use_new { rejected.new } else { rejected.old };
+    pub(super) fn write(&self, out: &mut EncodedBatch, rejected: &Row<'_>, reason: &str) -> u64 {
+        let image = rejected.image();
         let hash = key_hash(rejected.relation, image);
         let min_bytes = usize::try_from(DeadLetterTopic::MIN_RECORD_BYTES).unwrap_or(usize::MAX);
         let max_bytes = self.record_bytes.max(min_bytes);
-        let key = self.key(rejected, image).filter(|key| key.len() < max_bytes / 4);
-        let head = self.head(rejected, hash);
+        let mut key = Vec::new();
+        if self.partitioner.record_key == RecordKey::Json
+            && self.partitioner.check_key(rejected.relation, image).is_ok()
+        {
+            Columns::key(rejected.relation).write_key(&mut key, image);
+        }
+        let key = Some(key).filter(|key| (1..max_bytes / 4).contains(&key.len()));
+        let head = self.head(rejected, hash, reason);
         let row = row(rejected);
         let overhead = key.as_ref().map_or(0, Vec::len) + head.len() + ENVELOPE_BYTES;
         // Escaping JSON text at most doubles its size.
@@ -80,11 +72,7 @@ impl DeadLetterWriter {
                 partition: partition::of_java_hash(hash, self.partitions),
                 key: key.is_some().then_some(start..value),
                 value: value..out.buf.len(),
-                identity: Identity {
-                    commit_lsn: rejected.transaction.final_lsn,
-                    sequence: rejected.change.sequence,
-                    xid: rejected.transaction.xid,
-                },
+                identity: rejected.identity(),
                 dead_letter: true,
                 tombstone: false,
                 key_header: None,
@@ -93,23 +81,9 @@ impl DeadLetterWriter {
         count as u64
     }
 
-    /// Returns the key that the record would have had, or `None` if a key column was not sent.
-    fn key(&self, rejected: &RejectedChange<'_>, image: Image<'_>) -> Option<Vec<u8>> {
-        let mut key = Vec::new();
-        let has_key = self.partitioner.record_key == RecordKey::Json
-            && self.partitioner.check_key(rejected.relation, image).is_ok();
-        (has_key && rejected.key.write(&mut key, image)).then_some(key)
-    }
-
     /// Serializes the fields that precede the part number.
-    fn head(&self, rejected: &RejectedChange<'_>, hash: i32) -> Vec<u8> {
-        let RejectedChange { change, transaction, relation, reason, .. } = rejected;
-        let operation = match change.operation {
-            Operation::Insert => "INSERT",
-            Operation::Update => "UPDATE",
-            Operation::Delete => "DELETE",
-            Operation::Truncate => "TRUNCATE",
-        };
+    fn head(&self, rejected: &Row<'_>, hash: i32, reason: &str) -> Vec<u8> {
+        let Row { change, transaction, relation, .. } = rejected;
         let mut time = Vec::new();
         text::utc_time(&mut time, transaction.commit_time_us);
         let number = |number: u64| number.to_string().into_bytes();
@@ -127,7 +101,7 @@ impl DeadLetterWriter {
             b",\"time\":\"",
             &time,
             b"\",\"operation\":",
-            &columns::quoted(operation),
+            &columns::quoted(rejected.command()),
             b",\"keyHash\":",
             &columns::quoted(&format!("{hash:08x}")),
             b",\"reason\":",
@@ -139,7 +113,8 @@ impl DeadLetterWriter {
 }
 
 /// Serializes the change's row images as `{"old":{…},"new":{…}}`, using source column names.
-fn row(rejected: &RejectedChange<'_>) -> Vec<u8> {
+fn row(rejected: &Row<'_>) -> Vec<u8> {
+    let columns = Columns::new(rejected.relation.columns.iter().map(|it| &it.name).enumerate());
     let mut out = Vec::new();
     for (name, image) in [("old", rejected.old), ("new", rejected.new)] {
         if image.is_empty() {
@@ -147,23 +122,8 @@ fn row(rejected: &RejectedChange<'_>) -> Vec<u8> {
         }
         out.push(if out.is_empty() { b'{' } else { b',' });
         json::string(&mut out, name.as_bytes());
-        out.extend_from_slice(b":{");
-        let mut first = true;
-        for (column, value) in rejected.relation.columns.iter().zip(image.values()) {
-            if value == Value::Missing {
-                continue;
-            }
-            if !std::mem::take(&mut first) {
-                out.push(b',');
-            }
-            json::string(&mut out, column.name.as_bytes());
-            out.push(b':');
-            match value {
-                Value::Text(text) => json::string(&mut out, text),
-                Value::Null | Value::Missing => out.extend_from_slice(b"null"),
-            }
-        }
-        out.push(b'}');
+        out.push(b':');
+        columns.write(&mut out, |index| image.value(index));
     }
     if out.is_empty() {
         out.push(b'{');

@@ -1,28 +1,23 @@
 //! Encodes a [`ChangeBatch`](crate::cdc::batch::ChangeBatch) as Kafka records, with all keys and values
 //! in one buffer.
 //!
-//! [`Encoder`] expands each change into records, and `partitioner` assigns their partitions. A
-//! format module (`dts_avro`, `shareplex_json`, `canal_json` or `debezium_json`) writes their
-//! values.
+//! [`Encoder`] selects the task's `format` and prepares its tables. `writer` expands each change
+//! into records, `partitioner` assigns their partitions, and the format writes their bytes.
 
-mod avro;
-mod canal_json;
 mod columns;
 mod dead_letter;
-mod debezium_json;
-mod dts_avro;
 mod encoder;
 mod error;
-pub(crate) mod json;
-pub mod key;
+mod format;
+mod json;
 pub mod partition;
 mod partitioner;
 mod record;
 mod rejection;
 mod row;
-mod shareplex_json;
 pub(crate) mod sql_type;
 mod text;
+mod writer;
 
 pub use dead_letter::DeadLetterTopic;
 pub use encoder::{EncodeConfig, Encoder};

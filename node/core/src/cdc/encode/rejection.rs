@@ -1,6 +1,6 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
-use super::dts_avro;
+use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
 use crate::cdc::schema::Relation;
 
@@ -12,15 +12,21 @@ pub(super) enum Rejection {
     FilterUndecidable(Option<usize>),
     NoOldRow,
     KeyUnknown,
-    Invalid(dts_avro::InvalidValue),
+    Invalid(InvalidValue),
     TooLarge(usize),
-    /// The relation's topic or format does not match the encoder's configuration.
-    PlanMismatch,
+    /// The relation's topic is not in the encoder's configuration.
+    UnknownTopic,
 }
 
 impl From<MissingColumn> for Rejection {
     fn from(MissingColumn(index): MissingColumn) -> Self {
         Self::NotSent(index)
+    }
+}
+
+impl From<InvalidValue> for Rejection {
+    fn from(invalid: InvalidValue) -> Self {
+        Self::Invalid(invalid)
     }
 }
 
@@ -89,7 +95,7 @@ impl Rejection {
                 ),
                 "raise limits.recordBytes, and the topic's max.message.bytes if it is lower",
             ),
-            Self::PlanMismatch => {
+            Self::UnknownTopic => {
                 ("the table's topic is not one of the task's topics".to_owned(), "restart the task")
             }
         }

@@ -2,56 +2,61 @@
 //! sent them.
 
 use crate::cdc::batch::Image;
-use crate::cdc::change::{Change, Operation, Transaction, Value};
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::change::{Change, Identity, OldRow, Operation, Transaction, Value};
+use crate::cdc::schema::Relation;
 
 /// One record to be written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row<'a> {
     /// The record's operation. It differs from the change's operation for a split update.
     pub(crate) operation: Operation,
-    pub(crate) before: Option<OldImage<'a>>,
-    pub(crate) after: Option<Image<'a>>,
+    /// The old row as it was sent, which may be empty. It does not apply to an insert.
+    pub(crate) old: Image<'a>,
+    /// The new row. It does not apply to a delete.
+    pub(crate) new: Image<'a>,
+    pub(crate) relation: &'a Relation,
     pub(crate) change: &'a Change,
     pub(crate) transaction: &'a Transaction,
     /// Ordinal of the record in its task.
     pub(crate) ordinal: u64,
-    /// The wall clock, microseconds since 1970 UTC.
-    pub(crate) now_us: i64,
 }
 
-/// The row before a change.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OldImage<'a> {
-    image: Image<'a>,
-    /// Whether `image` is the new row of an update that kept the replica identity. Only its
-    /// identity columns are then valid as old values.
-    identity_of_new: bool,
-}
-
-impl<'a> OldImage<'a> {
-    /// Wraps an old row that the server sent.
-    pub(crate) fn sent(image: Image<'a>) -> Self {
-        Self { image, identity_of_new: false }
+impl<'a> Row<'a> {
+    pub(crate) fn has_old(&self) -> bool {
+        matches!(self.operation, Operation::Update | Operation::Delete)
     }
 
-    /// Derives the old row's replica identity columns from the new row.
-    pub(crate) fn identity_of(new: Image<'a>) -> Self {
-        Self { image: new, identity_of_new: true }
+    pub(crate) fn has_new(&self) -> bool {
+        matches!(self.operation, Operation::Insert | Operation::Update)
     }
 
-    /// The value of a column in the old row as it was sent.
+    /// The new row, or the old row of a delete. Empty for a truncate.
     #[inline]
-    pub(crate) fn sent_value(&self, index: usize) -> Value<'a> {
-        self.image.value(index)
+    pub(crate) fn image(&self) -> Image<'a> {
+        if self.has_new() { self.new } else { self.old }
     }
 
-    /// The old value of a column.
+    /// The old value of a column. An update without an old row has kept its replica identity, so
+    /// those columns are taken from the new row.
     #[inline]
-    pub(crate) fn value(&self, index: usize, column: &RelationColumn) -> Value<'a> {
-        if self.identity_of_new && !column.in_identity {
-            return Value::Missing;
+    pub(crate) fn old_value(&self, index: usize) -> Value<'a> {
+        let kept = self.change.old_row == OldRow::Absent
+            && self.relation.columns.get(index).is_some_and(|column| column.in_identity);
+        if kept { self.new.value(index) } else { self.old.value(index) }
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        let Transaction { final_lsn, xid, .. } = *self.transaction;
+        Identity { commit_lsn: final_lsn, sequence: self.change.sequence, xid }
+    }
+
+    /// The SQL command that corresponds to the operation.
+    pub(crate) fn command(&self) -> &'static str {
+        match self.operation {
+            Operation::Insert => "INSERT",
+            Operation::Update => "UPDATE",
+            Operation::Delete => "DELETE",
+            Operation::Truncate => "TRUNCATE",
         }
-        self.image.value(index)
     }
 }

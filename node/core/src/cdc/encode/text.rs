@@ -1,7 +1,9 @@
-//! Formats LSNs, numbers and timestamps for record metadata. Avoids `fmt`, which would cost more
+//! Formats LSNs, numbers and timestamps for records. Avoids `fmt`, which would cost more
 //! than encoding the row.
 
 use tidewire_shared::Lsn;
+
+pub(crate) const DAY_US: i64 = 86_400_000_000;
 
 /// Writes `0/16B3748`.
 pub(crate) fn lsn(out: &mut Vec<u8>, lsn: Lsn) {
@@ -25,7 +27,7 @@ pub(crate) fn number(out: &mut Vec<u8>, number: impl itoa::Integer) {
 }
 
 /// Writes a number with leading zeros, at least `width` (up to 6) digits.
-pub(crate) fn padded(out: &mut Vec<u8>, number: u32, width: usize) {
+fn padded(out: &mut Vec<u8>, number: u32, width: usize) {
     let mut buffer = itoa::Buffer::new();
     let digits = buffer.format(number).as_bytes();
     let zeros = width.saturating_sub(digits.len());
@@ -35,33 +37,56 @@ pub(crate) fn padded(out: &mut Vec<u8>, number: u32, width: usize) {
 
 /// Writes a time as `2026-08-10T06:16:00.123456Z`.
 pub(crate) fn utc_time(out: &mut Vec<u8>, unix_us: i64) {
-    let seconds = unix_us.div_euclid(1_000_000);
-    let (year, month, day) = civil_date(seconds.div_euclid(86_400));
-    let in_day = seconds.rem_euclid(86_400);
-    let part = |value: i64| u32::try_from(value).unwrap_or(0);
+    iso_date(out, unix_us.div_euclid(DAY_US));
+    out.push(b'T');
+    iso_time(out, unix_us.rem_euclid(DAY_US), 6);
+    out.push(b'Z');
+}
+
+/// Writes a day as Java's ISO dates: `2026-08-10`, `-0043-03-15`, `+10000-01-01`.
+pub(crate) fn iso_date(out: &mut Vec<u8>, day: i64) {
+    let (year, month, day) = civil_date(day);
     if year < 0 {
         out.push(b'-');
+    } else if year > 9_999 {
+        out.push(b'+');
     }
+    let part = |value: i64| u32::try_from(value).unwrap_or(0);
     padded(out, part(year.abs()), 4);
     out.push(b'-');
     padded(out, part(month), 2);
     out.push(b'-');
     padded(out, part(day), 2);
-    out.push(b'T');
-    padded(out, part(in_day / 3_600), 2);
+}
+
+/// Writes a time of day, trimming trailing zeros down to `digits` fractional digits.
+pub(crate) fn iso_time(out: &mut Vec<u8>, time_us: i64, digits: usize) {
+    let part = |value: i64| u32::try_from(value).unwrap_or(0);
+    padded(out, part(time_us / 3_600_000_000), 2);
     out.push(b':');
-    padded(out, part(in_day / 60 % 60), 2);
+    padded(out, part(time_us / 60_000_000 % 60), 2);
     out.push(b':');
-    padded(out, part(in_day % 60), 2);
+    padded(out, part(time_us / 1_000_000 % 60), 2);
+    fraction(out, time_us.rem_euclid(1_000_000).unsigned_abs(), digits);
+}
+
+/// Writes a fraction such as `.123456`, trimming trailing zeros down to `digits` digits.
+pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, digits: usize) {
+    let start = out.len();
     out.push(b'.');
-    padded(out, part(unix_us.rem_euclid(1_000_000)), 6);
-    out.push(b'Z');
+    padded(out, u32::try_from(micros).unwrap_or(0), 6);
+    while out.len() > start + 1 + digits && out.last() == Some(&b'0') {
+        out.pop();
+    }
+    if out.len() == start + 1 {
+        out.pop();
+    }
 }
 
 /// Year, month and day of a day counted from 1970-01-01, in the proleptic Gregorian calendar.
 ///
 /// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its year.
-pub(crate) fn civil_date(day: i64) -> (i64, i64, i64) {
+fn civil_date(day: i64) -> (i64, i64, i64) {
     let shifted = day + 719_468;
     let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;

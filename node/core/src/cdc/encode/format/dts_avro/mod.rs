@@ -4,19 +4,18 @@
 //! Constant fields are serialized once: the source per encoder; the object name, tags and fields
 //! per table; and the positions per transaction.
 
+mod avro;
 mod datetime;
 mod value;
 
 use self::value::ValueKind;
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::TimestampUnit;
 
-use super::row::Row;
-use super::{avro, json, text};
+use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{Operation, Transaction, Value};
+use crate::cdc::encode::row::Row;
+use crate::cdc::encode::{json, text};
 use crate::cdc::schema::Relation;
-
-pub(crate) use self::value::InvalidValue;
 
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
@@ -36,23 +35,12 @@ pub(crate) struct Plan {
     truncate: Vec<u8>,
 }
 
-impl Plan {
-    pub(crate) fn new(database: &str, relation: &Relation) -> Self {
-        let kinds = relation.columns.iter().map(|c| ValueKind::of(c.type_oid, c.type_kind));
-        Self {
-            kinds: kinds.collect(),
-            row_middle: row_middle(database, relation),
-            truncate: truncate(database, relation),
-        }
-    }
-}
-
 /// Writes records, caching the fragments shared by the current transaction.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct DtsAvro {
     unit: TimestampUnit,
     source: Vec<u8>,
-    cache_key: Option<(Lsn, u32)>,
+    now_ms: i64,
     /// The commit LSN and `@`, as the beginning of `sourcePosition`.
     position: Vec<u8>,
     /// `safeSourcePosition` and `sourceTxid`.
@@ -60,42 +48,13 @@ pub(crate) struct Writer {
     number: Vec<u8>,
 }
 
-impl Writer {
+impl DtsAvro {
     pub(crate) fn new(unit: TimestampUnit, server_version: &str) -> Self {
         let mut source = Vec::new();
         avro::long(&mut source, POSTGRESQL);
         avro::bytes(&mut source, server_version.as_bytes());
         let [position, safe_and_xid, number] = [const { Vec::new() }; 3];
-        Self { unit, source, cache_key: None, position, safe_and_xid, number }
-    }
-
-    /// Writes one record.
-    ///
-    /// # Errors
-    /// Returns the column whose value is invalid for its type.
-    pub(crate) fn write(
-        &mut self,
-        out: &mut Vec<u8>,
-        plan: &Plan,
-        relation: &Relation,
-        row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
-        self.cache_transaction(row.transaction);
-        avro::long(out, 0);
-        avro::long(out, row.ordinal.cast_signed());
-        avro::long(out, row.transaction.commit_time_us.div_euclid(self.divisor()));
-        self.source_position(out, row.change.sequence);
-        out.extend_from_slice(&self.safe_and_xid);
-        out.extend_from_slice(&self.source);
-        avro::long(out, operation(row.operation));
-        if row.operation == Operation::Truncate {
-            out.extend_from_slice(&plan.truncate);
-        } else {
-            out.extend_from_slice(&plan.row_middle);
-            images(out, plan, relation, row)?;
-        }
-        avro::long(out, row.now_us.div_euclid(1_000));
-        Ok(())
+        Self { unit, source, now_ms: 0, position, safe_and_xid, number }
     }
 
     fn divisor(&self) -> i64 {
@@ -108,20 +67,30 @@ impl Writer {
     fn source_position(&mut self, out: &mut Vec<u8>, sequence: u64) {
         self.number.clear();
         text::number(&mut self.number, sequence);
-        let length = self.position.len() + self.number.len();
-        avro::long(out, i64::try_from(length).unwrap_or(i64::MAX));
+        avro::length(out, self.position.len() + self.number.len());
         out.extend_from_slice(&self.position);
         out.extend_from_slice(&self.number);
     }
+}
 
-    /// Rebuilds the cached fragments if the transaction has changed. `final_lsn` is the safe
-    /// position, because restarting from it resends the whole transaction.
-    fn cache_transaction(&mut self, transaction: &Transaction) {
-        let cache_key = Some((transaction.final_lsn, transaction.xid));
-        if self.cache_key == cache_key {
-            return;
+impl RecordFormat for DtsAvro {
+    type Plan = Plan;
+
+    fn plan(&self, database: &str, relation: &Relation) -> Plan {
+        let kinds = relation.columns.iter().map(|c| ValueKind::of(c.type_oid, c.type_kind));
+        Plan {
+            kinds: kinds.collect(),
+            row_middle: row_middle(database, relation),
+            truncate: truncate(database, relation),
         }
-        self.cache_key = cache_key;
+    }
+
+    fn begin_batch(&mut self, now_us: i64) {
+        self.now_ms = now_us.div_euclid(1_000);
+    }
+
+    /// `final_lsn` is the safe position, because restarting from it resends the whole transaction.
+    fn begin_transaction(&mut self, transaction: &Transaction) {
         self.position.clear();
         text::lsn(&mut self.position, transaction.final_lsn);
         self.safe_and_xid.clear();
@@ -130,6 +99,36 @@ impl Writer {
         self.number.clear();
         text::number(&mut self.number, transaction.xid);
         avro::bytes(&mut self.safe_and_xid, &self.number);
+    }
+
+    fn write_value(
+        &mut self,
+        out: &mut Vec<u8>,
+        plan: &Plan,
+        row: &Row<'_>,
+    ) -> Result<(), InvalidValue> {
+        avro::long(out, 0);
+        avro::long(out, row.ordinal.cast_signed());
+        avro::long(out, row.transaction.commit_time_us.div_euclid(self.divisor()));
+        self.source_position(out, row.change.sequence);
+        out.extend_from_slice(&self.safe_and_xid);
+        out.extend_from_slice(&self.source);
+        avro::long(out, operation(row.operation));
+        if row.operation == Operation::Truncate {
+            out.extend_from_slice(&plan.truncate);
+        } else {
+            out.extend_from_slice(&plan.row_middle);
+            match row.has_old() {
+                true => image(out, plan, |index| row.old_value(index))?,
+                false => out.push(avro::NULL),
+            }
+            match row.has_new() {
+                true => image(out, plan, |index| row.new.value(index))?,
+                false => out.push(avro::NULL),
+            }
+        }
+        avro::long(out, self.now_ms);
+        Ok(())
     }
 }
 
@@ -141,25 +140,6 @@ fn operation(operation: Operation) -> i64 {
         // DDL.
         Operation::Truncate => 3,
     }
-}
-
-fn images(
-    out: &mut Vec<u8>,
-    plan: &Plan,
-    relation: &Relation,
-    row: &Row<'_>,
-) -> Result<(), InvalidValue> {
-    match &row.before {
-        None => out.push(avro::NULL),
-        Some(before) => image(out, plan, |index| {
-            relation.columns.get(index).map_or(Value::Missing, |c| before.value(index, c))
-        })?,
-    }
-    match &row.after {
-        None => out.push(avro::NULL),
-        Some(after) => image(out, plan, |index| after.value(index))?,
-    }
-    Ok(())
 }
 
 #[inline]
@@ -297,7 +277,7 @@ mod tests {
         for text in ["0/16B3748@0/16B3720", "0/16B36F8", "741"] {
             avro::bytes(&mut out, text.as_bytes());
         }
-        out.extend_from_slice(&Writer::new(TimestampUnit::Seconds, "14.9").source);
+        out.extend_from_slice(&DtsAvro::new(TimestampUnit::Seconds, "14.9").source);
         avro::long(&mut out, operation);
         out
     }
@@ -319,7 +299,7 @@ mod tests {
     #[test]
     fn insert_matches_independent_avro_writer() {
         let relation = orders();
-        let plan = Plan::new("shop", &relation);
+        let plan = DtsAvro::new(TimestampUnit::Seconds, "14.9").plan("shop", &relation);
         let row = ["42", "first", "12.50", "t", "2026-08-10 06:16:00.123456+00"];
         let mut out = head(0);
         out.extend_from_slice(&plan.row_middle);

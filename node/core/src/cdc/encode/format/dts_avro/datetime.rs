@@ -1,7 +1,8 @@
 //! Converts PostgreSQL's ISO dates and times to the Avro `DateTime` type. Components are copied as
 //! they are, without allocation or calendar arithmetic.
 
-use crate::cdc::encode::avro;
+use super::avro;
+use crate::cdc::encode::format::pg_text::{Cursor, Zone};
 
 /// The result of parsing a date or time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,15 +21,7 @@ pub(super) struct DateTime {
     date: Option<[i32; 3]>,
     /// Hour, minute, second, microsecond.
     time: Option<[i32; 4]>,
-    zone: Option<Zone>,
-}
-
-/// An offset from UTC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Zone {
-    sign: u8,
-    /// Hours, minutes, seconds: two digits each.
-    parts: [[u8; 2]; 3],
+    pub(super) zone: Option<Zone>,
 }
 
 /// Parses a date such as `2026-08-10`.
@@ -79,12 +72,12 @@ fn parse_with(text: &[u8], read: impl FnOnce(&mut Cursor<'_>) -> Option<DateTime
 
 impl DateTime {
     /// Writes the components from year to microsecond, with null for absent ones, then the offset
-    /// if `with_zone` is set.
-    pub(super) fn write(&self, out: &mut Vec<u8>, with_zone: bool) {
+    /// if there is one.
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
         parts(out, self.date);
         parts(out, self.time);
-        if with_zone {
-            self.zone.unwrap_or(Zone { sign: b'+', parts: [*b"00"; 3] }).write(out);
+        if let Some(zone) = self.zone {
+            zone.write(out);
         }
     }
 }
@@ -114,101 +107,6 @@ impl Zone {
         if has_seconds {
             out.extend_from_slice(&[b':', seconds[0], seconds[1]]);
         }
-    }
-}
-
-/// A parsing cursor. Its methods return `None` on unexpected input.
-struct Cursor<'a> {
-    rest: &'a [u8],
-}
-
-impl Cursor<'_> {
-    #[inline]
-    fn expect(&mut self, byte: u8) -> Option<()> {
-        let (first, rest) = self.rest.split_first()?;
-        self.rest = rest;
-        (*first == byte).then_some(())
-    }
-
-    /// Consumes `byte` if it is next.
-    #[inline]
-    fn accept(&mut self, byte: u8) -> bool {
-        let next = self.rest.strip_prefix(&[byte]);
-        self.rest = next.unwrap_or(self.rest);
-        next.is_some()
-    }
-
-    #[inline]
-    fn two(&mut self) -> Option<[u8; 2]> {
-        let (digits, rest) = self.rest.split_first_chunk::<2>()?;
-        self.rest = rest;
-        digits.iter().all(u8::is_ascii_digit).then_some(*digits)
-    }
-
-    #[inline]
-    fn two_digits(&mut self, min: i32, max: i32) -> Option<i32> {
-        let [tens, ones] = self.two()?;
-        let value = i32::from(tens - b'0') * 10 + i32::from(ones - b'0');
-        (min..=max).contains(&value).then_some(value)
-    }
-
-    /// Parses a run of digits and returns its value and length.
-    #[inline]
-    fn digits(&mut self) -> Option<(i32, usize)> {
-        let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let (digits, rest) = self.rest.split_at(count);
-        self.rest = rest;
-        // Up to nine digits fit in an i32.
-        if !(1..=9).contains(&count) {
-            return None;
-        }
-        let number = digits.iter().fold(0, |n, digit| n * 10 + i32::from(digit - b'0'));
-        Some((number, count))
-    }
-
-    fn date(&mut self) -> Option<[i32; 3]> {
-        let (year, count) = self.digits()?;
-        if count < 4 {
-            return None;
-        }
-        self.expect(b'-')?;
-        let month = self.two_digits(1, 12)?;
-        self.expect(b'-')?;
-        Some([year, month, self.two_digits(1, 31)?])
-    }
-
-    /// Parses a time of day. PostgreSQL allows `24:00:00` and, on input only, second 60.
-    fn time(&mut self) -> Option<[i32; 4]> {
-        let hour = self.two_digits(0, 24)?;
-        self.expect(b':')?;
-        let minute = self.two_digits(0, 59)?;
-        self.expect(b':')?;
-        let second = self.two_digits(0, 60)?;
-        let mut micro = 0;
-        if self.accept(b'.') {
-            let (fraction, count) = self.digits()?;
-            // PolarDB can pad a fraction with zeros to nine digits.
-            let nanos = fraction * 10_i32.pow(9 - u32::try_from(count).ok()?);
-            micro = (nanos % 1_000 == 0).then_some(nanos / 1_000)?;
-        }
-        Some([hour, minute, second, micro])
-    }
-
-    fn zone(&mut self) -> Option<Zone> {
-        let (sign, rest) = self.rest.split_first()?;
-        if !matches!(sign, b'+' | b'-') {
-            return None;
-        }
-        self.rest = rest;
-        let mut parts = [*b"00"; 3];
-        parts[0] = self.two()?;
-        for part in parts.iter_mut().skip(1) {
-            if !self.accept(b':') {
-                break;
-            }
-            *part = self.two()?;
-        }
-        Some(Zone { sign: *sign, parts })
     }
 }
 

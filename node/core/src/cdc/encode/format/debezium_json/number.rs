@@ -37,7 +37,7 @@ impl<'a> Decimal<'a> {
         (all_digits && !mantissa.is_empty()).then_some(Self { negative, whole, fraction, exponent })
     }
 
-    fn digits(&self) -> impl Iterator<Item = u8> + use<'a> {
+    fn digits(&self) -> impl DoubleEndedIterator<Item = u8> + use<'a> {
         self.whole.iter().chain(self.fraction).copied()
     }
 
@@ -55,8 +55,8 @@ impl<'a> Decimal<'a> {
         }
         let leading = self.digits().take_while(|digit| *digit == b'0').count();
         let count = self.digits().count();
-        let zeros = self.digits().collect_tail_zeros(count, leading);
-        let significant = count - leading - zeros;
+        let zeros = self.digits().rev().take_while(|digit| *digit == b'0').count();
+        let significant = count.saturating_sub(leading + zeros);
         if significant == 0 {
             out.extend_from_slice(b"0.0");
             return;
@@ -119,19 +119,6 @@ impl<'a> Decimal<'a> {
         two_complement(scratch, self.negative);
     }
 }
-
-/// Counts the zeros at the end of a run of digits.
-trait TailZeros: Iterator<Item = u8> + Sized {
-    fn collect_tail_zeros(self, count: usize, leading: usize) -> usize {
-        let mut zeros = 0;
-        for digit in self.take(count).skip(leading) {
-            zeros = if digit == b'0' { zeros + 1 } else { 0 };
-        }
-        zeros
-    }
-}
-
-impl<I: Iterator<Item = u8>> TailZeros for I {}
 
 /// Reusable buffers that avoid per-row heap allocation.
 #[derive(Debug, Default)]

@@ -68,8 +68,8 @@ impl Plan {
         let prefix = options.topic_prefix.as_deref().unwrap_or_default();
         let in_key = key.as_deref().unwrap_or_default();
         let schemas = options.schemas.then(|| Schemas::new(prefix, relation, &columns, in_key));
-        let (before, after) = schema::payload_wrapper(schemas.as_ref().map(Schemas::value));
-        let (before_key, after_key) = schema::payload_wrapper(schemas.as_ref().map(Schemas::key));
+        let (before, after) = schema::payload_wrapper(schemas.as_ref().map(|it| &*it.value));
+        let (before_key, after_key) = schema::payload_wrapper(schemas.as_ref().map(|it| &*it.key));
         let text = |pieces: &[&[u8]]| pieces.concat();
         Self {
             before,

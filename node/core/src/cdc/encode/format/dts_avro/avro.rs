@@ -18,7 +18,7 @@ pub(crate) fn long(out: &mut Vec<u8>, value: i64) {
 
 /// Writes a length as a non-negative `long`.
 #[inline]
-fn length(out: &mut Vec<u8>, length: usize) {
+pub(crate) fn length(out: &mut Vec<u8>, length: usize) {
     long(out, i64::try_from(length).unwrap_or(i64::MAX));
 }
 

@@ -3,17 +3,9 @@
 //!
 //! The input is PostgreSQL's text output under the replication session's fixed settings.
 
+use super::avro;
 use super::datetime::{self, ParseOutcome};
-use crate::cdc::encode::avro;
-
-/// A value that is invalid for its column's type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct InvalidValue {
-    /// The column's index.
-    pub(crate) index: usize,
-    /// A description of the expected value, for the error message.
-    pub(crate) expected: &'static str,
-}
+use crate::cdc::encode::format::pg_text;
 
 /// The union branch used for a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,35 +79,15 @@ impl ValueKind {
             }
             Self::Decimal => return decimal(out, text),
             Self::Float => return float(out, text),
-            Self::Date => {
-                return date_time(out, text, DATE_TIME, datetime::date(text), "a date");
-            }
-            Self::Time => {
-                return date_time(out, text, DATE_TIME, datetime::time(text), "a time");
-            }
+            Self::Date => date_time(out, text, datetime::date(text)).ok_or("a date")?,
+            Self::Time => date_time(out, text, datetime::time(text)).ok_or("a time")?,
             Self::Timestamp => {
-                return date_time(out, text, DATE_TIME, datetime::timestamp(text), "a timestamp");
+                date_time(out, text, datetime::timestamp(text)).ok_or("a timestamp")?
             }
-            Self::TimeWithZone => {
-                let parsed = datetime::time_with_zone(text);
-                return date_time(
-                    out,
-                    text,
-                    TIMESTAMP_WITH_TIME_ZONE,
-                    parsed,
-                    "a time with time zone",
-                );
-            }
-            Self::TimestampWithZone => {
-                let parsed = datetime::timestamp_with_zone(text);
-                return date_time(
-                    out,
-                    text,
-                    TIMESTAMP_WITH_TIME_ZONE,
-                    parsed,
-                    "a timestamp with time zone",
-                );
-            }
+            Self::TimeWithZone => date_time(out, text, datetime::time_with_zone(text))
+                .ok_or("a time with time zone")?,
+            Self::TimestampWithZone => date_time(out, text, datetime::timestamp_with_zone(text))
+                .ok_or("a timestamp with time zone")?,
             Self::Bytea => return bytea(out, text),
             Self::Jsonb => {
                 object(out, BINARY_OBJECT, b"JSON");
@@ -194,64 +166,27 @@ fn float(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
 }
 
 #[inline]
-fn date_time(
-    out: &mut Vec<u8>,
-    text: &[u8],
-    kind: u8,
-    parsed: ParseOutcome,
-    expected: &'static str,
-) -> Result<(), &'static str> {
+fn date_time(out: &mut Vec<u8>, text: &[u8], parsed: ParseOutcome) -> Option<()> {
     match parsed {
         ParseOutcome::Value(value) => {
-            out.push(branch(kind));
-            value.write(out, kind == TIMESTAMP_WITH_TIME_ZONE);
-            Ok(())
+            out.push(branch(if value.zone.is_some() {
+                TIMESTAMP_WITH_TIME_ZONE
+            } else {
+                DATE_TIME
+            }));
+            value.write(out);
         }
-        ParseOutcome::Unrepresentable => {
-            text_object(out, XTYPE, text);
-            Ok(())
-        }
-        ParseOutcome::Malformed => Err(expected),
+        ParseOutcome::Unrepresentable => text_object(out, XTYPE, text),
+        ParseOutcome::Malformed => return None,
     }
+    Some(())
 }
 
-/// Writes a `bytea` from its `bytea_output=hex` form: `\x` and two digits per byte.
 fn bytea(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
-    const EXPECTED: &str = "bytea in hex form";
-    let (pairs, rest) = text.strip_prefix(b"\\x").ok_or(EXPECTED)?.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(EXPECTED);
-    }
     object(out, BINARY_OBJECT, b"BYTEA");
-    avro::long(out, i64::try_from(pairs.len()).unwrap_or(i64::MAX));
-    let start = out.len();
-    let digit = |byte: u8| HEX_DIGITS[usize::from(byte)];
-    // Valid digits are below 16, so an invalid one sets a high bit in the accumulated OR.
-    let mut combined = 0;
-    out.extend(pairs.iter().map(|[high, low]| {
-        let (high, low) = (digit(*high), digit(*low));
-        combined |= high | low;
-        (high << 4) | (low & 15)
-    }));
-    if combined > 15 {
-        out.truncate(start);
-        return Err(EXPECTED);
-    }
-    Ok(())
+    avro::length(out, text.len().saturating_sub(2) / 2);
+    pg_text::bytea(text, out).ok_or("bytea in hex form")
 }
-
-/// The value of each hexadecimal digit; 255 for every other byte.
-const HEX_DIGITS: [u8; 256] = {
-    let mut table = [255; 256];
-    let mut digit: u8 = 0;
-    while digit < 16 {
-        let bytes = b"0123456789abcdef0123456789ABCDEF";
-        table[bytes[digit as usize] as usize] = digit;
-        table[bytes[digit as usize + 16] as usize] = digit;
-        digit += 1;
-    }
-    table
-};
 
 #[cfg(test)]
 mod tests {

@@ -11,8 +11,8 @@ use crate::cdc::schema::Relation;
 /// The schemas of one table.
 #[derive(Debug)]
 pub(super) struct Schemas {
-    key: Vec<u8>,
-    value: Vec<u8>,
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
 }
 
 impl Schemas {
@@ -50,14 +50,6 @@ impl Schemas {
             key: key.text(false, None).into_bytes(),
             value: value.text(false, None).into_bytes(),
         }
-    }
-
-    pub(super) fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    pub(super) fn value(&self) -> &[u8] {
-        &self.value
     }
 }
 

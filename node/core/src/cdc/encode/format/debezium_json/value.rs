@@ -7,6 +7,8 @@ use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 use super::kind::{Kind, Numeric, Precision};
 use super::number::{Decimal, Scratch};
 use super::{geometry, temporal};
+use crate::cdc::encode::format::pg_text;
+use crate::cdc::encode::text::DAY_US;
 use crate::cdc::encode::{json, text as texts};
 
 /// Debezium's marker for a value that the source did not send.
@@ -26,7 +28,8 @@ impl Kind {
             Self::Decimal(mode, numeric) => decimal(out, text, *mode, *numeric, work)?,
             Self::Money(mode) => money(out, text, *mode, work)?,
             Self::Bytes(mode) => {
-                hex_bytes(text, &mut work.bytes)?;
+                work.bytes.clear();
+                pg_text::bytea(text, &mut work.bytes)?;
                 bytes(out, &work.bytes, *mode);
             }
             Self::Unknown(mode) => bytes(out, text, *mode),
@@ -225,16 +228,6 @@ fn money(out: &mut Vec<u8>, text: &[u8], mode: DecimalMode, work: &mut Scratch) 
     written
 }
 
-fn hex_bytes(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let (pairs, rest) = text.strip_prefix(b"\\x")?.as_chunks::<2>();
-    into.clear();
-    for [high, low] in pairs {
-        into.push(digit(*high)? << 4 | digit(*low)?);
-    }
-    rest.is_empty().then_some(())
-}
-
 /// Converts a bit string, most significant bit first, to little-endian bytes without trailing zero
 /// bytes.
 fn bits(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
@@ -286,7 +279,7 @@ fn date(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
     let days = temporal::date(text)?.days();
     if precision == Precision::Iso {
         out.push(b'"');
-        temporal::iso_date(out, days);
+        texts::iso_date(out, days);
         out.extend_from_slice(b"Z\"");
     } else {
         texts::number(out, days);
@@ -299,7 +292,7 @@ fn time(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
     match precision {
         Precision::Iso => {
             out.push(b'"');
-            temporal::iso_time(out, time, 0);
+            texts::iso_time(out, time, 0);
             out.extend_from_slice(b"Z\"");
         }
         Precision::Micros => texts::number(out, time),
@@ -335,12 +328,11 @@ fn zoned_timestamp(out: &mut Vec<u8>, text: &[u8], digits: usize) -> Option<()> 
 }
 
 fn zoned_time(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
-    const DAY_US: i64 = 86_400_000_000;
     let (time, zone) = temporal::time_with_zone(text)?;
     let utc = time - zone * 1_000_000;
     let utc = if utc == DAY_US { utc } else { utc.rem_euclid(DAY_US) };
     out.push(b'"');
-    temporal::iso_time(out, utc, 0);
+    texts::iso_time(out, utc, 0);
     out.extend_from_slice(b"Z\"");
     Some(())
 }

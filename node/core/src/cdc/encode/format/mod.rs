@@ -1,0 +1,91 @@
+//! The output formats (docs/formats.md) and the trait that they implement.
+//!
+//! A format only writes bytes. Partitioning, split updates, size limits and dead letters are common
+//! to all formats. See docs/development/adding-a-format.md.
+
+mod canal_json;
+mod debezium_json;
+mod dts_avro;
+mod pg_text;
+mod shareplex_json;
+
+use std::fmt::Debug;
+
+pub(super) use canal_json::CanalJson;
+pub(super) use debezium_json::DebeziumJson;
+pub(super) use dts_avro::DtsAvro;
+pub(super) use shareplex_json::ShareplexJson;
+
+use super::columns::Columns;
+use super::row::Row;
+use crate::cdc::change::Transaction;
+use crate::cdc::schema::Relation;
+
+/// Serializes records. The methods that take a [`Row`] append to `out` and must not allocate, so a
+/// format prepares what it can for each table, batch and transaction.
+pub(crate) trait RecordFormat: Debug + Send + 'static {
+    /// The precomputed encoding of one table.
+    type Plan: Debug + Send + Sync;
+
+    /// Whether records contain [`Transaction::size`].
+    const NEEDS_TRANSACTION_SIZE: bool = false;
+
+    /// Whether a change of the record key splits an update even if the partition stays the same.
+    const SPLITS_ON_KEY_CHANGE: bool = false;
+
+    /// Prepares a table of `database`. Called again whenever the table's schema changes.
+    fn plan(&self, database: &str, relation: &Relation) -> Self::Plan;
+
+    /// Called before each batch, with the current time in Unix microseconds.
+    fn begin_batch(&mut self, now_us: i64);
+
+    /// Called before a transaction's first row in each batch.
+    fn begin_transaction(&mut self, transaction: &Transaction);
+
+    /// Writes the record's value.
+    fn write_value(
+        &mut self,
+        out: &mut Vec<u8>,
+        plan: &Self::Plan,
+        row: &Row<'_>,
+    ) -> Result<(), InvalidValue>;
+
+    /// Writes the record's key, or nothing if the table has none. The default is an object with
+    /// string values, such as `{"id":"42"}`.
+    #[inline]
+    fn write_key(
+        &mut self,
+        out: &mut Vec<u8>,
+        _plan: &Self::Plan,
+        key: &Columns,
+        row: &Row<'_>,
+    ) -> Result<(), InvalidValue> {
+        key.write_key(out, row.image());
+        Ok(())
+    }
+
+    /// Writes the value of a header for the delete or insert of a split update, and returns the
+    /// header's name. By default there is none.
+    fn write_key_header(
+        &mut self,
+        _out: &mut Vec<u8>,
+        _plan: &Self::Plan,
+        _row: &Row<'_>,
+    ) -> Result<Option<&'static str>, InvalidValue> {
+        Ok(None)
+    }
+
+    /// Whether a tombstone follows each delete.
+    fn has_tombstones(&self) -> bool {
+        false
+    }
+}
+
+/// A value that is invalid for its column's type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct InvalidValue {
+    /// The column's index.
+    pub(crate) index: usize,
+    /// A description of the expected value, for the error message.
+    pub(crate) expected: &'static str,
+}
