@@ -19,6 +19,7 @@ pub struct Fault {
     /// What happened, as a fragment without a full stop.
     pub message: String,
     /// The statement, command or step that fixes the problem. Empty if the user can only wait.
+    /// It omits `tidewire task resume`, which the API appends once the task has failed.
     pub remedy: String,
 }
 
@@ -58,19 +59,11 @@ impl Fault {
     }
 }
 
-/// Replaces `NAME` in each `tidewire task VERB NAME` with `task`. This lets code write remedies
-/// without knowing the task.
+/// Fills the `<task>` placeholders of a remedy. They let code suggest commands without knowing the
+/// task.
 #[must_use]
-pub fn for_task(text: &str, task: &TaskName) -> String {
-    const COMMAND: &str = "tidewire task ";
-    let mut parts = text.split(COMMAND);
-    let begin = parts.next().unwrap_or_default().to_owned();
-    parts.fold(begin, |output, part| match part.split_once(" NAME") {
-        Some((verb, rest)) if !verb.contains(' ') => {
-            format!("{output}{COMMAND}{verb} {task}{rest}")
-        }
-        _ => format!("{output}{COMMAND}{part}"),
-    })
+pub fn for_task(remedy: &str, task: &TaskName) -> String {
+    remedy.replace("<task>", task.as_str())
 }
 
 /// Whether and for how long a failed operation is retried.
@@ -87,56 +80,73 @@ pub enum RetryClass {
 }
 
 /// Error categories. Each maps to one [`RetryClass`].
+///
+/// The doc comments of the variants are the source of docs/reference/errors.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(strum::EnumIter, strum::EnumMessage))]
 pub enum FaultKind {
     /// The source cannot be reached, or the connection broke.
+    /// Fix: Restore the server or the network.
     SourceUnreachable,
-    /// The source is temporarily unavailable: out of slots or connections, starting up or shutting
-    /// down.
+    /// The source has no free slot or connection, or is starting, stopping or read-only.
+    /// Fix: Wait, or raise the named limit.
     SourceBusy,
-    /// The source account is missing a privilege.
+    /// The source account is missing a privilege or ACL.
+    /// Fix: Grant it.
     SourceDenied,
-    /// A slot, publication or table does not meet the task's requirements.
+    /// A slot, publication or table was dropped, changed or taken by another client.
+    /// Fix: Restore it, or rewind as the error says.
     SourceState,
-    /// The source's history has diverged from the stored position. Resuming would lose data.
+    /// A restore, lossy failover or advanced slot has made the stored position invalid.
+    /// Fix: Compare source and target, then rewind.
     SourceHistory,
     /// Data from the source cannot be decoded.
+    /// Fix: Report it with the server version.
     Decode,
     /// A record is too large, or has a value that the format cannot represent.
+    /// Fix: Raise the limits, or use a dead-letter topic.
     Encode,
     /// The target cannot be reached, or the connection broke.
+    /// Fix: Restore the brokers or the network.
     TargetUnreachable,
-    /// A transient target error: too few replicas, throttling, or a transaction that must be
-    /// retried.
+    /// The target has too few in-sync replicas or is throttling, or a transaction must be redone.
+    /// Fix: Restore the brokers.
     TargetBusy,
     /// The target account is missing an ACL.
+    /// Fix: Grant it.
     TargetDenied,
-    /// Topics are missing, were recreated, or have a different partition count.
+    /// A target topic is missing, was recreated, or has a different partition count.
+    /// Fix: Create it, or [accept the change](../guides/kafka.md#topic-changes).
     TargetState,
-    /// Positions on the target conflict with the task's state. Resuming would lose or duplicate
-    /// data.
+    /// The positions topic contradicts the coordinators.
+    /// Fix: Investigate, and do not resume.
     TargetHistory,
-    /// Another owner has a higher epoch; this one must stop.
+    /// Another owner of the shard has a higher epoch.
+    /// Fix: None is needed.
     Fenced,
-    /// The coordinators are temporarily unavailable.
+    /// The coordinators are unavailable.
+    /// Fix: Restore a majority.
     Coordination,
-    /// The task's configuration is invalid.
+    /// The task document cannot be carried out.
+    /// Fix: Correct it.
     Configuration,
     /// A bug in Tidewire.
+    /// Fix: Report it with the log.
     Internal,
-    /// Source authentication failed (password, certificate or pg_hba.conf). Retried because a
-    /// precheck precedes every start, so the likely cause is a password rotation that has not
-    /// reached the node yet.
+    /// The source rejected the password or certificate, or `pg_hba.conf` denies access.
+    /// Fix: Correct the credentials.
     SourceLogin,
-    /// Target authentication failed (password, mechanism or certificate). Retried like
-    /// `SourceLogin`.
+    /// The target rejected the password, mechanism or certificate.
+    /// Fix: Correct the credentials.
     TargetLogin,
-    /// A required environment variable or file is missing on this node. Another node may have it.
+    /// An environment variable or file is missing on the node.
+    /// Fix: Provide it on every node.
     NodeState,
 }
 
 impl FaultKind {
-    /// Returns the retry policy for this kind.
+    /// Returns the retry policy for this kind. Logins are retried because a precheck precedes every
+    /// start, so the likely cause is a password rotation that has not reached the node yet.
     #[must_use]
     pub fn retry_class(self) -> RetryClass {
         match self {
@@ -164,12 +174,49 @@ impl FaultKind {
 
 #[cfg(test)]
 mod tests {
+    use strum::{EnumMessage, IntoEnumIterator};
+
     use super::*;
+
+    const REFERENCE_HEAD: &str = r#"<!-- Generated from shared/src/fault.rs. Do not edit. -->
+# Errors
+
+The CLI writes an error to stderr as three lines: the object, the cause and the fix. With `-o json` it writes one line,
+`{"error":{"code","message","remedy","object"}}`, after a `{"warning"}` line for each warning. Command-line syntax errors are
+always plain text. See also the [exit codes](cli.md#exit-codes).
+
+## Error kinds
+
+A task [retries](../concepts/task-lifecycle.md#retries) for the period shown, then fails. Fix the cause and run
+`tidewire task resume NAME`. [Troubleshooting](../troubleshooting.md) has the details.
+
+| Kind | Retried for | Cause | Fix |
+|---|---|---|---|
+"#;
+
+    #[test]
+    fn error_reference_is_current() {
+        let row = |kind: FaultKind| {
+            let doc = kind.get_documentation().expect("a doc comment").trim().replace('\n', " ");
+            let (cause, fix) = doc.split_once(" Fix: ").expect("a line that starts with `Fix:`");
+            let period = match kind.retry_class() {
+                RetryClass::Connection => "`retry.connection`",
+                RetryClass::Other => "`retry.other`",
+                RetryClass::Brief => "Briefly, then on other nodes",
+                RetryClass::Permanent => "Not retried",
+            };
+            format!("| `{kind:?}` | {period} | {cause} | {fix} |\n")
+        };
+        let mut rows: Vec<_> = FaultKind::iter().map(row).collect();
+        rows.sort();
+        expect_test::expect_file!["../../docs/reference/errors.md"]
+            .assert_eq(&format!("{REFERENCE_HEAD}{}", rows.concat()));
+    }
 
     #[test]
     fn commands_name_the_task() {
         let orders: TaskName = "orders".parse().expect("a name");
-        let remedy = "set NAME; `tidewire task rewind NAME --to now --yes`, then `tidewire task resume NAME`, \
+        let remedy = "set NAME; `tidewire task rewind <task> --to now --yes`, then `tidewire task resume <task>`, \
                       or `tidewire task apply -f FILE`";
         let fault = Fault::new(FaultKind::SourceState, "slot", "is lost").remedy(remedy);
         assert_eq!(

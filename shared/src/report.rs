@@ -100,7 +100,7 @@ impl RetryWindow {
 }
 
 /// The location of a shard's position record in the positions topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PositionHint {
     /// ID of the positions topic as two halves; (0, 0) if the brokers have no topic IDs.
     pub topic_id: (i64, i64),

@@ -67,7 +67,7 @@ fn publication() -> PublicationFacts {
 fn released_comments_are_read_whole() {
     let (plan, publication) = (plan(), publication());
     let changes = |plan: &PublicationPlan, comment: &PublicationComment| {
-        align(plan, &publication, Some(comment), &[]).expect("no table is lost")
+        align(plan, &publication, Some(comment), &[], None).expect("no table is lost")
     };
     let created = comment("publication-created.txt", &format_comment(&plan.tables), 700);
     let altered = comment("publication-altered.txt", &changes(&plan, &created).comment, 701);

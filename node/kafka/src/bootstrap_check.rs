@@ -31,7 +31,7 @@ pub(crate) fn check_same_cluster(
         let (first, id) = ids.next()?;
         ids.find(|(_, other)| *other != id).map(|(broker, _)| (broker, first))
     });
-    let key = || format!("{}.brokers", settings.side().as_str());
+    let key = || settings.side().key("brokers");
     mismatch.map_or(Ok(()), |(broker, first)| Err(fault(key(), broker, first)))
 }
 

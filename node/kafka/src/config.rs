@@ -10,6 +10,7 @@ use tidewire_shared::{ByteSize, Fault, FaultKind};
 use crate::ffi::{Client, Kind};
 use crate::plain_producer::Idempotence;
 use crate::security::{self, Secrets};
+use crate::side::Side;
 use crate::source::SourceLimits;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
@@ -39,50 +40,6 @@ const RECONNECT_MS: u64 = 2_000;
 /// Lower bound for `receive.message.max.bytes`, the largest response that librdkafka accepts.
 const MIN_RESPONSE_BYTES: u64 = 100_000_000;
 
-/// Whether a cluster is the task's source or target. Determines error kinds and remedies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
-    /// The cluster that the task reads from.
-    Source,
-    /// The cluster that the task writes to.
-    Target,
-}
-
-impl Side {
-    /// Returns the task document key that configures this cluster.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Source => "source",
-            Self::Target => "target",
-        }
-    }
-
-    /// Returns the error kind for authentication failures.
-    pub(crate) fn login(self) -> FaultKind {
-        match self {
-            Self::Source => FaultKind::SourceLogin,
-            Self::Target => FaultKind::TargetLogin,
-        }
-    }
-
-    /// Returns the error kind for temporary unavailability.
-    pub(crate) fn busy(self) -> FaultKind {
-        match self {
-            Self::Source => FaultKind::SourceBusy,
-            Self::Target => FaultKind::TargetBusy,
-        }
-    }
-
-    /// Returns the error kind for conditions that an operator must fix.
-    pub(crate) fn state(self) -> FaultKind {
-        match self {
-            Self::Source => FaultKind::SourceState,
-            Self::Target => FaultKind::TargetState,
-        }
-    }
-}
-
 /// Validated connection and producer settings from which clients are created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -102,11 +59,16 @@ impl Settings {
     ///
     /// `Configuration`, naming the invalid property, broker or secret.
     pub fn new(target: &KafkaTarget, record_bytes: ByteSize) -> Result<Self, Fault> {
-        let side = Side::Target;
+        Self::for_writing(Side::Target, target, record_bytes)
+    }
+
+    pub(crate) fn for_writing(
+        side: Side,
+        target: &KafkaTarget,
+        record_bytes: ByteSize,
+    ) -> Result<Self, Fault> {
         validate_properties(&target.properties, KafkaTarget::ALLOWED_PROPERTIES, side)?;
         Ok(Self {
-            side,
-            brokers: broker_list(&target.brokers, side)?,
             compression: match target.compression {
                 // Fallback for topics whose codec could not be detected.
                 Compression::Keep => Compression::Lz4.as_str(),
@@ -114,7 +76,7 @@ impl Settings {
             },
             record_bytes: validate_record_bytes(record_bytes)?,
             properties: target.properties.clone(),
-            security: security::properties(&target.security, side)?,
+            ..Self::with_defaults(side, &target.brokers, &target.security)?
         })
     }
 
@@ -131,15 +93,11 @@ impl Settings {
         properties: &BTreeMap<String, String>,
         record_bytes: ByteSize,
     ) -> Result<Self, Fault> {
-        let side = Side::Source;
-        validate_properties(properties, KafkaSource::ALLOWED_PROPERTIES, side)?;
+        validate_properties(properties, KafkaSource::ALLOWED_PROPERTIES, Side::Source)?;
         Ok(Self {
-            side,
-            brokers: broker_list(brokers, side)?,
-            compression: "none",
             record_bytes: validate_record_bytes(record_bytes)?,
             properties: properties.clone(),
-            security: security::properties(security, side)?,
+            ..Self::with_defaults(Side::Source, brokers, security)?
         })
     }
 
@@ -149,7 +107,14 @@ impl Settings {
     ///
     /// `Configuration` if a broker address or a secret is invalid.
     pub fn for_inspection(brokers: &[String], security: &KafkaSecurity) -> Result<Self, Fault> {
-        let side = Side::Target;
+        Self::with_defaults(Side::Target, brokers, security)
+    }
+
+    fn with_defaults(
+        side: Side,
+        brokers: &[String],
+        security: &KafkaSecurity,
+    ) -> Result<Self, Fault> {
         Ok(Self {
             side,
             brokers: broker_list(brokers, side)?,
@@ -181,13 +146,6 @@ impl Settings {
     #[must_use]
     pub fn record_bytes(&self) -> u64 {
         self.record_bytes
-    }
-
-    /// Creates a client from properties derived from these settings. It connects in the background.
-    pub(crate) fn client(&self, kind: Kind, properties: &Properties) -> Result<Arc<Client>, Fault> {
-        Client::new(kind, properties).map(Arc::new).map_err(|error| {
-            error.fault_at(self.side, format!("{}.properties", self.side.as_str()))
-        })
     }
 
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
@@ -426,7 +384,7 @@ fn validate_properties(
     };
     Err(Fault::new(
         FaultKind::Configuration,
-        format!("{}.properties.{key}", side.as_str()),
+        side.key(&format!("properties.{key}")),
         "this property cannot be set by a task",
     )
     .remedy(format!("remove it; the allowed properties are {}", list.join(", "))))
@@ -451,7 +409,7 @@ fn broker_list(brokers: &[String], side: Side) -> Result<String, Fault> {
     if brokers.is_empty() || !brokers.iter().all(usable) {
         return Err(Fault::new(
             FaultKind::Configuration,
-            format!("{}.brokers", side.as_str()),
+            side.key("brokers"),
             "expected a list of host:port addresses",
         )
         .remedy("specify at least one broker as host:port"));

@@ -13,6 +13,7 @@ use crate::bootstrap_check;
 use crate::config::Settings;
 use crate::ffi::{DescribedTopic, Kind};
 use crate::producer::TransactionalProducer;
+use crate::side::Side;
 use crate::topics::Topics;
 
 /// Timeout for testing one broker.
@@ -30,7 +31,7 @@ const TOPICS_PER_REQUEST: usize = 500;
 pub fn settings(endpoint: &KafkaEndpoint) -> Result<Settings, Fault> {
     let mut target = KafkaTarget::default();
     endpoint.fill(&mut target);
-    Settings::new(&target, ByteSize(1 << 20))
+    Settings::for_writing(Side::Connection, &target, ByteSize(1 << 20))
 }
 
 /// Tests each bootstrap broker separately and concurrently. Returns the results in configured
@@ -86,15 +87,8 @@ fn host_test(broker: &str, endpoint: &KafkaEndpoint, result: Result<u64, Fault>)
         version: String::new(),
         encrypted: encrypts && result.is_ok(),
         took_ms: result.as_ref().copied().unwrap_or_default(),
-        fault: result.err().map(for_connection),
+        fault: result.err(),
     }
-}
-
-/// Removes the `target.` prefix from the remedy, because these keys are top-level in a connection
-/// document.
-fn for_connection(fault: Fault) -> Fault {
-    let remedy = fault.remedy.replace("target.", "");
-    fault.remedy(remedy)
 }
 
 /// Checks those permissions required by tasks that can be tested without writing data.
@@ -126,7 +120,7 @@ pub fn discover(endpoint: &KafkaEndpoint, timeout: Duration) -> Result<Discovery
     let settings = settings(endpoint)?;
     // Fail fast if the brokers are unreachable.
     let admin = Topics::new(&settings)?;
-    admin.count_brokers(BROKER_TIMEOUT).map_err(for_connection)?;
+    admin.count_brokers(BROKER_TIMEOUT)?;
     let (mut topics, truncated) = list(&admin, timeout)?;
     let client = settings.client(Kind::Producer, &settings.admin())?;
     for rows in topics.chunks_mut(TOPICS_PER_REQUEST) {

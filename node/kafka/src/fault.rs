@@ -3,7 +3,8 @@
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::Side;
+use crate::side::Side;
+use crate::text::{broker_of, is_certificate_alert, normalize_message, parse_connection_error};
 
 /// An error reported by librdkafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,49 +25,16 @@ impl KafkaError {
     /// instead of `object`.
     pub(crate) fn fault_at(&self, side: Side, object: impl Into<String>) -> Fault {
         let (kind, remedy) = match side {
-            Side::Target => (kind_of(self.code), remedy_of(self.code).to_owned()),
+            Side::Target | Side::Connection => (kind_of(self.code), remedy_of(self.code, side)),
             Side::Source => (source_kind_of(self.code), source_remedy_of(self.code)),
         };
-        let fault = match self.parse_connection_error() {
+        let fault = match parse_connection_error(self.code, &self.text) {
             Some((broker, detail)) => {
                 Fault::new(kind, format!("{} broker {broker}", side.as_str()), detail)
             }
             None => Fault::new(kind, object, normalize_message(&self.text)),
         };
         fault.remedy(remedy)
-    }
-
-    /// Parses the broker address and the cause from a librdkafka connection error such as
-    /// `TxnCoordinator: k1:9092: Connect to ipv4#10.0.0.1:9092 failed: Connection refused (after
-    /// 0ms in …)`.
-    fn parse_connection_error(&self) -> Option<(&str, String)> {
-        if !matches!(self.code, Code::BrokerTransportFailure | Code::Resolve) {
-            return None;
-        }
-        let text = self.text.lines().next()?;
-        let text = text.split_once(" (after ").map_or(text, |(text, _)| text);
-        let (mut name, mut detail) = text.split_once(": ")?;
-        if name.contains("Coordinator") {
-            (name, detail) = detail.split_once(": ")?;
-        }
-        let broker = broker_of(name);
-        let (_, port) = broker.rsplit_once(':')?;
-        port.parse::<u16>().ok()?;
-        let detail = match detail.split_once(" failed: ") {
-            Some((attempt, cause)) if attempt.starts_with("Connect to ") => cause,
-            _ => detail,
-        };
-        Some((broker, uncapitalised(detail)))
-    }
-}
-
-/// Lowercases the first letter, unless the first word is an identifier or acronym.
-fn uncapitalised(text: &str) -> String {
-    let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
-    let word = rest.split(' ').next().unwrap_or_default();
-    match word.chars().all(|c| c.is_ascii_lowercase()) {
-        true => first.to_ascii_lowercase() + rest,
-        false => text.to_owned(),
     }
 }
 
@@ -101,18 +69,17 @@ fn source_remedy_of(code: Code) -> String {
         }
         Code::OffsetOutOfRange | Code::AutoOffsetReset => {
             "increase the topic's retention (retention.ms, retention.bytes); to continue with a \
-             gap, run `tidewire task rewind NAME --to TOPIC/PARTITION=earliest --yes`, then \
-             resume"
+             gap, run `tidewire task rewind <task> --to TOPIC/PARTITION=earliest --yes`"
         }
         Code::LogTruncation => {
             "the source lost records that were already copied (unclean leader election or \
-             recreated topic); to continue from its current end, run `tidewire task rewind NAME \
-             --to TOPIC/PARTITION=latest --yes`, or specify an offset to copy from, then resume"
+             recreated topic); to continue from its current end, run `tidewire task rewind <task> \
+             --to TOPIC/PARTITION=latest --yes`, or specify an offset to copy from"
         }
         Code::BadMessage | Code::InvalidMessage => {
             "the batch was corrupted on the broker's disk or in transit: inspect it with \
-             kafka-dump-log --deep-iteration; to skip it, run `tidewire task rewind NAME --to \
-             TOPIC/PARTITION=OFFSET --yes`, then resume"
+             kafka-dump-log --deep-iteration; to skip it, run `tidewire task rewind <task> --to \
+             TOPIC/PARTITION=OFFSET --yes`"
         }
         Code::BadCompression | Code::NotImplemented => {
             "the batch uses a compression codec or format that this version does not support: \
@@ -122,7 +89,7 @@ fn source_remedy_of(code: Code) -> String {
         Code::UnsupportedFeature | Code::UnsupportedVersion => {
             "upgrade the source brokers, which are too old to support this request"
         }
-        code => return remedy_of(code).replace("target", "source"),
+        code => return remedy_of(code, Side::Source),
     };
     remedy.to_owned()
 }
@@ -162,19 +129,6 @@ pub(crate) fn with_tls_details(error: KafkaError, certificate: Option<&str>) -> 
         }
         _ => error,
     }
-}
-
-/// Returns whether an OpenSSL message reports a certificate-related TLS alert (RFC 8446 §6.2).
-fn is_certificate_alert(text: &str) -> bool {
-    ["certificate", "unknown ca", "access denied"]
-        .iter()
-        .any(|detail| text.contains("alert") && text.contains(detail))
-}
-
-/// Extracts `host:port` from a librdkafka message of the form `ssl://host:port/bootstrap: text`.
-fn broker_of(text: &str) -> &str {
-    let name = text.split_once("://").map_or(text, |(_, rest)| rest);
-    name.split('/').next().unwrap_or(name)
 }
 
 /// Returns the error kind for a code from the target cluster.
@@ -217,8 +171,10 @@ pub(crate) fn kind_of(code: Code) -> FaultKind {
     }
 }
 
-fn remedy_of(code: Code) -> &'static str {
-    match code {
+fn remedy_of(code: Code, side: Side) -> String {
+    let [brokers, security, properties] =
+        ["brokers", "security", "properties"].map(|key| side.key(key));
+    let remedy = match code {
         Code::TopicAuthorizationFailed => {
             "grant the task's user Describe, DescribeConfigs and Write on the topic"
         }
@@ -229,14 +185,14 @@ fn remedy_of(code: Code) -> &'static str {
             "grant the task's user the required ACL on the cluster resource"
         }
         Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism => {
-            "check the SASL user, password and mechanism of the target"
+            &format!("check the SASL user, password and mechanism in {security}")
         }
-        Code::SSL => {
-            "set target.security.ca to the CA that signed the broker certificates; use the host \
+        Code::SSL => &format!(
+            "set {security}.ca to the CA that signed the broker certificates; use the host \
              names in those certificates (or set skipHostnameVerification: true); if the brokers \
              require a client certificate, set cert and key to a matching PEM certificate and \
              unencrypted key"
-        }
+        ),
         Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownTopicId => {
             "create the topic"
         }
@@ -252,20 +208,20 @@ fn remedy_of(code: Code) -> &'static str {
             "a compacted topic rejects records without a key: set its cleanup.policy to delete, \
              or remove `truncate` and tables without a key from objects"
         }
-        Code::AllBrokersDown | Code::BrokerTransportFailure | Code::Resolve => {
-            "check that target.brokers are running and reachable from the node, and that \
-             target.security.protocol matches their listener"
-        }
+        Code::AllBrokersDown | Code::BrokerTransportFailure | Code::Resolve => &format!(
+            "check that {brokers} are running and reachable from the node, and that \
+             {security}.protocol matches their listener"
+        ),
         Code::InvalidTransactionTimeout => {
             "raise transaction.max.timeout.ms on the brokers to at least 30000"
         }
         Code::PolicyViolation => {
             "create the topic manually with settings that the brokers' policy allows"
         }
-        Code::InvalidArgument | Code::InvalidConfig => {
-            "correct the reported value in target.properties; if it is a topic setting, add it \
+        Code::InvalidArgument | Code::InvalidConfig => &format!(
+            "correct the reported value in {properties}; if it is a topic setting, add it \
              to syncConfigs.exclude"
-        }
+        ),
         Code::UnsupportedFeature | Code::UnsupportedVersion => {
             "exactly_once requires Kafka 2.5 or later"
         }
@@ -278,15 +234,8 @@ fn remedy_of(code: Code) -> &'static str {
              min.insync.replicas replicas in sync"
         }
         _ => "",
-    }
-}
-
-/// Returns the first line of a librdkafka message without its final period and elapsed time, so
-/// that repeated errors have identical text.
-fn normalize_message(text: &str) -> String {
-    let text = text.lines().next().unwrap_or_default();
-    let text = text.split_once(" (after ").map_or(text, |(text, _)| text);
-    text.trim().trim_end_matches('.').to_owned()
+    };
+    remedy.to_owned()
 }
 
 #[cfg(test)]

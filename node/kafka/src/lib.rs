@@ -28,17 +28,19 @@ pub mod positions;
 pub mod precheck;
 pub mod producer;
 pub mod record;
-mod release;
 mod security;
+mod side;
 pub mod source;
+mod text;
 pub mod topic_identity;
 pub mod topics;
 
-pub use config::{Isolation, Settings, Side};
+pub use config::{Isolation, Settings};
 pub use plain_producer::{Idempotence, PlainProducer};
 pub use positions::{PositionRead, Positions};
 pub use producer::{EndReport, Sent, TopicHandle, TransactionalProducer};
 pub use record::{HeaderList, Headers, Record, Timestamp};
+pub use side::Side;
 pub use source::{
     BusyPartitionPolicy, Consumer, Fetched, Item, SourceLimits, SourcePartition, SourceRecord,
     Unreachable,

@@ -13,12 +13,13 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::{BATCH_BYTES, Settings, Side};
+use crate::config::{BATCH_BYTES, Settings};
 use crate::destination::Destination;
 use crate::drain::UnflushedRecords;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
 use crate::ffi::{CallError, Client, Kind};
 use crate::record::{Headers, Record};
+use crate::side::Side;
 
 /// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
 /// negligible cost per record.

@@ -8,7 +8,7 @@ use tidewire_secret::resolve;
 use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
 use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
 
-use crate::config::Side;
+use crate::side::Side;
 
 /// librdkafka properties whose values are redacted in output.
 pub(crate) type Secrets = Vec<(&'static str, Secret)>;
@@ -33,7 +33,7 @@ pub(crate) fn properties(security: &KafkaSecurity, side: Side) -> Result<Secrets
     if matches!(security.protocol, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) {
         let Some(sasl) = &security.sasl else {
             let message = format!("protocol {protocol} requires SASL credentials");
-            let object = format!("{}.security", side.as_str());
+            let object = side.key("security");
             return Err(Fault::new(FaultKind::Configuration, object, message)
                 .remedy("add mechanism, user and password"));
         };
@@ -109,7 +109,7 @@ fn incomplete_secret(side: Side, field: &str, message: impl std::fmt::Display) -
 }
 
 fn invalid_setting(side: Side, field: &str, message: impl std::fmt::Display) -> Fault {
-    let object = format!("{}.security.{field}", side.as_str());
+    let object = side.key(&format!("security.{field}"));
     Fault::new(FaultKind::Configuration, object, message)
         .remedy("provide matching PEM files and a single-line password")
 }

@@ -2,6 +2,9 @@
 //!
 //! Only the SQLSTATE and primary message are kept, because DETAIL and CONTEXT contain row values.
 //! The message is also dropped for classes 22 (data) and 23 (constraints).
+//!
+//! This is the only module that matches on the text of PostgreSQL, poolers or `tokio-postgres`. It
+//! does so where one SQLSTATE has several causes. Other text falls back to the SQLSTATE's remedy.
 
 use std::io;
 
@@ -120,12 +123,12 @@ fn classify(code: &str) -> (FaultKind, &'static str) {
         "58P01" => (
             FaultKind::SourceBusy,
             "restore the file from the archive; if that is impossible, skip the lost changes: \
-             `tidewire task rewind NAME --to now --yes`, then resume",
+             `tidewire task rewind <task> --to now --yes`",
         ),
         "42704" | "42P01" | "42710" | "55000" => (
             FaultKind::SourceState,
             "fix the reported problem; if the WAL cannot be decoded without a dropped object, \
-             skip the affected changes: `tidewire task rewind NAME --to now --yes`, then resume",
+             skip the affected changes: `tidewire task rewind <task> --to now --yes`",
         ),
         "55006" | "55P03" | "57014" | "58030" => (FaultKind::SourceBusy, ""),
         _ => match code.get(..2) {

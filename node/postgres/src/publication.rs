@@ -2,7 +2,7 @@
 
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
-    self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable, RENAMED_REMEDY,
+    self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
 use tidewire_node_core::cdc::rewind::rewind_remedy;
 use tidewire_shared::spec::TableName;
@@ -352,8 +352,7 @@ pub fn compare(
 fn renamed(expected: &PublishedTable, current: &PublicationFacts) -> Result<(), Fault> {
     let now = current.tables.iter().find(|table| table.oid == expected.oid);
     let Some(now) = now.filter(|table| table.name != expected.name) else { return Ok(()) };
-    let message = format!("table {} was renamed to {}", expected.name, now.name);
-    Err(Fault::new(FaultKind::SourceState, object(&current.name), message).remedy(RENAMED_REMEDY))
+    Err(publish::renamed(&current.name, &expected.name, &now.name))
 }
 
 fn compare_table(expected: &PublishedTable, current: &PublicationFacts) -> Result<(), Fault> {

@@ -30,12 +30,11 @@ use tidewire_shared::{
 use change::Change;
 use current::CurrentPublication;
 use deferred::{DeferredTables, deferrable};
-use safety::{find_unsafe_tables, with_resume_remedy};
+use safety::find_unsafe_tables;
 
 /// The tables and publications that a shard replicates.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceObjects {
-    task: TaskName,
     rules: Vec<ObjectRule>,
     database: String,
     managed: bool,
@@ -84,7 +83,6 @@ impl SourceObjects {
         let name = source.publication.name(&shard.slot_name());
         let inserts = shard.inserts_publication_name();
         Self {
-            task: spec.name.clone(),
             rules: spec.objects.clone(),
             database: source.database.clone(),
             managed: source.publication == Managed::Managed,
@@ -394,11 +392,11 @@ impl SourceObjects {
         // A table that is still filtered needs a different remedy than one that has been restored.
         for expected in self.expected() {
             let tables = expected.actual.map_or(&[][..], |observed| &observed.tables);
-            if expected.plan.narrowed_in(tables).is_some_and(|it| gap.contains(&it.to_string())) {
+            if expected.plan.narrowed_in(tables).is_some_and(|it| rows.affects(it)) {
                 expected.verify(Some(self.start_lsn()))?;
             }
         }
-        let fault = rows.fault(&gap, (self.start_lsn(), server.flush_lsn), self.task.as_str());
+        let fault = rows.fault(&gap, (self.start_lsn(), server.flush_lsn));
         let named = self.publications.iter().find(|it| it.name == rows.publication);
         Err(self.with_ongoing_omissions(fault, named.and_then(|it| it.observed.as_ref())))
     }
@@ -423,12 +421,12 @@ impl SourceObjects {
             return Ok(());
         }
         self.omit_unused_publication();
+        let position = self.stored.as_ref().map(|stored| stored.lsn);
         let (mut changes, mut faults, mut to_defer) = (Vec::new(), Vec::new(), Vec::new());
         for Publication { name, plan, observed: seen, .. } in &self.publications {
             let current = CurrentPublication::read(sql, seen.as_ref(), plan).await?;
             let align = |plan: &PublicationPlan| {
-                let alignment = current.as_ref().map(|current| current.align(plan));
-                alignment.transpose().map_err(|lost| self.with_restore_remedy(lost))
+                current.as_ref().map(|current| current.align(plan, position)).transpose()
             };
             let mut change = Change::new(name, plan, align(plan)?);
             if plan.publish.update {
@@ -445,7 +443,7 @@ impl SourceObjects {
                 if let Some((_, fault)) =
                     new.iter().find(|(table, _)| self.publishes(table) && !inherited(table))
                 {
-                    return Err(with_resume_remedy(fault));
+                    return Err(fault.clone());
                 }
                 to_defer.extend(deferrable(change.added(), new.iter().copied()));
                 if !new.is_empty() {
@@ -453,7 +451,7 @@ impl SourceObjects {
                     rest.tables.retain(|table| !new.iter().any(|(name, _)| *name == table.name));
                     change = Change::new(name, &rest, align(&rest)?);
                 }
-                faults.extend(unsafe_tables.iter().map(|(_, fault)| with_resume_remedy(fault)));
+                faults.extend(unsafe_tables.iter().map(|(_, fault)| fault.clone()));
             }
             if !change.alignment.as_ref().is_some_and(PublicationDiff::is_empty) {
                 changes.push(change);
@@ -481,19 +479,6 @@ impl SourceObjects {
         }
     }
 
-    /// Changes the remedy for an externally removed table to a rewind to the stored position, so
-    /// that the other tables lose no changes.
-    fn with_restore_remedy(&self, lost: Fault) -> Fault {
-        let Some(stored) = &self.stored else { return lost };
-        if !lost.remedy.contains(&rewind_remedy(WalRewindTarget::Now)) {
-            return lost;
-        }
-        let commands = rewind_remedy(WalRewindTarget::Lsn(stored.lsn));
-        lost.remedy(format!(
-            "to restore it to the publication and continue without the lost changes: {commands}"
-        ))
-    }
-
     /// Returns whether a publication contained the table when it was last read.
     fn publishes(&self, table: &TableName) -> bool {
         let observed =
@@ -507,7 +492,7 @@ impl SourceObjects {
         for change in changes.iter().filter(|change| change.plan.publish.update) {
             let unsafe_tables = find_unsafe_tables(sql, change.added(), &self.tables).await?;
             if let Some((_, fault)) = unsafe_tables.first() {
-                return Err(with_resume_remedy(fault));
+                return Err(fault.clone());
             }
         }
         self.apply(sql, changes).await

@@ -23,5 +23,13 @@ pub use synchronous_standby::synchronous_standby_warning;
 pub use tables::{match_root_identity_sql, replica_identity_remedy};
 pub use target::{TargetInput, check_target};
 
+/// Appends the step that follows a rewind. Either a new start or a failed task may have led here.
+fn then_restart(rewind: &str) -> String {
+    format!(
+        "{rewind}, then `tidewire task resume <task>` (or `tidewire task start <task>` if the \
+         precheck failed)"
+    )
+}
+
 #[cfg(test)]
 mod tests;

@@ -85,15 +85,23 @@ impl Comparison<'_> {
         }
         let altered = (before.xmin != now.xmin && !self.is_own_xid(now.xmin))
             .then(|| format!("was altered, if only for a moment, by transaction {}", now.xmin));
-        let clauses: Vec<_> = altered.into_iter().chain(self.row_clauses()).collect();
+        let rows = self.row_changes().into_iter().filter_map(clause);
+        let clauses: Vec<_> = altered.into_iter().chain(rows).collect();
         (!clauses.is_empty()).then(|| clauses.join("; "))
+    }
+
+    /// Whether the gap includes a change to the entry of `table`.
+    #[must_use]
+    pub fn affects(&self, table: &TableName) -> bool {
+        let table = table.to_string();
+        self.row_changes().iter().flat_map(|(.., rows)| rows).any(|(name, _)| *name == table)
     }
 
     fn is_own_xid(&self, xmin: u32) -> bool {
         self.now.own_xids.contains(&xmin)
     }
 
-    fn row_clauses(&self) -> Vec<String> {
+    fn row_changes(&self) -> Vec<RowChange<'_>> {
         let (before, now) = (self.before, &self.now.mark);
         let table = |oid: &u32| self.now.tables.get(oid).map(|table| table.name.as_str());
         let schema = |oid: &u32| self.now.schemas.get(oid).map(String::as_str);
@@ -101,38 +109,34 @@ impl Comparison<'_> {
         let schemas = Rows { before: &before.schemas, now: &now.schemas };
         let foreign = |row: &CatalogRow| !self.is_own_xid(row.xmin);
         let readded = "taken out and put back";
-        let mut clauses = Vec::new();
-        clauses.extend(clause("table", readded, tables.replaced(&foreign, &table)));
-        clauses.extend(clause("schema", readded, schemas.replaced(&foreign, &schema)));
         let memberships = Rows { before: &before.places, now: &now.places };
-        clauses.extend(clause(
-            "table",
-            "out of its schema",
-            memberships.replaced(&foreign, &table),
-        ));
         let is_named = |oid: &u32| self.now.tables.get(oid).filter(|table| table.named);
         let named = |oid: &u32| is_named(oid).map(|table| table.name.as_str());
         let exists = |oid: &u32| self.now.tables.contains_key(oid);
-        let dropped = tables.recreated(&foreign, &named, &exists);
-        clauses.extend(clause("table", "dropped and made again", dropped));
+        let mut changes = vec![
+            ("table", readded, tables.replaced(&foreign, &table)),
+            ("schema", readded, schemas.replaced(&foreign, &schema)),
+            ("table", "out of its schema", memberships.replaced(&foreign, &table)),
+            ("table", "dropped and made again", tables.recreated(&foreign, &named, &exists)),
+        ];
         // The entry that now covers a table may have been added after the old entry was removed.
         if let Some(newest) =
             newest(tables.added_xids(&foreign).chain(schemas.added_xids(&foreign)))
         {
             let by = |removed: Vec<_>| removed.into_iter().map(|name| (name, newest)).collect();
             let swapped = "taken out while another entry came in";
-            clauses.extend(clause("table", swapped, by(tables.removed(&table))));
-            clauses.extend(clause("schema", swapped, by(schemas.removed(&schema))));
+            changes.push(("table", swapped, by(tables.removed(&table))));
+            changes.push(("schema", swapped, by(schemas.removed(&schema))));
         }
-        clauses
+        changes
     }
 
     /// Builds the error for a gap between two LSNs.
     #[must_use]
-    pub fn fault(&self, gap: &str, (from, to): (Lsn, Lsn), task: &str) -> Fault {
+    pub fn fault(&self, gap: &str, (from, to): (Lsn, Lsn)) -> Fault {
         Fault::new(FaultKind::SourceState, object(self.publication), gap).remedy(format!(
             "changes that were not published between {from} and {to} are missing from the \
-             target; backfill them, then continue after the gap: tidewire task resume {task}"
+             target; backfill them, because resuming accepts the gap"
         ))
     }
 
@@ -159,6 +163,9 @@ struct Rows<'a> {
 /// Returns the name for an OID if the object is relevant to the task.
 type NameOf<'n, 'a> = &'n dyn Fn(&u32) -> Option<&'a str>;
 type IsForeign<'n> = &'n dyn Fn(&CatalogRow) -> bool;
+
+/// The kind of object, what happened, and the name and transaction of each affected object.
+type RowChange<'a> = (&'static str, &'static str, Vec<(&'a str, u32)>);
 
 impl<'a> Rows<'a> {
     /// Returns objects whose catalog row was replaced.
@@ -207,25 +214,18 @@ fn newest(transactions: impl Iterator<Item = u32>) -> Option<u32> {
 
 /// Formats a clause such as `tables a, b and 3 more were taken out and put back, last by
 /// transaction 751`.
-fn clause(noun: &str, event: &str, rows: Vec<(&str, u32)>) -> Option<String> {
+fn clause((noun, event, rows): RowChange<'_>) -> Option<String> {
     let newest = newest(rows.iter().map(|(_, xmin)| *xmin))?;
     if let [(name, _)] = rows.as_slice() {
         return Some(format!("{noun} {name} was {event} by transaction {newest}"));
     }
     let names: Vec<_> = rows.iter().take(MAX_NAMED_TABLES).map(|(name, _)| *name).collect();
-    let mut text = format!("{} {}", plural(noun), names.join(", "));
-    if let more @ 1.. = rows.len().saturating_sub(MAX_NAMED_TABLES) {
-        // Writing to a `String` cannot fail.
-        let _written = write!(text, " and {more} more");
-    }
-    Some(format!("{text} were {event}, last by transaction {newest}"))
-}
-
-fn plural(noun: &str) -> String {
-    match noun.strip_suffix('y') {
-        Some(stem) => format!("{stem}ies"),
-        None => format!("{noun}s"),
-    }
+    let more = match rows.len() - names.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let names = names.join(", ");
+    Some(format!("{noun}s {names}{more} were {event}, last by transaction {newest}"))
 }
 
 #[cfg(test)]

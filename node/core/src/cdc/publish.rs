@@ -14,7 +14,7 @@ pub use repair::repair;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Fault, FaultKind, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
 
 use super::facts::{PublicationFacts, TableFacts};
 use super::filter::{Condition, FilterColumn};
@@ -391,15 +391,9 @@ pub fn align(
     actual: &PublicationFacts,
     comment: Option<&PublicationComment>,
     dropped: &[u32],
+    position: Option<Lsn>,
 ) -> Result<PublicationDiff, Fault> {
-    let object = || format!("publication {}", actual.name);
-    let lost = |name: &TableName| {
-        let text = format!("no longer publishes {name}: the table's unpublished changes are lost");
-        Fault::new(FaultKind::SourceState, object(), text).remedy(format!(
-            "to continue without those changes, run {}",
-            rewind_remedy(WalRewindTarget::Now)
-        ))
-    };
+    let lost = |table| unpublished(&actual.name, table, position);
     let recorded = comment.map(|it| it.text.as_str()).filter(|text| text.starts_with(HEADING));
     let lines = parse_comment(recorded);
     let mut result = PublicationDiff {
@@ -422,7 +416,7 @@ pub fn align(
         if let (false, Some((oid, ..))) = (published, before)
             && let Some(now) = actual.tables.iter().find(|published| published.oid == *oid)
         {
-            return Err(renamed(object(), &table.name, &now.name));
+            return Err(renamed(&actual.name, &table.name, &now.name));
         }
         if !published && table.oid == 0 && before.is_some_and(|(oid, ..)| dropped.contains(oid)) {
             continue;
@@ -463,15 +457,27 @@ fn parse_comment(recorded: Option<&str>) -> Vec<(u32, u32, &str)> {
     recorded.unwrap_or_default().lines().skip(1).filter_map(parse_line).collect()
 }
 
-/// Builds the error for a table that is still published but was renamed.
-fn renamed(publication: String, was: &TableName, now: &TableName) -> Fault {
+/// Returns the error for a table that was removed from a managed publication. The remedy rewinds to
+/// the task's `position`, which keeps the pending changes of its other tables.
+pub(crate) fn unpublished(publication: &str, table: &TableName, position: Option<Lsn>) -> Fault {
+    let text = format!("no longer publishes {table}: the table's unpublished changes are lost");
+    let rewind = rewind_remedy(position.map_or(WalRewindTarget::Now, WalRewindTarget::Lsn));
+    Fault::new(FaultKind::SourceState, format!("publication {publication}"), text).remedy(format!(
+        "to add the table back and continue without its lost changes, run {rewind}"
+    ))
+}
+
+/// Returns the error for a published table that was renamed.
+#[must_use]
+pub fn renamed(publication: &str, was: &TableName, now: &TableName) -> Fault {
     let text = format!("table {was} was renamed to {now}");
-    Fault::new(FaultKind::SourceState, publication, text).remedy(RENAMED_REMEDY)
+    Fault::new(FaultKind::SourceState, format!("publication {publication}"), text)
+        .remedy(RENAMED_REMEDY)
 }
 
 /// The remedy for a renamed table.
-pub const RENAMED_REMEDY: &str = "if a pattern matches the new name, resume the task; otherwise rename it back or put the new \
-     name in the task's objects, then resume; nothing is lost from the renamed table. If another \
+const RENAMED_REMEDY: &str = "if a pattern matches the new name, nothing needs to change; otherwise rename it back or put the new \
+     name in the task's objects; nothing is lost from the renamed table. If another \
      table now has the old name, only its changes after the resume are delivered, so copy its \
      earlier rows separately";
 

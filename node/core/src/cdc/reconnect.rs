@@ -25,6 +25,8 @@ use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, Tim
 use super::precheck::{identifier, qualified};
 use super::publish::{PublicationPlan, PublishTable};
 use super::rewind::rewind_remedy;
+use crate::cdc::publish::unpublished;
+use crate::cdc::rewind::skip_remedy;
 use crate::delivery::takeover::{SourcePosition, Verdict};
 
 /// The expected and actual state of a publication.
@@ -169,10 +171,8 @@ impl ResumeCheck<'_> {
             let object = format!("publication {name}");
             let text = "was dropped and created again since the task last ran: changes made in between \
                  cannot be decoded";
-            return Err(Fault::new(FaultKind::SourceState, object, text).remedy(format!(
-                "to continue without those changes, run {}",
-                rewind_remedy(WalRewindTarget::Now)
-            )));
+            return Err(Fault::new(FaultKind::SourceState, object, text)
+                .remedy(skip_remedy(WalRewindTarget::Now)));
         }
         if self.position.inside.is_some() && !before.same_decoding(self.fingerprint) {
             return Err(history(
@@ -222,10 +222,7 @@ impl ExpectedPublication<'_> {
     /// # Errors
     /// [`FaultKind::SourceState`] if it publishes less than planned, or was dropped or recreated.
     pub fn verify(&self, position: Option<Lsn>) -> Result<(), Fault> {
-        let skip_remedy = format!(
-            "to continue without those changes, run {}",
-            rewind_remedy(WalRewindTarget::Now)
-        );
+        let skip_remedy = skip_remedy(WalRewindTarget::Now);
         let Some(actual) = self.actual else {
             let text =
                 "does not exist any more: changes made since it was dropped cannot be decoded";
@@ -254,13 +251,7 @@ impl ExpectedPublication<'_> {
                          task's objects";
                     return self.stop(&text, remedy);
                 }
-                None if self.managed => {
-                    let name = &table.name;
-                    let text = format!(
-                        "no longer publishes {name}: the table's unpublished changes are lost"
-                    );
-                    return self.stop(&text, &self.readd_remedy(name, position));
-                }
+                None if self.managed => return Err(unpublished(self.name, &table.name, position)),
                 // A user-managed publication has no Tidewire comment from which to determine the
                 // cause.
                 None => {
@@ -272,7 +263,7 @@ impl ExpectedPublication<'_> {
                     let remedy = "if the table was renamed, rename it back or put the new name in the \
                          task's objects, and nothing is lost; if it was removed from the \
                          publication, its changes since then are lost: add it back, backfill the \
-                         target, then resume the task";
+                         target";
                     return self.stop(&text, remedy);
                 }
                 Some(published) if self.managed && is_narrower(table, published) => {
@@ -287,23 +278,6 @@ impl ExpectedPublication<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Returns the remedy for a removed table. Rewinding to `position` loses no changes of other
-    /// tables.
-    fn readd_remedy(&self, table: &TableName, position: Option<Lsn>) -> String {
-        let target = position.map_or(WalRewindTarget::Now, WalRewindTarget::Lsn);
-        let command = rewind_remedy(target);
-        if self.managed {
-            return format!(
-                "to add the table back and continue without its lost changes, run {command}"
-            );
-        }
-        let (name, table) = (identifier(self.name), qualified(table));
-        format!(
-            "ALTER PUBLICATION {name} ADD TABLE ONLY {table}; then, to continue without its lost \
-             changes, run {command}"
-        )
     }
 
     fn stop(&self, text: &str, remedy: &str) -> Result<(), Fault> {

@@ -14,14 +14,15 @@ use super::publication_mark::{Comparison, PublicationSnapshot};
 use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
 use crate::delivery::takeover::PositionEntry;
 
-/// Returns the commands that continue a task at `target`, for use in error and precheck remedies. A
-/// failed or paused task is resumed; a task whose precheck failed must be started.
+/// Returns the command that rewinds a task to `target`.
 #[must_use]
 pub fn rewind_remedy(target: WalRewindTarget) -> String {
-    format!(
-        "`tidewire task rewind NAME --to {target} --yes`, then `tidewire task resume NAME` (or \
-         `tidewire task start NAME` if the precheck failed)"
-    )
+    format!("`tidewire task rewind <task> --to {target} --yes`")
+}
+
+/// Returns the remedy for changes that can no longer be decoded.
+pub(crate) fn skip_remedy(target: WalRewindTarget) -> String {
+    format!("to continue without those changes, run {}", rewind_remedy(target))
 }
 
 /// Checks that a shard can be rewound and returns its latest position record.

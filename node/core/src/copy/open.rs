@@ -123,8 +123,8 @@ pub fn check_same_cluster(
         )
         .remedy(
             "point the task at the original cluster; or, to append from the new cluster to the \
-             existing target topics, run `tidewire task rewind NAME --to earliest --yes` (or \
-             choose another position for all topics), then resume",
+             existing target topics, run `tidewire task rewind <task> --to earliest --yes` (or \
+             choose another position for all topics)",
         )),
         _ => Ok(()),
     }
@@ -159,8 +159,8 @@ fn check_same_target(layout: &Layout, name: &str, recorded: &TopicPosition) -> R
         ),
     )
     .remedy(format!(
-        "to copy the whole topic to {current}, run `tidewire task rewind NAME --to {name}=earliest \
-         --yes`, then resume; to continue in {before}, restore that target name with `tidewire \
+        "to copy the whole topic to {current}, run `tidewire task rewind <task> --to {name}=earliest \
+         --yes`; to continue in {before}, restore that target name with `tidewire \
          task apply -f FILE`"
     )))
 }
@@ -256,7 +256,7 @@ pub fn check_same_topic(
         let object = format!("source topic {name}");
         return Err(Fault::new(FaultKind::SourceHistory, object, "was deleted").remedy(
             "any records that were not copied are lost; to continue with the other topics, \
-             exclude this one with `tidewire task apply -f FILE`, then resume",
+             exclude this one with `tidewire task apply -f FILE`",
         ));
     };
     if !topic_ids_differ(recorded, current) {
@@ -278,8 +278,7 @@ pub(super) fn topic_ids_differ(recorded: (i64, i64), current: (i64, i64)) -> boo
 fn recreated_remedy(name: &str) -> String {
     format!(
         "any records that were not copied from the old topic are lost; to append the new topic \
-         to the same target topic, run `tidewire task rewind NAME --to {name}=earliest --yes`, \
-         then resume",
+         to the same target topic, run `tidewire task rewind <task> --to {name}=earliest --yes`",
     )
 }
 
@@ -293,9 +292,8 @@ fn check_no_gap(
         let object = format!("source topic {topic}, partition {partition}");
         Err(Fault::new(FaultKind::SourceHistory, object, message).remedy(remedy))
     };
-    let rewind = |to: &str| {
-        format!("`tidewire task rewind NAME --to {topic}/{partition}={to} --yes`, then resume")
-    };
+    let rewind =
+        |to: &str| format!("`tidewire task rewind <task> --to {topic}/{partition}={to} --yes`");
     let PartitionFacts { low, high, .. } = facts;
     if next < low {
         let lost = low - 1;

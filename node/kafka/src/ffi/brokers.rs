@@ -13,9 +13,9 @@ use std::thread::{self, ThreadId};
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 
-use super::client::callback_state;
-use super::sys;
+use super::callbacks::callback_state;
 use super::text_of;
+use super::{lock, sys};
 
 /// The running broker threads of one client.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl BrokerThreads {
     }
 
     fn threads(&self) -> MutexGuard<'_, HashSet<ThreadId>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.threads)
     }
 
     /// Registers the calling thread. Ignores librdkafka's internal threads, which have no broker

@@ -3,8 +3,8 @@
 use std::ffi::{c_char, c_int, c_void};
 use std::sync::PoisonError;
 
-use super::client::callback_state;
-use super::sys;
+use super::callbacks::callback_state;
+use super::{lock, sys};
 
 /// Describes an OpenSSL verification error code (`x509_vfy.h`).
 fn failure_reason(code: c_int) -> &'static str {
@@ -41,6 +41,6 @@ pub(super) unsafe extern "C" fn on_certificate(
     }
     // SAFETY: `opaque` is the address given at installation.
     let state = unsafe { callback_state(opaque) };
-    *state.certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure_reason(code));
+    *lock(&state.certificate) = Some(failure_reason(code));
     0
 }

@@ -5,9 +5,10 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::client::{Client, Topic};
+use super::client::Client;
 use super::message::Message;
 use super::partitions::Partitions;
+use super::topic::Topic;
 use super::{c_string, code_error, millis, sys};
 use crate::fault::KafkaError;
 

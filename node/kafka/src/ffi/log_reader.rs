@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 
-use super::client::{Client, Topic};
+use super::client::Client;
+use super::topic::Topic;
 use super::{code_error, millis, sys};
 use crate::fault::KafkaError;
 

@@ -6,8 +6,10 @@
 
 mod acls;
 mod brokers;
+mod callbacks;
 mod certificate;
 mod client;
+mod conf;
 mod configs;
 mod consumer;
 mod describe;
@@ -20,9 +22,11 @@ mod partitions;
 mod request;
 mod request_tracker;
 mod sys;
+mod topic;
 mod transaction;
 
-pub(crate) use client::{Client, Kind, Topic, TopicOptions};
+pub(crate) use client::Client;
+pub(crate) use conf::Kind;
 pub(crate) use configs::Altered;
 pub use configs::{Changes, Config};
 pub(crate) use consumer::ConsumerQueue;
@@ -33,10 +37,12 @@ pub use message::HeaderList;
 pub(crate) use message::Message;
 pub(crate) use metadata::{MetadataScope, TopicMetadata};
 pub(crate) use partitions::Partitions;
+pub(crate) use topic::{Topic, TopicOptions};
 pub(crate) use transaction::CallError;
 
 use std::ffi::{CStr, CString, c_char};
 use std::slice;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -86,4 +92,9 @@ unsafe fn text_of(text: *const c_char) -> String {
     }
     // SAFETY: `text` is non-null, and the caller guarantees that it is valid.
     unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
+}
+
+/// Locks a mutex even if it is poisoned, because a callback must not unwind into C.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

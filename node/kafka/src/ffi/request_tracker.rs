@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 
-use super::client::callback_state;
-use super::sys;
+use super::callbacks::callback_state;
+use super::{lock, sys};
 
 /// Kafka protocol API keys.
 pub(super) const METADATA: i16 = 3;
@@ -63,7 +63,7 @@ impl RequestTracker {
     }
 
     fn brokers(&self) -> MutexGuard<'_, HashMap<ThreadId, Broker>> {
-        self.brokers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.brokers)
     }
 
     pub(super) fn sent(&self, api_key: i16) {

@@ -10,8 +10,10 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use rdkafka_sys::rd_kafka_vtype_t as Vtype;
 
-use super::client::{Client, Topic, callback_state};
-use super::{millis, sys, text_of};
+use super::callbacks::callback_state;
+use super::client::Client;
+use super::topic::Topic;
+use super::{lock, millis, sys, text_of};
 use crate::fault::KafkaError;
 use crate::record::{self, Record};
 
@@ -103,7 +105,7 @@ impl Client {
 
     /// Returns the client's first failed delivery, which is never cleared.
     pub(crate) fn failed_delivery(&self) -> Option<FailedDelivery> {
-        self.state.failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.state.failed).clone()
     }
 }
 
@@ -272,7 +274,7 @@ pub(super) unsafe extern "C" fn on_delivery(
         state.marked_offset.store(message.offset, Ordering::Release);
         return;
     }
-    let mut failed = state.failed.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failed = lock(&state.failed);
     let size = message.len.saturating_add(message.key_len);
     let error = super::code_error(code);
     if failed.as_ref().is_none_or(|first| first.is_superseded_by(&error, size)) {

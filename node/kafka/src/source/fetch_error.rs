@@ -6,9 +6,10 @@ use std::time::Duration;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::Fault;
 
-use crate::config::Side;
 use crate::fault::{KafkaError, is_unknown};
 use crate::ffi::{Client, Described};
+use crate::side::Side;
+use crate::text::is_truncation;
 use crate::topics::retry_if_stale;
 
 /// Timeout for each diagnostic request.
@@ -40,7 +41,7 @@ pub(super) fn diagnose(
 fn offset_error(offset: i64, watermarks: Option<(i64, i64)>, error: &KafkaError) -> KafkaError {
     let describe_range =
         |(low, end): (i64, i64)| format!("the partition holds offsets {low} to {end}");
-    if error.code == Code::LogTruncation || error.text.contains("truncation") {
+    if error.code == Code::LogTruncation || is_truncation(&error.text) {
         let text = match watermarks {
             Some(watermarks) => {
                 format!(

@@ -12,9 +12,10 @@ use super::leaders::{Leaders, remaining};
 use super::load::Load;
 use super::slots::{PartitionRef, Slots};
 use super::{SourceLimits, SourcePartition, Unreachable, fetch_error, object};
-use crate::config::{Settings, Side};
+use crate::config::Settings;
 use crate::fault::KafkaError;
 use crate::ffi::{ConsumerQueue, Kind, Message, Partitions};
+use crate::side::Side;
 
 /// Response delay, in addition to the fetch wait, after which a broker counts as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

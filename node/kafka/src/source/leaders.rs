@@ -7,9 +7,9 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::Fault;
 
 use super::{SourcePartition, object, slots};
-use crate::config::Side;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{Client, MetadataScope};
+use crate::side::Side;
 
 /// Time allowed for a newly listed topic's metadata to reach the queried broker.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);

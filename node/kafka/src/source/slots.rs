@@ -8,8 +8,8 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{SourcePartition, object};
-use crate::config::Side;
 use crate::ffi::{Client, Message, Topic, TopicMetadata, TopicOptions};
+use crate::side::Side;
 
 /// The partitions of a consumer.
 #[derive(Debug, Default)]

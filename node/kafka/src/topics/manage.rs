@@ -115,15 +115,17 @@ impl Topics {
         let plans: Vec<TopicPlan<'_>> = topics.iter().map(NewTopic::plan).collect();
         let outcomes = in_chunks(&plans, timeout, |plans, remaining| {
             let result = self.create_with_fallbacks(plans, mode, remaining);
-            result.map_err(|error| self.admin_error(CREATE, &error, ""))
+            result.map_err(|error| self.admin_error(CREATE, &error, None))
         })?;
         let results = outcomes.into_iter().map(|(name, outcome)| {
             let created = match outcome {
                 Ok(()) => Ok(true),
                 Err(error) if error.code == Code::TopicAlreadyExists => Ok(false),
-                Err(error) => {
-                    Err(self.admin_error(CREATE.for_change(mode), &error, &format!("topic {name}")))
-                }
+                Err(error) => Err(self.admin_error(
+                    CREATE.for_change(mode),
+                    &error,
+                    Some(format!("topic {name}")),
+                )),
             };
             (name, created)
         });
@@ -210,7 +212,7 @@ impl Topics {
         let outcomes = in_chunks(totals, timeout, |totals, remaining| {
             self.client
                 .create_partitions(totals, mode, remaining)
-                .map_err(|error| self.admin_error(PARTITIONS, &error, ""))
+                .map_err(|error| self.admin_error(PARTITIONS, &error, None))
         })?;
         Ok(self.to_outcomes(PARTITIONS.for_change(mode), outcomes))
     }
@@ -255,7 +257,7 @@ impl Topics {
                 Err(error) if error.code == Code::UnsupportedFeature => {
                     self.rewrite(changes, remaining)
                 }
-                result => result.map_err(|error| self.admin_error(CONFIGS, &error, "")),
+                result => result.map_err(|error| self.admin_error(CONFIGS, &error, None)),
             }
         })
     }
@@ -279,13 +281,13 @@ impl Topics {
             configs.iter().map(|(name, config)| (*name, config)).collect();
         self.client
             .replace_configs(&configs, timeout)
-            .map_err(|error| self.admin_error(CONFIGS, &error, ""))
+            .map_err(|error| self.admin_error(CONFIGS, &error, None))
     }
 
     fn to_outcomes(&self, requirements: Requirements, outcomes: Altered) -> Outcomes<()> {
         let results = outcomes.into_iter().map(|(name, outcome)| {
             let object = format!("topic {name}");
-            (name, outcome.map_err(|error| self.admin_error(requirements, &error, &object)))
+            (name, outcome.map_err(|error| self.admin_error(requirements, &error, Some(object))))
         });
         results.collect()
     }
@@ -295,19 +297,18 @@ impl Topics {
         &self,
         requirements: Requirements,
         error: &KafkaError,
-        object: &str,
+        object: Option<String>,
     ) -> Fault {
         let side = self.settings.side();
-        let cluster = format!("brokers {}", self.settings.brokers());
-        let object = if object.is_empty() { cluster.as_str() } else { object };
-        let Requirements { acl: right, release, command: by_hand, policy, validating } =
-            requirements;
+        let whole_request = object.is_none();
+        let object = &object.unwrap_or_else(|| format!("brokers {}", self.settings.brokers()));
+        let Requirements { acl, release, command, policy, validating } = requirements;
         let fault = error.fault_at(side, object);
         match error.code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
                 fault.remedy(format!(
-                    "grant the task's user {right} on the topic, or make the change with \
-                     {by_hand}"
+                    "grant the task's user {acl} on the topic, or make the change with \
+                     {command}"
                 ))
             }
             // A precheck would report the usual kind, `TargetDenied`, as a missing ACL.
@@ -320,14 +321,14 @@ impl Topics {
                 object,
                 format!("brokers before {release} do not support this operation"),
             )
-            .remedy(format!("make the change manually with {by_hand}")),
+            .remedy(format!("make the change manually with {command}")),
             Code::InvalidReplicationFactor => {
                 fault.remedy("use a replication factor no greater than the number of brokers")
             }
             Code::InvalidPartitions => {
                 fault.remedy("a topic's partition count can only be increased")
             }
-            _ if object == cluster => self.fault(error),
+            _ if whole_request => self.fault(error),
             _ => fault,
         }
     }

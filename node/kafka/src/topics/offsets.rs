@@ -147,10 +147,9 @@ impl Topics {
             return Ok(Vec::new());
         }
         let requested = partition_list(below.iter().copied())?;
-        let results = self
-            .client
-            .delete_records(&requested, timeout)
-            .map_err(|error| self.admin_error(super::manage::DELETE, &error, "records"))?;
+        let results = self.client.delete_records(&requested, timeout).map_err(|error| {
+            self.admin_error(super::manage::DELETE, &error, Some("records".to_owned()))
+        })?;
         let mut results: BTreeMap<(String, i32), _> = results
             .into_iter()
             .map(|(topic, partition, result)| ((topic, partition), result))
@@ -160,7 +159,9 @@ impl Topics {
             let key = ((*topic).to_owned(), i32::try_from(*partition).unwrap_or(-1));
             match results.remove(&key) {
                 Some(Ok(low)) => Ok(low),
-                Some(Err(error)) => Err(self.admin_error(super::manage::DELETE, &error, &object)),
+                Some(Err(error)) => {
+                    Err(self.admin_error(super::manage::DELETE, &error, Some(object)))
+                }
                 None => Err(self.missing_result(object)),
             }
         };

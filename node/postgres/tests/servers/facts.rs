@@ -185,7 +185,8 @@ async fn reverted_publication_changes_are_detected() {
         // Neither the task's own change nor an external change to an unselected table is a gap.
         let noted = publication::note(&connection, "p").await.expect("note").expect("a note");
         let wanted = plan(&tables, true);
-        let alignment = publish::align(&wanted, &created, Some(&noted), &[]).expect("one more");
+        let alignment =
+            publish::align(&wanted, &created, Some(&noted), &[], None).expect("one more");
         let step = Step { name: "p", plan: &wanted, alignment: Some(&alignment) };
         publication::align(&connection, &[step]).await.expect("aligned");
         sql(&server, "ALTER PUBLICATION p ADD TABLE other").await;

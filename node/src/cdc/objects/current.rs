@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::publish::{
     self, InheritedTables, PublicationComment, PublicationDiff, PublicationPlan,
 };
 use tidewire_postgres::{Sql, inheritance, publication};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, Lsn};
 
 use super::missing_oids;
 
@@ -36,9 +36,13 @@ impl<'a> CurrentPublication<'a> {
     }
 
     /// The changes after which the publication holds `plan`.
-    pub(super) fn align(&self, plan: &PublicationPlan) -> Result<PublicationDiff, Fault> {
+    pub(super) fn align(
+        &self,
+        plan: &PublicationPlan,
+        position: Option<Lsn>,
+    ) -> Result<PublicationDiff, Fault> {
         let comment = self.comment.as_ref();
-        let alignment = publish::align(plan, self.facts, comment, &self.dropped)?;
+        let alignment = publish::align(plan, self.facts, comment, &self.dropped, position)?;
         Ok(self.inherited.repair(alignment, plan))
     }
 }

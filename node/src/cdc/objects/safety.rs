@@ -83,12 +83,6 @@ fn blocking_generated_column<'a>(
         .filter(|_| version_num >= 180_000)
 }
 
-/// Extends the remedy of an error that fails the task with the instruction to resume it.
-pub(super) fn with_resume_remedy(fault: &Fault) -> Fault {
-    let remedy = format!("{}; then resume the task", fault.remedy);
-    fault.clone().remedy(remedy)
-}
-
 fn table_fault(table: &TableName, message: impl Into<String>) -> Fault {
     Fault::new(FaultKind::SourceState, format!("table {table}"), message.into())
 }

@@ -198,7 +198,7 @@ impl Relations {
             let reason = format!("excluded column {before} appears to have been renamed to {now}");
             return Err(configuration(reason).remedy(format!(
                 "exclude {now} as well, with `--override column_types` because {before} no \
-                 longer exists, then resume the task; to replicate the column instead, remove \
+                 longer exists; to replicate the column instead, remove \
                  {before} from columns.exclude"
             )));
         }

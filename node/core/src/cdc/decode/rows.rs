@@ -119,7 +119,7 @@ fn keep_undecidable(
 }
 
 /// The remedy for a row whose filter cannot be evaluated.
-const REMOVE_WHERE_REMEDY: &str = "remove the table's `where` from the task document, then resume the task; setting REPLICA \
+const REMOVE_WHERE_REMEDY: &str = "remove the table's `where` from the task document; setting REPLICA \
      IDENTITY FULL on the table and all its partitions fixes only later changes";
 
 #[cold]

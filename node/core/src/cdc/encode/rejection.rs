@@ -56,7 +56,7 @@ impl Rejection {
                     column(*index)
                 ),
                 "set onBadRecord: {deadLetterTopic: …} to send such rows there, with invalid \
-                 values in hexadecimal; then resume the task",
+                 values in hexadecimal",
             ),
             Self::FilterUndecidable(index) => (
                 format!(
@@ -64,16 +64,14 @@ impl Rejection {
                     index.map_or("(excluded from the output)", column)
                 ),
                 "set onBadRecord: {deadLetterTopic: …} to send such rows there, with invalid \
-                 values in hexadecimal, or remove the table's `where` from the task document; \
-                 then resume the task",
+                 values in hexadecimal, or remove the table's `where` from the task document",
             ),
             Self::NoOldRow => (
                 "update is missing its old row: the table has REPLICA IDENTITY FULL, but one of \
                  its partitions does not"
                     .to_owned(),
                 "set REPLICA IDENTITY FULL on every partition to fix later changes, and set \
-                 onBadRecord: {deadLetterTopic: …} to send this update's new row there; then \
-                 resume the task",
+                 onBadRecord: {deadLetterTopic: …} to send this update's new row there",
             ),
             Self::KeyUnknown => unknown_key(relation),
             Self::Invalid(invalid) if type_dropped(invalid.index) => (
@@ -82,7 +80,7 @@ impl Rejection {
                      encoding of its value cannot be determined",
                     column(invalid.index)
                 ),
-                "set onBadRecord: {deadLetterTopic: …} to send such rows there, then resume the task",
+                "set onBadRecord: {deadLetterTopic: …} to send such rows there",
             ),
             Self::Invalid(invalid) => (
                 format!("column {} does not hold {}", column(invalid.index), invalid.expected),
@@ -108,13 +106,13 @@ fn unknown_key(relation: &Relation) -> (String, &'static str) {
         // The decoder looks for the proposal in the errors that the task was resumed over.
         Some(proposal) => (
             format!("the table was altered {cause}; {proposal}"),
-            "resume the task to deliver such changes with the proposed key; to keep them out of \
+            "resuming delivers such changes with the proposed key; to keep them out of \
              the topic instead, set onBadRecord: {deadLetterTopic: …} first",
         ),
         None => (
             format!("the table was dropped {cause}"),
             "set onBadRecord: {deadLetterTopic: …} to send such rows there, or remove the table \
-             from objects to skip its changes; then resume the task",
+             from objects to skip its changes",
         ),
     }
 }

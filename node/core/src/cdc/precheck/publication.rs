@@ -39,7 +39,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             (true, true) => Finding::fail(
                 format!("publication {name} does not exist"),
                 "the publication was dropped or renamed, and later changes may be lost",
-                rewind_remedy(WalRewindTarget::Now),
+                super::then_restart(&rewind_remedy(WalRewindTarget::Now)),
             ),
             (false, _) => Finding::fail(
                 format!("publication {name} does not exist"),

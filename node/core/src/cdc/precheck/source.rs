@@ -57,13 +57,15 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
     if is_too_old(facts) {
         return vec![connect, version];
     }
+    let streaming = facts.slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
     vec![
         connect,
         version,
         account(input, facts).item("source_account"),
         wal_level(facts).item("wal_level"),
-        capacity(facts, facts.slots, "max_replication_slots").item("replication_slots"),
-        capacity(facts, facts.wal_senders, "max_wal_senders").item("wal_senders"),
+        capacity(facts.slots, facts.slot.is_some(), "max_replication_slots")
+            .item("replication_slots"),
+        capacity(facts.wal_senders, streaming, "max_wal_senders").item("wal_senders"),
         slot(input, facts).item("slot_state"),
         publication::check(input, facts).item("publication"),
         tables::exist(input, facts).item("tables_exist"),
@@ -186,13 +188,8 @@ fn wal_level(facts: &SourcePrecheck) -> Finding {
 }
 
 /// Checks that a slot or WAL sender is free, unless the task already has one.
-fn capacity(facts: &SourcePrecheck, (limit, used): (u32, u32), setting: &str) -> Finding {
+fn capacity((limit, used): (u32, u32), ours: bool, setting: &str) -> Finding {
     let found = format!("{used} of {limit} used");
-    let ours = match &facts.slot {
-        Some(slot) if setting == "max_wal_senders" => slot.active_pid.is_some(),
-        Some(_) => true,
-        None => false,
-    };
     if used < limit || ours {
         return Finding::pass(found);
     }
@@ -356,7 +353,7 @@ fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
     let expected = ExpectedSlot { name: input.slot, database: &source.database, managed };
     confirmed_lsn(expected, facts.slot.as_ref(), None)
         .err()
-        .map_or_else(String::new, |it| it.remedy)
+        .map_or_else(String::new, |it| super::then_restart(&it.remedy))
 }
 
 /// Checks that the start LSN is within the range that the slot can provide.

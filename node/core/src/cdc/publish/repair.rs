@@ -38,7 +38,7 @@ pub fn repair(
     let unfiltered = |table: &PublishTable| table.row_filter.is_none() && table.columns.is_none();
     for (table, oid) in absent(plan, &lines) {
         if let Some(now) = actual.tables.iter().find(|entry| entry.oid == oid) {
-            return Err(renamed(format!("publication {}", actual.name), &table.name, &now.name));
+            return Err(renamed(&actual.name, &table.name, &now.name));
         }
     }
     // The task can continue without a named table that was dropped.

@@ -160,8 +160,8 @@ fn comment_records_recent_own_transactions() {
     let mut comment = comment_for(&tables);
     assert_eq!(comment.transactions(), [70].into());
     for transaction in 71..100 {
-        let alignment =
-            align(&plan(&tables), &publication(&[("a", 1)]), Some(&comment), &[]).expect("planned");
+        let alignment = align(&plan(&tables), &publication(&[("a", 1)]), Some(&comment), &[], None)
+            .expect("planned");
         assert!(alignment.is_empty(), "the history line is not parsed as a table");
         comment = PublicationComment { text: alignment.comment, transaction };
     }
@@ -174,17 +174,17 @@ fn new_tables_are_added_and_foreign_removals_stop_the_task() {
     let before = [planned("a", 1, true), planned("b", 2, false)];
     let comment = comment_for(&before);
     let all = publication(&[("a", 1), ("b", 2)]);
-    assert!(align(&plan(&before), &all, Some(&comment), &[]).expect("as planned").is_empty());
+    assert!(align(&plan(&before), &all, Some(&comment), &[], None).expect("as planned").is_empty());
 
     let later = [before[0].clone(), before[1].clone(), planned("c", 3, false)];
-    let alignment = align(&plan(&later), &all, Some(&comment), &[]).expect("one more");
+    let alignment = align(&plan(&later), &all, Some(&comment), &[], None).expect("one more");
     assert_eq!((alignment.add.as_slice(), alignment.drop.len()), (&later[2..], 0));
     assert_eq!(
         alignment.comment,
         format!("{}\nchanged before in transactions 70", format_comment(&later))
     );
 
-    let removed = align(&plan(&before), &publication(&[("a", 1)]), Some(&comment), &[])
+    let removed = align(&plan(&before), &publication(&[("a", 1)]), Some(&comment), &[], None)
         .expect_err("b is gone");
     assert_eq!(removed.kind, FaultKind::SourceState);
 }
@@ -193,11 +193,11 @@ fn new_tables_are_added_and_foreign_removals_stop_the_task() {
 fn recreated_table_stops_the_task_only_if_named() {
     let comment = comment_for(&[planned("a", 1, true), planned("b", 2, false)]);
     let none = publication(&[]);
-    assert!(align(&plan(&[planned("a", 9, true)]), &none, Some(&comment), &[]).is_err());
-    let again =
-        align(&plan(&[planned("b", 9, false)]), &none, Some(&comment), &[]).expect("new table");
+    assert!(align(&plan(&[planned("a", 9, true)]), &none, Some(&comment), &[], None).is_err());
+    let again = align(&plan(&[planned("b", 9, false)]), &none, Some(&comment), &[], None)
+        .expect("new table");
     assert_eq!(again.add.len(), 1);
-    assert!(align(&plan(&[planned("a", 1, true)]), &none, None, &[]).is_err());
+    assert!(align(&plan(&[planned("a", 1, true)]), &none, None, &[], None).is_err());
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn renamed_table_is_reported_without_data_loss() {
     // The old name is either unused or belongs to a different table.
     for oid in [0, 9] {
         let before = plan(&[planned("a", oid, true), planned("b", 2, false)]);
-        let fault = align(&before, &actual, Some(&comment), &[]).expect_err("renamed");
+        let fault = align(&before, &actual, Some(&comment), &[], None).expect_err("renamed");
         assert!(fault.message.contains("was renamed to public.z"), "{fault}");
         assert!(
             fault.remedy.contains("rename it back") && fault.remedy.contains("nothing is lost")
@@ -218,11 +218,13 @@ fn renamed_table_is_reported_without_data_loss() {
         &actual,
         Some(&comment),
         &[],
+        None,
     );
     assert!(followed.expect("the task uses the new name").is_empty());
     let both = plan(&[planned("a", 9, true), planned("b", 2, false), planned("z", 1, true)]);
-    let added =
-        align(&both, &actual, Some(&comment), &[]).expect("and a new table under the old name").add;
+    let added = align(&both, &actual, Some(&comment), &[], None)
+        .expect("and a new table under the old name")
+        .add;
     assert_eq!(added, [planned("a", 9, true)]);
 }
 
@@ -232,15 +234,18 @@ fn dropped_named_table_is_tolerated_until_recreated() {
     let (actual, gone) =
         (publication(&[("b", 2)]), plan(&[planned("a", 0, true), planned("b", 2, true)]));
     assert_eq!(missing_table_oids(&gone, Some(&comment)), [1]);
-    assert!(align(&gone, &actual, Some(&comment), &[]).is_err(), "renamed rather than dropped");
-    let without = align(&gone, &actual, Some(&comment), &[1]).expect("nothing is lost");
+    assert!(
+        align(&gone, &actual, Some(&comment), &[], None).is_err(),
+        "renamed rather than dropped"
+    );
+    let without = align(&gone, &actual, Some(&comment), &[1], None).expect("nothing is lost");
     assert!(without.is_empty());
     let later = PublicationComment { text: without.comment, transaction: 71 };
     assert_eq!(missing_table_oids(&gone, Some(&later)), [0], "still recorded in the comment");
     let again = plan(&[planned("a", 9, true), planned("b", 2, true)]);
     for comment in [comment, later] {
         assert!(missing_table_oids(&again, Some(&comment)).is_empty());
-        let lost = align(&again, &actual, Some(&comment), &[])
+        let lost = align(&again, &actual, Some(&comment), &[], None)
             .expect_err("the new table's first rows are lost");
         assert!(lost.message.contains("no longer publishes public.a"), "{lost}");
     }
@@ -250,8 +255,8 @@ fn dropped_named_table_is_tolerated_until_recreated() {
 fn a_table_that_left_the_task_leaves_the_publication_and_foreign_ones_stay() {
     let comment = comment_for(&[planned("a", 1, true), planned("b", 2, false)]);
     let actual = publication(&[("a", 1), ("b", 2), ("beats", 5)]);
-    let alignment =
-        align(&plan(&[planned("a", 1, true)]), &actual, Some(&comment), &[]).expect("one fewer");
+    let alignment = align(&plan(&[planned("a", 1, true)]), &actual, Some(&comment), &[], None)
+        .expect("one fewer");
     assert_eq!(alignment.drop, [name("b")]);
 }
 
@@ -259,8 +264,8 @@ fn a_table_that_left_the_task_leaves_the_publication_and_foreign_ones_stay() {
 fn table_is_readded_when_its_filter_changes() {
     let comment = comment_for(&[planned("a", 1, true)]);
     let now = PublishTable { row_filter: Some("(id > 1)".into()), ..planned("a", 1, true) };
-    let alignment =
-        align(&plan(&[now]), &publication(&[("a", 1)]), Some(&comment), &[]).expect("changed");
+    let alignment = align(&plan(&[now]), &publication(&[("a", 1)]), Some(&comment), &[], None)
+        .expect("changed");
     assert_eq!((alignment.add.len(), alignment.drop.len()), (1, 1));
 }
 
@@ -305,10 +310,10 @@ fn filter_outside_identity_is_reported_unless_insert_only() {
 fn foreign_comment_does_not_hide_a_removed_table() {
     let named = plan(&[planned("a", 1, true)]);
     let foreign = PublicationComment { text: "owned by the data team".into(), transaction: 70 };
-    assert!(align(&named, &publication(&[]), Some(&foreign), &[]).is_err());
+    assert!(align(&named, &publication(&[]), Some(&foreign), &[], None).is_err());
     assert!(foreign.transactions().is_empty());
     let alignment =
-        align(&named, &publication(&[("a", 1)]), Some(&foreign), &[]).expect("as planned");
+        align(&named, &publication(&[("a", 1)]), Some(&foreign), &[], None).expect("as planned");
     assert_eq!(alignment.comment, format_comment(&named.tables));
 }
 
@@ -367,7 +372,7 @@ fn repair_does_not_hide_a_gap() {
     let repaired = PublicationComment { text: repaired.comment, transaction: 71 };
     assert_eq!(repaired.transactions(), [70].into(), "the repair marks a gap");
     let actual = publication(&[("a", 1)]);
-    let later = align(&plan(&tables), &actual, Some(&repaired), &[]).expect("planned");
+    let later = align(&plan(&tables), &actual, Some(&repaired), &[], None).expect("planned");
     assert!(later.is_empty(), "the comment still lists the tables");
     let later = PublicationComment { text: later.comment, transaction: 72 };
     assert_eq!(later.transactions(), [70, 72].into());

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRew
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::rewind::rewind_remedy;
+use crate::cdc::rewind::{rewind_remedy, skip_remedy};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(
@@ -20,12 +20,8 @@ pub(super) fn verify(
         let text = format!(
             "was moved ahead of the task: the changes in [{from}, {confirmed}) were not delivered"
         );
-        return Err(Fault::new(FaultKind::SourceHistory, object(expected.name), text).remedy(
-            format!(
-                "to continue without those changes, run {}",
-                rewind_remedy(WalRewindTarget::Slot)
-            ),
-        ));
+        return Err(Fault::new(FaultKind::SourceHistory, object(expected.name), text)
+            .remedy(skip_remedy(WalRewindTarget::Slot)));
     }
     Ok(())
 }

@@ -200,20 +200,18 @@ fn range_delivered_after_the_switch_is_reported() {
     assert_eq!(fault.kind, FaultKind::SourceHistory);
     assert!(fault.message.contains("any changes delivered in [0/FF, 0/100)"), "{fault}");
     assert!(fault.remedy.contains("commit LSN is 0/FF or higher"), "{}", fault.remedy);
-    assert!(fault.remedy.contains("rewind NAME --to 0/FF --yes"), "{}", fault.remedy);
+    assert!(fault.remedy.contains("rewind <task> --to 0/FF --yes"), "{}", fault.remedy);
     // Changes committed between the position and the switch are not delivered yet.
     let mut fixture = healthy().switched(0x110);
     fixture.position.inside = Some(InTransaction { final_lsn: Lsn(0x120), xid: 3, sequence: 9 });
     let remedy = stopped(fixture).remedy;
-    assert!(remedy.contains("rewind NAME --to 0/100 --yes"), "{remedy}");
+    assert!(remedy.contains("rewind <task> --to 0/100 --yes"), "{remedy}");
 }
 
 #[test]
 fn every_remedy_includes_the_rewind_command() {
     let named = |to: &str, fault: Fault| {
-        let command = format!(
-            "`tidewire task rewind NAME --to {to} --yes`, then `tidewire task resume NAME` (or"
-        );
+        let command = format!("`tidewire task rewind <task> --to {to} --yes`");
         assert!(fault.remedy.contains(&command), "{command} is not in {}", fault.remedy);
     };
     named("slot", Fixture::slot_fault(|slot| slot.confirmed_flush = Some(Lsn(0x101))));
@@ -385,7 +383,7 @@ fn invalidated_slot_reports_reason_and_remedy() {
         assert_eq!(fault.kind, FaultKind::SourceState);
         assert_eq!(fault.object, "slot tidewire_k");
         assert_eq!(fault.message, format!("was invalidated by the server: {reason}"));
-        assert!(fault.remedy.contains("`tidewire task rewind NAME --to now --yes`"), "{fault:?}");
+        assert!(fault.remedy.contains("`tidewire task rewind <task> --to now --yes`"), "{fault:?}");
     }
 }
 

@@ -28,25 +28,32 @@ struct SearchNode {
     path: Vec<String>,
 }
 
+/// The loops that a search found.
+#[derive(Default)]
+struct Loops {
+    paths: Vec<String>,
+    through_other_tasks: bool,
+}
+
 /// Checks that the task's output never reaches one of its source topics.
 pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     let message = "the task would copy its own output in an endless loop";
     let certain = loops(context, &edges(context, MatchBy::Brokers));
-    if !certain.is_empty() {
-        return Finding::fail(listed(&certain, "; "), message, remedy(&certain));
+    if !certain.paths.is_empty() {
+        return Finding::fail(listed(&certain.paths, "; "), message, remedy(&certain));
     }
     let likely = loops(context, &edges(context, MatchBy::Ids));
-    if likely.is_empty() {
+    if likely.paths.is_empty() {
         return Finding::pass("no replication loop");
     }
     // Distinct clusters can share an ID if they were set up from the same example configuration.
-    let found = format!("{}, based on cluster IDs", listed(&likely, "; "));
+    let found = format!("{}, based on cluster IDs", listed(&likely.paths, "; "));
     let unless = format!("{message}, unless distinct clusters share a cluster ID");
     Finding::fail(found, unless, remedy(&likely)).overridable()
 }
 
-fn remedy(loops: &[String]) -> &'static str {
-    match loops.iter().any(|it| it.contains(" (task ")) {
+fn remedy(loops: &Loops) -> &'static str {
+    match loops.through_other_tasks {
         true => {
             "exclude one task's output from the other task, for example rename: \"west.{topic}\" \
              and exclude: [\"west.*\"]"
@@ -59,17 +66,21 @@ fn remedy(loops: &[String]) -> &'static str {
 }
 
 /// Describes the path of each topic that loops back to the task.
-fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Vec<String> {
-    let Some((ours, _)) = edges.split_first() else { return Vec::new() };
-    let found = |topics: &mut dyn Iterator<Item = (String, String)>| -> Vec<String> {
-        let edge = |(topic, copy): (String, String)| {
-            Some(format!("{topic} to {}", find_cycle(edges, ours.to, &copy)?.join(" to ")))
-        };
-        topics.filter_map(edge).collect()
+fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
+    let Some(ours) = edges.first() else { return Loops::default() };
+    let found = |topics: &mut dyn Iterator<Item = (String, String)>| {
+        let mut loops = Loops::default();
+        for (topic, copy) in topics {
+            let Some(path) = find_cycle(edges, ours.to, &copy) else { continue };
+            // This task writes the first and the last topic of a path.
+            loops.through_other_tasks |= path.len() > 2;
+            loops.paths.push(format!("{topic} to {}", path.join(" to ")));
+        }
+        loops
     };
     let there = context.copies.iter().map(|it| (it.source.name.clone(), it.target.clone()));
     let loops = found(&mut { there });
-    if !loops.is_empty() {
+    if !loops.paths.is_empty() {
         // Prefer loops through existing topics to hypothetical ones.
         return loops;
     }

@@ -152,7 +152,7 @@ fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
              would stop",
             format!(
                 "restore the previous target names, or override this check and copy from the \
-                 beginning: `tidewire task rewind NAME --to {} --yes`, then resume",
+                 beginning: `tidewire task rewind <task> --to {} --yes`, then resume",
                 from_begin.join(",")
             ),
         )

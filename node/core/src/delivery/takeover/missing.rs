@@ -9,7 +9,7 @@ use super::entry::PositionEntry;
 /// The remedy for lost position records. A CDC task's slot is still at the last confirmed position,
 /// but deleting the task would drop it.
 pub const LOST_POSITIONS_REMEDY: &str = "restore the topic with its original topic ID if possible. Otherwise, for a PostgreSQL \
-     source, run `tidewire task terminate NAME`, which keeps the slot and prints its name, then \
+     source, run `tidewire task terminate <task>`, which keeps the slot and prints its name, then \
      create a new task with slot and publication set to {mode: existing, name: …}; this loses \
      nothing but may repeat the last changes. For a Kafka source, delete the task and create it \
      again; start sets where it begins, and existingData controls what happens to records \

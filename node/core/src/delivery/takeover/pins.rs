@@ -119,13 +119,12 @@ impl PinPolicy {
         match self {
             Self::Keyed(_) => format!(
                 "{reason}. The slot retains undelivered changes: {accept}; or map the tables to \
-                 another topic in `objects`; then run `tidewire task apply -f FILE` and \
-                 `tidewire task resume NAME`"
+                 another topic in `objects`. Apply either with `tidewire task apply -f FILE`"
             ),
             Self::Mirrored => format!(
                 "{reason}. To copy the topic again, delete the target topic if it exists (it may \
-                 contain a partial copy), run `tidewire task rewind NAME --to TOPIC=earliest \
-                 --yes`, where TOPIC is the source topic, and resume; to continue with only the \
+                 contain a partial copy) and run `tidewire task rewind <task> --to TOPIC=earliest \
+                 --yes`, where TOPIC is the source topic; to continue with only the \
                  other topics, exclude TOPIC with `tidewire task apply -f FILE`"
             ),
         }
@@ -137,7 +136,7 @@ impl PinPolicy {
         let create = format!("kafka-topics.sh --create --topic {topic} --partitions N");
         let remedy = match self {
             Self::Keyed(TopicChange::Accept) => format!(
-                "{create}, then `tidewire task resume NAME`; target.onTopicChange allows the \
+                "{create}; target.onTopicChange allows the \
                  task to continue in the new topic, but the old topic's records are lost"
             ),
             Self::Keyed(_) | Self::Mirrored => {
@@ -343,9 +342,7 @@ mod tests {
         ] {
             let remedy = check(&pins, &observed(current)).expect_err("stops").remedy;
             assert!(!remedy.contains("delete the task"), "{remedy}");
-            for fragment in
-                [setting, "another topic in `objects`", "task apply -f FILE", "task resume NAME"]
-            {
+            for fragment in [setting, "another topic in `objects`", "task apply -f FILE"] {
                 assert!(remedy.contains(fragment), "no `{fragment}`: {remedy}");
             }
         }

@@ -109,8 +109,8 @@ fn managed_publication_is_not_recreated() {
     let later = named(items(true, |_| {}), "publication");
     let found = "publication \"tidewire_k\" does not exist";
     let message = "the publication was dropped or renamed, and later changes may be lost";
-    let remedy = "`tidewire task rewind NAME --to now --yes`, then `tidewire task resume NAME` (or \
-         `tidewire task start NAME` if the precheck failed)";
+    let remedy = "`tidewire task rewind <task> --to now --yes`, then `tidewire task resume <task>` (or \
+         `tidewire task start <task>` if the precheck failed)";
     assert_eq!(fields(&later), ("publication", CheckResult::Fail, found, message, remedy, false));
 }
 

@@ -1,0 +1,237 @@
+//! Receives librdkafka's errors and log lines, and keeps the state that its callbacks share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{CString, c_char, c_int, c_void};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ptr::{self, NonNull};
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rdkafka::types::RDKafkaErrorCode as Code;
+use rdkafka_sys::rd_kafka_resp_err_t as Resp;
+use tidewire_node_core::facts::Release;
+use tidewire_shared::FaultKind;
+use tidewire_shared::spec::Compression;
+
+use super::brokers::{self, BrokerThreads};
+use super::certificate::on_certificate;
+use super::metadata::MetadataScope;
+use super::request_tracker::{self, RequestTracker};
+use super::transaction::{FailedDelivery, on_delivery};
+use super::{c_string, lock, millis, sys, text_of};
+use crate::config::Properties;
+use crate::fault::{KafkaError, kind_of, with_tls_details};
+use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
+use crate::text::release::{ApiVersions, VERSIONS_LINE};
+use crate::text::{creation_error_code, parse_missing_topic};
+
+/// State written by librdkafka callbacks and read by the client. librdkafka holds a pointer to it.
+#[derive(Debug)]
+pub(super) struct CallbackState {
+    pub(super) requests: RequestTracker,
+    pub(super) brokers: BrokerThreads,
+    /// Offset of the last delivered marked record, or -1 if there is none.
+    pub(super) marked_offset: AtomicI64,
+    pub(super) failed: Mutex<Option<FailedDelivery>>,
+    last_error: Mutex<Option<(Instant, KafkaError)>>,
+    /// A topic that the brokers reported as missing, and the error.
+    pub(super) missing_topic: Mutex<Option<(String, KafkaError)>>,
+    /// Codecs of fetched batches, by topic. Populated only with `debug=msg`.
+    pub(super) codecs: Mutex<BTreeMap<String, Compression>>,
+    /// API versions that the brokers support. Populated only with `debug=feature`.
+    pub(super) api_versions: Mutex<ApiVersions>,
+    /// Reason for the latest broker certificate verification failure.
+    pub(super) certificate: Mutex<Option<&'static str>>,
+}
+
+impl CallbackState {
+    pub(super) fn new() -> Self {
+        Self {
+            requests: RequestTracker::default(),
+            brokers: BrokerThreads::default(),
+            marked_offset: AtomicI64::new(-1),
+            failed: Mutex::new(None),
+            last_error: Mutex::new(None),
+            missing_topic: Mutex::new(None),
+            codecs: Mutex::default(),
+            api_versions: Mutex::default(),
+            certificate: Mutex::new(None),
+        }
+    }
+
+    /// Returns the latest error and its time.
+    pub(super) fn last_error(&self) -> Option<(Instant, KafkaError)> {
+        lock(&self.last_error).clone()
+    }
+
+    /// Returns the latest error unless a broker has responded since.
+    pub(super) fn unresolved_error(&self) -> Option<(Instant, KafkaError)> {
+        self.last_error().filter(|(at, _)| !self.responded_since(*at))
+    }
+
+    fn responded_since(&self, at: Instant) -> bool {
+        self.requests.last_response().is_some_and(|responded| responded >= at)
+    }
+
+    fn record_error(&self, error: KafkaError) {
+        let certificate = *lock(&self.certificate);
+        let mut last_error = lock(&self.last_error);
+        // `AllBrokersDown` is less specific than the error of an individual broker.
+        let keeps_previous = |at: Instant, previous: &KafkaError| {
+            error.code == Code::AllBrokersDown
+                || (is_auth_error(previous.code) && !self.responded_since(at))
+        };
+        match last_error.as_mut() {
+            // Keep the original cause, but record that the error persists.
+            Some((at, previous)) if keeps_previous(*at, previous) => *at = Instant::now(),
+            _ => *last_error = Some((Instant::now(), with_tls_details(error, certificate))),
+        }
+    }
+}
+
+/// Returns the [`CallbackState`] behind an opaque pointer.
+///
+/// # Safety
+///
+/// `opaque` must be the pointer passed to `Conf::install`, and the handle must be live.
+pub(super) unsafe fn callback_state<'a>(opaque: *mut c_void) -> &'a CallbackState {
+    // SAFETY: the client holds the `Arc` until after its handle is destroyed.
+    unsafe { &*opaque.cast::<CallbackState>() }
+}
+
+/// Installs the interceptors, which librdkafka accepts only during handle creation.
+pub(super) unsafe extern "C" fn on_new(
+    rk: *mut sys::rd_kafka_t,
+    _conf: *const sys::rd_kafka_conf_t,
+    opaque: *mut c_void,
+    _message: *mut c_char,
+    _message_size: usize,
+) -> Resp {
+    // SAFETY: librdkafka passes a handle under construction and the address given at installation.
+    let code = unsafe { request_tracker::install_interceptors(rk, opaque) };
+    if code != Resp::RD_KAFKA_RESP_ERR_NO_ERROR {
+        return code;
+    }
+    // SAFETY: as above.
+    unsafe { brokers::install_interceptors(rk, opaque) }
+}
+
+pub(super) unsafe extern "C" fn on_error(
+    _rk: *mut sys::rd_kafka_t,
+    code: c_int,
+    reason: *const c_char,
+    opaque: *mut c_void,
+) {
+    // SAFETY: librdkafka's reason is a string that outlives the callback.
+    let text = unsafe { text_of(reason) };
+    let code = local_code(code);
+    tracing::debug!(target: "librdkafka", ?code, "{text}");
+    // SAFETY: `opaque` is the address given at installation.
+    let state = unsafe { callback_state(opaque) };
+    if let Some(topic) = parse_missing_topic(code, &text) {
+        let mut missing_topic = lock(&state.missing_topic);
+        *missing_topic = Some((topic.to_owned(), KafkaError { code, text }));
+        return;
+    }
+    state.record_error(KafkaError { code, text });
+}
+
+pub(super) fn is_auth_error(code: Code) -> bool {
+    matches!(kind_of(code), FaultKind::TargetDenied | FaultKind::TargetLogin)
+}
+
+/// Converts the error codes that can explain why a call timed out. Other codes become `Unknown`.
+fn local_code(code: c_int) -> Code {
+    const CODES: [(Resp, Code); 10] = [
+        (Resp::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART, Code::UnknownTopicOrPartition),
+        (Resp::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_ID, Code::UnknownTopicId),
+        (Resp::RD_KAFKA_RESP_ERR__UNKNOWN_PARTITION, Code::UnknownPartition),
+        (Resp::RD_KAFKA_RESP_ERR__AUTHENTICATION, Code::Authentication),
+        (Resp::RD_KAFKA_RESP_ERR_SASL_AUTHENTICATION_FAILED, Code::SaslAuthenticationFailed),
+        (Resp::RD_KAFKA_RESP_ERR__SSL, Code::SSL),
+        (Resp::RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN, Code::AllBrokersDown),
+        (Resp::RD_KAFKA_RESP_ERR__TRANSPORT, Code::BrokerTransportFailure),
+        (Resp::RD_KAFKA_RESP_ERR__RESOLVE, Code::Resolve),
+        (Resp::RD_KAFKA_RESP_ERR__FATAL, Code::Fatal),
+    ];
+    CODES
+        .iter()
+        .find(|(native, _)| *native as c_int == code)
+        .map_or(Code::Unknown, |(_, code)| *code)
+}
+
+pub(super) unsafe extern "C" fn on_log(
+    rk: *const sys::rd_kafka_t,
+    level: c_int,
+    facility: *const c_char,
+    message: *const c_char,
+) {
+    // SAFETY: both are strings that outlive the callback.
+    let facility = unsafe { text_of(facility) };
+    // SAFETY: as above.
+    let message = unsafe { text_of(message) };
+    match level {
+        0..=2 => tracing::error!(target: "librdkafka", facility, "{message}"),
+        // librdkafka logs every disconnect as an error, but the retrying caller decides its
+        // severity.
+        3 | 4 => tracing::warn!(target: "librdkafka", facility, "{message}"),
+        5 | 6 => tracing::info!(target: "librdkafka", facility, "{message}"),
+        _ if facility == FETCHED_LINE => {
+            // SAFETY: `rk` belongs to a `Client`, or is null during creation.
+            if let Some(state) = unsafe { handle_callback_state(rk) }
+                && let Some((topic, codec)) = parse_fetch_line(&message)
+            {
+                lock(&state.codecs).insert(topic.to_owned(), codec);
+            }
+        }
+        _ if facility == VERSIONS_LINE => {
+            // SAFETY: as above.
+            if let Some(state) = unsafe { handle_callback_state(rk) } {
+                lock(&state.api_versions).record_line(&message);
+            }
+        }
+        _ => tracing::debug!(target: "librdkafka", facility, "{message}"),
+    }
+}
+
+/// Returns the [`CallbackState`] of a handle.
+///
+/// # Safety
+///
+/// `rk` must be null or a live handle whose opaque pointer was set by `Conf::install`.
+unsafe fn handle_callback_state<'a>(rk: *const sys::rd_kafka_t) -> Option<&'a CallbackState> {
+    if rk.is_null() {
+        return None;
+    }
+    // SAFETY: guaranteed by the caller.
+    let opaque = unsafe { sys::rd_kafka_opaque(rk) };
+    // SAFETY: as above; the client holds the `Arc` until after its handle is destroyed.
+    (!opaque.is_null()).then(|| unsafe { callback_state(opaque) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ffi::request_tracker::METADATA;
+
+    #[test]
+    fn authentication_error_persists_until_login_succeeds() {
+        const API_VERSIONS: i16 = 18;
+        let state = CallbackState::new();
+        let record = |code| state.record_error(KafkaError { code, text: String::new() });
+        let respond = |api_key| {
+            state.requests.sent(api_key);
+            state.requests.received(api_key, true);
+        };
+        let unresolved = || state.unresolved_error().map(|(_, error)| error.code);
+        record(Code::Authentication);
+        respond(API_VERSIONS);
+        record(Code::BrokerTransportFailure);
+        assert_eq!(unresolved(), Some(Code::Authentication), "the original cause is kept");
+        respond(METADATA);
+        assert_eq!(unresolved(), None);
+        record(Code::BrokerTransportFailure);
+        assert_eq!(unresolved(), Some(Code::BrokerTransportFailure), "a new error is reported");
+    }
+}

@@ -1,0 +1,111 @@
+//! Wraps a librdkafka topic handle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{CString, c_char, c_int, c_void};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ptr::{self, NonNull};
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rdkafka::types::RDKafkaErrorCode as Code;
+use rdkafka_sys::rd_kafka_resp_err_t as Resp;
+use tidewire_node_core::facts::Release;
+use tidewire_shared::FaultKind;
+use tidewire_shared::spec::Compression;
+
+use super::brokers::{self, BrokerThreads};
+use super::certificate::on_certificate;
+use super::metadata::MetadataScope;
+use super::request_tracker::{self, RequestTracker};
+use super::transaction::{FailedDelivery, on_delivery};
+use super::{Client, c_string, millis, sys, text_of};
+use crate::config::Properties;
+use crate::fault::{KafkaError, kind_of, with_tls_details};
+use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
+use crate::text::release::{ApiVersions, VERSIONS_LINE};
+use crate::text::{creation_error_code, parse_missing_topic};
+
+/// Per-topic overrides of the client configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TopicOptions {
+    /// An index attached to every message of the topic.
+    pub(crate) index: Option<usize>,
+    /// Compression codec for the topic's records.
+    pub(crate) compression: Option<Compression>,
+}
+
+impl TopicOptions {
+    /// Returns a topic configuration owned by the caller, or null to use the client's default.
+    fn conf(self, client: &Client) -> Result<*mut sys::rd_kafka_topic_conf_t, KafkaError> {
+        if self.index.is_none() && self.compression.is_none() {
+            return Ok(ptr::null_mut());
+        }
+        // SAFETY: the handle is live; the result is never null.
+        let conf = unsafe { sys::rd_kafka_default_topic_conf_dup(client.ptr()) };
+        if let Some(index) = self.index {
+            let opaque = ptr::without_provenance_mut(index + 1);
+            // SAFETY: the configuration is live, and the opaque value is never dereferenced.
+            unsafe { sys::rd_kafka_topic_conf_set_opaque(conf, opaque) };
+        }
+        if let Some(compression) = self.compression {
+            let codec = c_string(compression.as_str())?;
+            let key = c"compression.codec".as_ptr();
+            // SAFETY: the configuration and strings are live; no error text is written to a null
+            // buffer.
+            unsafe { sys::rd_kafka_topic_conf_set(conf, key, codec.as_ptr(), ptr::null_mut(), 0) };
+        }
+        Ok(conf)
+    }
+}
+
+/// A librdkafka topic handle. It must be destroyed before its client.
+#[derive(Debug)]
+pub(crate) struct Topic {
+    native: NonNull<sys::rd_kafka_topic_t>,
+    /// Held so that the handle outlives its topics.
+    pub(super) client: Arc<Client>,
+}
+
+// SAFETY: librdkafka's topic handles are reference-counted and thread-safe.
+unsafe impl Send for Topic {}
+
+// SAFETY: as above.
+unsafe impl Sync for Topic {}
+
+impl Topic {
+    pub(crate) fn new(client: &Arc<Client>, name: &str) -> Result<Self, KafkaError> {
+        Self::with(client, name, TopicOptions::default())
+    }
+
+    /// Creates a topic handle with overrides. If the client already has this topic, its original
+    /// options remain.
+    pub(crate) fn with(
+        client: &Arc<Client>,
+        name: &str,
+        options: TopicOptions,
+    ) -> Result<Self, KafkaError> {
+        let name = c_string(name)?;
+        let conf = options.conf(client)?;
+        // SAFETY: the handle and name are live; librdkafka takes ownership of the configuration, if
+        // any.
+        let native = unsafe { sys::rd_kafka_topic_new(client.ptr(), name.as_ptr(), conf) };
+        match NonNull::new(native) {
+            Some(native) => Ok(Self { native, client: Arc::clone(client) }),
+            None => {
+                Err(KafkaError { code: Code::InvalidTopic, text: "invalid topic name".to_owned() })
+            }
+        }
+    }
+
+    pub(super) fn ptr(&self) -> *mut sys::rd_kafka_topic_t {
+        self.native.as_ptr()
+    }
+}
+
+impl Drop for Topic {
+    fn drop(&mut self) {
+        // SAFETY: the topic is live and is not used again.
+        unsafe { sys::rd_kafka_topic_destroy(self.ptr()) };
+    }
+}

@@ -1,0 +1,91 @@
+//! Extracts what librdkafka reports only in the text of its errors and log lines.
+//!
+//! No other module matches on that text. The patterns were verified with librdkafka 2.12 and must
+//! be checked when it is upgraded.
+
+pub(crate) mod codecs;
+pub(crate) mod release;
+
+use rdkafka::types::RDKafkaErrorCode as Code;
+
+/// Parses the broker address and the cause from a librdkafka connection error such as
+/// `TxnCoordinator: k1:9092: Connect to ipv4#10.0.0.1:9092 failed: Connection refused (after
+/// 0ms in …)`.
+pub(crate) fn parse_connection_error(code: Code, text: &str) -> Option<(&str, String)> {
+    if !matches!(code, Code::BrokerTransportFailure | Code::Resolve) {
+        return None;
+    }
+    let text = text.lines().next()?;
+    let text = text.split_once(" (after ").map_or(text, |(text, _)| text);
+    let (mut name, mut detail) = text.split_once(": ")?;
+    if name.contains("Coordinator") {
+        (name, detail) = detail.split_once(": ")?;
+    }
+    let broker = broker_of(name);
+    let (_, port) = broker.rsplit_once(':')?;
+    port.parse::<u16>().ok()?;
+    let detail = match detail.split_once(" failed: ") {
+        Some((attempt, cause)) if attempt.starts_with("Connect to ") => cause,
+        _ => detail,
+    };
+    Some((broker, uncapitalised(detail)))
+}
+
+/// Lowercases the first letter, unless the first word is an identifier or acronym.
+fn uncapitalised(text: &str) -> String {
+    let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+    let word = rest.split(' ').next().unwrap_or_default();
+    match word.chars().all(|c| c.is_ascii_lowercase()) {
+        true => first.to_ascii_lowercase() + rest,
+        false => text.to_owned(),
+    }
+}
+
+/// Returns whether an OpenSSL message reports a certificate-related TLS alert (RFC 8446 §6.2).
+pub(crate) fn is_certificate_alert(text: &str) -> bool {
+    ["certificate", "unknown ca", "access denied"]
+        .iter()
+        .any(|detail| text.contains("alert") && text.contains(detail))
+}
+
+/// Extracts `host:port` from a librdkafka message of the form `ssl://host:port/bootstrap: text`.
+pub(crate) fn broker_of(text: &str) -> &str {
+    let name = text.split_once("://").map_or(text, |(_, rest)| rest);
+    name.split('/').next().unwrap_or(name)
+}
+
+/// Returns the first line of a librdkafka message without its final period and elapsed time, so
+/// that repeated errors have identical text.
+pub(crate) fn normalize_message(text: &str) -> String {
+    let text = text.lines().next().unwrap_or_default();
+    let text = text.split_once(" (after ").map_or(text, |(text, _)| text);
+    text.trim().trim_end_matches('.').to_owned()
+}
+
+/// Extracts the topic from `NAME [PARTITION]: topic does not exist`. librdkafka reports the
+/// deletion of a consumed topic only through this error, not on the consumer queue.
+pub(crate) fn parse_missing_topic(code: Code, text: &str) -> Option<&str> {
+    let is_missing = matches!(
+        code,
+        Code::UnknownTopicOrPartition | Code::UnknownTopicId | Code::UnknownPartition
+    );
+    is_missing.then(|| text.split_once(" [").map(|(topic, _)| topic)).flatten()
+}
+
+/// Classifies a failure of `rd_kafka_new`, which returns no code.
+pub(crate) fn creation_error_code(text: &str) -> Code {
+    if text.contains("ssl.") || text.contains("Private key check") {
+        // During rotation, the key may be replaced shortly before its certificate.
+        Code::SSL
+    } else if text.contains("thread") {
+        // The system is out of threads, or was suspended while they were starting.
+        Code::CriticalSystemResource
+    } else {
+        Code::InvalidConfig
+    }
+}
+
+/// Whether an offset reset was caused by log truncation. The code is the same for deleted offsets.
+pub(crate) fn is_truncation(text: &str) -> bool {
+    text.contains("truncation")
+}
