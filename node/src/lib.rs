@@ -16,6 +16,7 @@ mod clock;
 mod config;
 mod copy;
 mod fault_point;
+mod leader;
 mod lease;
 mod run;
 mod runtime;

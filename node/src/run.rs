@@ -9,9 +9,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Agent, Leader, OUTBOX_CAPACITY};
+use crate::agent::{Agent, OUTBOX_CAPACITY};
 use crate::arbiters::Arbiters;
 use crate::config::NodeConfig;
+use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::shard::ReportBoard;
 use crate::shard::manager::{COMMAND_CAPACITY, Manager};

@@ -105,15 +105,18 @@ fn codec(criterion: &mut Criterion) {
     group.bench_function("decode", |bencher| {
         bencher.iter(|| {
             decode(&stream, false, &mut batch, |batch| {
-                black_box(batch.byte_len());
+                black_box(batch);
             })
         });
     });
-    for (name, kind) in
-        [("dts_avro", FormatKind::DtsAvro), ("shareplex_json", FormatKind::ShareplexJson)]
-    {
+    for (name, kind) in [
+        ("dts_avro", FormatKind::DtsAvro),
+        ("shareplex_json", FormatKind::ShareplexJson),
+        ("canal_json", FormatKind::CanalJson),
+        ("debezium_json", FormatKind::DebeziumJson),
+    ] {
         let (mut encoder, mut out) = (encoder(kind), EncodedBatch::new());
-        let hold = kind == FormatKind::ShareplexJson;
+        let hold = encoder.needs_transaction_size();
         group.bench_function(format!("decode+{name}"), |bencher| {
             bencher.iter(|| {
                 decode(&stream, hold, &mut batch, |batch| {

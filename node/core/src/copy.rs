@@ -25,7 +25,7 @@ pub use layout::{
 };
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use open::{
-    PartitionFacts, PartitionStart, adopt_cluster, check_same_cluster, check_same_targets,
+    PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
     check_same_topic, unlisted, verify_source,
 };
 pub use predecessors::{LastPosition, PredecessorPositions};

@@ -25,6 +25,12 @@ pub struct TopicFacts {
     pub unclean_elections: bool,
 }
 
+/// Whether two topic IDs prove that a topic was recreated. Brokers before 2.8 report `(0, 0)`.
+#[must_use]
+pub fn topic_ids_differ(recorded: (i64, i64), current: (i64, i64)) -> bool {
+    recorded != (0, 0) && current != (0, 0) && recorded != current
+}
+
 /// Leader and in-sync replica status of a topic's partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionHealth {

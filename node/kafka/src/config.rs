@@ -1,17 +1,14 @@
 //! Builds librdkafka properties from a task's source or target configuration.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
-use crate::ffi::{Client, Kind};
-use crate::plain_producer::Idempotence;
+use crate::limits::SourceLimits;
 use crate::security::{self, Secrets};
 use crate::side::Side;
-use crate::source::SourceLimits;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
 pub const TRANSACTION_TIMEOUT_MS: u64 = 30_000;
@@ -211,11 +208,7 @@ impl Settings {
         properties.set("batch.size", BATCH_BYTES.min(self.message_bytes()).to_string());
         properties.set("batch.num.messages", "50000");
         properties.extend(self.base());
-        for key in PRODUCER_ONLY {
-            if let Some(value) = self.properties.get(*key) {
-                properties.set(key, value.as_str());
-            }
-        }
+        self.copy_properties(PRODUCER_ONLY, &mut properties);
         properties.set("queue.buffering.max.kbytes", queue_kib.min(2_097_151).to_string());
         properties.set("queue.buffering.max.messages", "1000000");
         properties.set("message.max.bytes", self.message_bytes().to_string());
@@ -254,11 +247,7 @@ impl Settings {
         properties.set("queued.max.messages.kbytes", limits.queue_bytes.div_ceil(1024).to_string());
         properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
         properties.extend(self.base());
-        for key in CONSUMER_ONLY {
-            if let Some(value) = self.properties.get(*key) {
-                properties.set(key, value.as_str());
-            }
-        }
+        self.copy_properties(CONSUMER_ONLY, &mut properties);
         properties.set("isolation.level", Isolation::Committed.as_str());
         properties.set("enable.partition.eof", "true");
         properties.set("auto.offset.reset", "error");
@@ -318,6 +307,13 @@ impl Settings {
     fn message_bytes(&self) -> u64 {
         self.record_bytes.clamp(MIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES)
     }
+
+    /// Copies those of `keys` that the task sets.
+    fn copy_properties(&self, keys: &[&str], to: &mut Properties) {
+        for (key, value) in keys.iter().filter_map(|key| self.properties.get_key_value(*key)) {
+            to.set(key, value.as_str());
+        }
+    }
 }
 
 /// Allowed properties that apply only to producers.
@@ -349,6 +345,15 @@ impl Isolation {
             Self::Uncommitted => "read_uncommitted",
         }
     }
+}
+
+/// Whether brokers deduplicate retried produce requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Idempotence {
+    /// Idempotence is enabled. Requires Kafka 0.11 or later.
+    On,
+    /// Idempotence is disabled.
+    Off,
 }
 
 /// The librdkafka properties of one client. Setting a key again replaces its value. Contains

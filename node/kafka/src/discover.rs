@@ -1,6 +1,6 @@
 //! Tests the brokers of a Kafka connection and lists its topics and permissions.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::connection::{
@@ -9,12 +9,11 @@ use tidewire_shared::connection::{
 use tidewire_shared::spec::{KafkaTarget, SecurityProtocol, is_internal};
 use tidewire_shared::{ByteSize, Fault};
 
-use crate::bootstrap_check;
 use crate::config::Settings;
 use crate::ffi::{DescribedTopic, Kind};
-use crate::producer::TransactionalProducer;
 use crate::side::Side;
-use crate::topics::Topics;
+use crate::topics::{Topics, count};
+use crate::{bootstrap_check, precheck};
 
 /// Timeout for testing one broker.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,11 +95,7 @@ fn host_test(broker: &str, endpoint: &KafkaEndpoint, result: Result<u64, Fault>)
 /// # Errors
 /// `Configuration` if the connection settings are invalid.
 pub fn permissions(endpoint: &KafkaEndpoint) -> Result<Vec<AccountPrivilege>, Fault> {
-    let settings = settings(endpoint)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let id = format!("tidewire-precheck-{}-{}", std::process::id(), now.as_nanos());
-    let transactions = TransactionalProducer::create(&settings, &id)
-        .and_then(|mut producer| producer.init(BROKER_TIMEOUT));
+    let transactions = precheck::transactions(&settings(endpoint)?, BROKER_TIMEOUT);
     let required_by = "exactly_once tasks";
     Ok(vec![AccountPrivilege {
         name: "transactions".to_owned(),
@@ -124,8 +119,7 @@ pub fn discover(endpoint: &KafkaEndpoint, timeout: Duration) -> Result<Discovery
     let (mut topics, truncated) = list(&admin, timeout)?;
     let client = settings.client(Kind::Producer, &settings.admin())?;
     for rows in topics.chunks_mut(TOPICS_PER_REQUEST) {
-        let names: Vec<String> = rows.iter().map(|row| row.name.clone()).collect();
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
         let described = match client.describe_topics(&names, timeout) {
             Ok(described) => described,
             // Older brokers cannot report authorized operations.
@@ -151,7 +145,6 @@ fn add_operations(row: &mut TopicRow, topic: &DescribedTopic) {
 
 /// Returns the topics visible to the user, sorted by name, and whether the list was truncated.
 fn list(admin: &Topics, timeout: Duration) -> Result<(Vec<TopicRow>, bool), Fault> {
-    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let mut rows: Vec<TopicRow> = admin
         .metadata(timeout)?
         .into_iter()

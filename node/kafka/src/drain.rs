@@ -7,8 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::config::BATCH_BYTES;
-use crate::ffi::Client;
-use crate::record::Record;
+use crate::ffi::{Client, Record};
 
 /// Stop waiting and flush after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);

@@ -23,11 +23,11 @@ pub mod discover;
 mod drain;
 mod fault;
 mod ffi;
+mod limits;
 pub mod plain_producer;
 pub mod positions;
 pub mod precheck;
 pub mod producer;
-pub mod record;
 mod security;
 mod side;
 pub mod source;
@@ -35,14 +35,12 @@ mod text;
 pub mod topic_identity;
 pub mod topics;
 
-pub use config::{Isolation, Settings};
-pub use plain_producer::{Idempotence, PlainProducer};
+pub use config::{Idempotence, Isolation, Settings};
+pub use ffi::{HeaderList, Headers, Record, Timestamp};
+pub use limits::{BusyPartitionPolicy, SourceLimits};
+pub use plain_producer::PlainProducer;
 pub use positions::{PositionRead, Positions};
 pub use producer::{EndReport, Sent, TopicHandle, TransactionalProducer};
-pub use record::{HeaderList, Headers, Record, Timestamp};
 pub use side::Side;
-pub use source::{
-    BusyPartitionPolicy, Consumer, Fetched, Item, SourceLimits, SourcePartition, SourceRecord,
-    Unreachable,
-};
+pub use source::{Consumer, Fetched, Item, SourcePartition, SourceRecord, Unreachable};
 pub use topic_identity::TopicIdentity;

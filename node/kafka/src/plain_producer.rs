@@ -11,27 +11,17 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::Settings;
+use crate::config::{Idempotence, Settings};
 use crate::destination::Destination;
 use crate::drain::UnflushedRecords;
 use crate::fault::kind_of;
-use crate::ffi::{Client, Kind};
-use crate::producer::{Sent, record, rejected_record, too_large};
-use crate::record::Record;
+use crate::ffi::{Client, Kind, Record};
+use crate::producer::{Sent, rejected_record, too_large};
 
 /// Number of sends between polls for delivery reports.
 const SENDS_PER_POLL: u32 = 64;
 /// Maximum duration of one blocking librdkafka call.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Whether brokers deduplicate retried produce requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Idempotence {
-    /// Idempotence is enabled. Requires Kafka 0.11 or later.
-    On,
-    /// Idempotence is disabled.
-    Off,
-}
 
 /// A blocking producer for a list of topics, used by one thread at a time.
 ///
@@ -47,19 +37,15 @@ pub struct PlainProducer {
 }
 
 impl PlainProducer {
-    /// Creates a producer for `topics`. It connects in the background.
+    /// Creates a producer, which connects in the background.
     ///
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn create(
-        settings: &Settings,
-        topics: &[String],
-        idempotence: Idempotence,
-    ) -> Result<Self, Fault> {
+    pub fn create(settings: &Settings, idempotence: Idempotence) -> Result<Self, Fault> {
         let client = settings.client(Kind::Producer, &settings.plain_producer(idempotence))?;
         Ok(Self {
-            topics: topics.iter().map(|name| Destination::new(name, None)).collect(),
+            topics: Vec::new(),
             client,
             record_bytes: settings.record_bytes(),
             unflushed: UnflushedRecords::default(),
@@ -79,22 +65,6 @@ impl PlainProducer {
     ///
     /// The error of the first failed delivery, `Encode` if the record is too large, or an error for
     /// an unknown topic or partition. After an error, drop the producer.
-    pub fn send(
-        &mut self,
-        topic: usize,
-        partition: u32,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        headers: &[(&str, &[u8])],
-    ) -> Result<Sent, Fault> {
-        self.send_record(topic, &record(partition, key, value, headers))
-    }
-
-    /// Like [`Self::send`], but takes a complete [`Record`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::send`].
     pub fn send_record(&mut self, topic: usize, record: &Record<'_>) -> Result<Sent, Fault> {
         self.sends_since_poll += 1;
         if self.sends_since_poll >= SENDS_PER_POLL {

@@ -157,7 +157,7 @@ fn check_write_acl(topic: &DescribedTopic) -> Result<(), Fault> {
 }
 
 /// Initialises a producer with a unique transactional ID, so that the probe fences no task.
-fn transactions(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
+pub(crate) fn transactions(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let id = format!("tidewire-precheck-{}-{}", std::process::id(), now.as_nanos());
     TransactionalProducer::create(settings, &id)?.init(timeout)

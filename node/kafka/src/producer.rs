@@ -17,8 +17,7 @@ use crate::config::{BATCH_BYTES, Settings};
 use crate::destination::Destination;
 use crate::drain::UnflushedRecords;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
-use crate::ffi::{CallError, Client, Kind};
-use crate::record::{Headers, Record};
+use crate::ffi::{CallError, Client, Headers, Kind, Record};
 use crate::side::Side;
 
 /// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
@@ -230,21 +229,6 @@ impl TransactionalProducer {
     #[must_use]
     pub fn marked_offset(&self) -> Option<i64> {
         self.client.marked_offset()
-    }
-
-    /// Queues a tombstone, which deletes its key from a compacted topic.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::send`].
-    pub fn send_tombstone(
-        &mut self,
-        topic: &TopicHandle,
-        partition: u32,
-        key: Option<&[u8]>,
-        headers: &[(&str, &[u8])],
-    ) -> Result<Sent, Fault> {
-        self.enqueue(topic, &record(partition, key, None, headers), false)
     }
 
     fn enqueue(
@@ -483,7 +467,7 @@ impl TransactionalProducer {
     }
 }
 
-pub(crate) fn record<'a>(
+fn record<'a>(
     partition: u32,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,

@@ -92,24 +92,6 @@ impl TopicIdentity {
         }
         Ok(())
     }
-
-    /// Returns the topics' current identities, for later use with [`Self::check`].
-    ///
-    /// # Errors
-    ///
-    /// `TargetState` if a topic does not exist, or a transient error if the request fails.
-    pub fn pin(&self, names: &[&str], timeout: Duration) -> Result<Vec<Identity>, Fault> {
-        self.topics
-            .identify(names, timeout)?
-            .into_iter()
-            .map(|(name, result)| {
-                result?.ok_or_else(|| {
-                    Fault::new(FaultKind::TargetState, format!("topic {name}"), "does not exist")
-                        .remedy("create the topic, then start the task again")
-                })
-            })
-            .collect()
-    }
 }
 
 fn compare(pin: &Identity, current: Option<&Identity>, policy: PinPolicy) -> Result<bool, Fault> {

@@ -18,8 +18,7 @@ use tokio_postgres::{Client, Config, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::row::Columns;
-use crate::session::{PIN_NLS_FORMATS, PINNED, TIMEOUT_OPTIONS};
-use crate::source::{Host, Login, Session};
+use crate::session::{Host, Login, PIN_NLS_FORMATS, PINNED, Session, TIMEOUT_OPTIONS};
 use crate::transport::Transport;
 
 /// Client-side statement timeout. Longer than the session's `statement_timeout`.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::fault::connection_error;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
-use crate::source::{Host, Session};
+use crate::session::{Host, Session};
 use crate::transport::Transport;
 use crate::{Source, Sql, partitions};
 
@@ -79,50 +79,24 @@ pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault>
     let create: bool = row.value(0)?;
     let (wal_level, database, role) = (row.text(1)?, row.text(2)?, row.text(3)?);
     let (role, database) = (identifier(&role), identifier(&database));
-    let privilege = |name: &str, granted: bool, remark: String| AccountPrivilege {
+    let privilege = |name: &str, granted, needed_by: &str, repair: &str| AccountPrivilege {
         name: name.to_owned(),
         granted,
-        remark,
-    };
-    let remark = |needs: &str, repair: String, granted: bool| {
-        if granted { needs.to_owned() } else { format!("{needs}: {repair}") }
+        remark: if granted { needed_by.to_owned() } else { format!("{needed_by}: {repair}") },
     };
     let probe = probe_replication(source, &sql).await?;
-    let replication = probe.granted == Some(true);
+    let grant_replication = grant_replication(&role, probe.rds);
+    let grant_create = format!("GRANT CREATE ON DATABASE {database} TO {role};");
+    let set_wal_level = format!("currently {wal_level}: {}", enable_logical_wal(probe.rds));
     let mut privileges = vec![
-        privilege(
-            "REPLICATION",
-            replication,
-            remark("every task", grant_replication(&role, probe.rds), replication),
-        ),
-        privilege(
-            "CREATE",
-            create,
-            remark(
-                "a managed publication",
-                format!("GRANT CREATE ON DATABASE {database} TO {role};"),
-                create,
-            ),
-        ),
-        privilege(
-            "wal_level",
-            wal_level == "logical",
-            remark(
-                "every task",
-                format!("currently {wal_level}: {}", enable_logical_wal(probe.rds)),
-                wal_level == "logical",
-            ),
-        ),
+        privilege("REPLICATION", probe.granted == Some(true), "every task", &grant_replication),
+        privilege("CREATE", create, "a managed publication", &grant_create),
+        privilege("wal_level", wal_level == "logical", "every task", &set_wal_level),
     ];
     if probe.granted != Some(false) {
         let works = probe.error.is_none();
-        let repair =
-            probe.error.map(|error| format!("{error}; {}", error.remedy)).unwrap_or_default();
-        privileges.push(privilege(
-            "replication connection",
-            works,
-            remark("every task", repair, works),
-        ));
+        let repair = probe.error.map(|it| format!("{it}; {}", it.remedy)).unwrap_or_default();
+        privileges.push(privilege("replication connection", works, "every task", &repair));
     }
     Ok(privileges)
 }

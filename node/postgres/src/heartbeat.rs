@@ -178,16 +178,10 @@ async fn run_messages(
             () = sleep(schedule.interval) => {}
             () = schedule.requested.notified(), if !reporter.failing => {}
         }
-        if !reporter.record(connect_and_emit(&source, &mut sql).await.map(drop)) {
+        let emitted = async { emit_message(source.reconnect(&mut sql).await?).await }.await;
+        if !reporter.record(emitted.map(drop)) {
             sql = None;
         }
-    }
-}
-
-async fn connect_and_emit(source: &Source, sql: &mut Option<Sql>) -> Result<Lsn, Fault> {
-    match sql {
-        Some(open) if !open.is_closed() => emit_message(open).await,
-        _ => emit_message(sql.insert(source.connect().await?)).await,
     }
 }
 
@@ -227,10 +221,7 @@ impl RowWriter {
     }
 
     async fn connect_and_write(&self, source: &Source, sql: &mut Option<Sql>) -> Result<(), Fault> {
-        let sql = match sql {
-            Some(open) if !open.is_closed() => open,
-            _ => sql.insert(source.connect().await?),
-        };
+        let sql = source.reconnect(sql).await?;
         let statement = format!(
             "INSERT INTO {} AS h VALUES ($1, $2, $3, $4, now(), $5) ON CONFLICT (slot_name) DO UPDATE \
              SET revice_time = excluded.revice_time, revice_lsn = excluded.revice_lsn, \

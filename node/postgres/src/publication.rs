@@ -126,24 +126,6 @@ fn object(name: &str) -> String {
     format!("publication {name}")
 }
 
-/// Creates the planned publication and records its tables in its comment. Enables
-/// `publish_via_partition_root` on 13+.
-///
-/// # Errors
-/// `SourceDenied` without CREATE on the database or ownership of the tables; `SourceState` if the
-/// publication exists or a table does not.
-pub async fn create(
-    sql: &Sql,
-    name: &str,
-    plan: &PublicationPlan,
-) -> Result<PublicationFacts, Fault> {
-    let object = object(name);
-    sql.run(&object, &create_statement(sql.version_num(), name, plan)?).await?;
-    fetch(sql, name).await?.ok_or_else(|| {
-        Fault::new(FaultKind::SourceState, object, "was dropped immediately after it was created")
-    })
-}
-
 /// Builds CREATE and COMMENT as one query string, so that they run in one transaction.
 fn create_statement(version_num: u32, name: &str, plan: &PublicationPlan) -> Result<String, Fault> {
     let tables = plan.tables.iter().map(published).collect::<Result<Vec<_>, _>>()?;
@@ -229,15 +211,7 @@ fn published(table: &PublishTable) -> Result<String, Fault> {
 }
 
 fn publish(plan: &PublicationPlan) -> String {
-    let operations = [
-        ("insert", plan.publish.insert),
-        ("update", plan.publish.update),
-        ("delete", plan.publish.delete),
-        ("truncate", plan.publish.truncate),
-    ];
-    let names: Vec<_> =
-        operations.iter().filter(|(_, published)| *published).map(|(name, _)| *name).collect();
-    format!("publish = '{}'", names.join(", "))
+    format!("publish = '{}'", publish::operation_names(&[plan.publish]).join(", "))
 }
 
 /// Returns the `publish_via_partition_root` option on versions that support it (13+).
@@ -331,13 +305,7 @@ pub fn compare(
         return Err(state("publish_via_partition_root was changed".into())
             .remedy(alter(current, &format!("SET ({remedy})"))));
     }
-    let removed = [
-        ("insert", expected.insert && !current.insert),
-        ("update", expected.update && !current.update),
-        ("delete", expected.delete && !current.delete),
-        ("truncate", expected.truncate && !current.truncate),
-    ];
-    if let Some((operation, _)) = removed.iter().find(|(_, is_removed)| *is_removed) {
+    if let Some(operation) = current.missing(&[expected.operations()]).first() {
         return Err(state(format!("no longer publishes {operation}")).remedy(
             "restore the publish option; changes omitted in the meantime are lost to this \
                  task",

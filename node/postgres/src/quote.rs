@@ -75,16 +75,7 @@ fn doubled(text: &str, quote: char) -> Result<String, Fault> {
             message,
         ));
     }
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push(quote);
-    for c in text.chars() {
-        if c == quote {
-            out.push(quote);
-        }
-        out.push(c);
-    }
-    out.push(quote);
-    Ok(out)
+    Ok(format!("{quote}{}{quote}", text.replace(quote, &format!("{quote}{quote}"))))
 }
 
 #[cfg(test)]

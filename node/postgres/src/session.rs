@@ -1,4 +1,11 @@
-//! Session settings for all connections to the source.
+//! The address, credentials and session settings of all connections to the source.
+
+use std::fmt;
+
+use tidewire_shared::Secret;
+use tidewire_shared::spec::Flavor;
+
+use crate::tls::TlsPolicy;
 
 /// Pins the text form of values (docs/formats.md) and turns silent row filtering by RLS into an error.
 ///
@@ -20,3 +27,52 @@ pub(crate) const PIN_NLS_FORMATS: &str = "SELECT set_config(s.name, f.pattern, f
 ///
 /// Replication sessions omit them because slot creation may have to wait for old transactions.
 pub const TIMEOUT_OPTIONS: &str = "-c statement_timeout=30s -c lock_timeout=10s";
+
+/// One `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Host {
+    pub(crate) name: String,
+    pub(crate) port: u16,
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.contains(':') {
+            write!(f, "[{}]:{}", self.name, self.port)
+        } else {
+            write!(f, "{}:{}", self.name, self.port)
+        }
+    }
+}
+
+impl Host {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (name, port) = text.rsplit_once(':')?;
+        let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+        let name = bare.or_else(|| (!name.contains(':')).then_some(name))?;
+        let port = port.parse().ok().filter(|port| *port != 0)?;
+        (!name.is_empty()).then(|| Self { name: name.to_owned(), port })
+    }
+}
+
+/// Credentials and startup parameters of a session.
+pub(crate) struct Login {
+    pub(crate) database: String,
+    pub(crate) user: String,
+    pub(crate) password: Option<Secret>,
+    pub(crate) tls: TlsPolicy,
+    pub(crate) flavor: Flavor,
+    pub(crate) application_name: String,
+}
+
+impl Login {
+    /// Returns the name of a session on `host` in error messages.
+    pub(crate) fn session(&self, host: &Host) -> String {
+        format!("role {} at {host}", self.user)
+    }
+}
+
+/// Server state available on both SQL and replication sessions.
+pub(crate) trait Session {
+    fn in_recovery(&self) -> bool;
+}

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_secret::resolve;
-use tidewire_shared::spec::{Flavor, PostgresSource, TlsMode};
-use tidewire_shared::{Fault, FaultKind, Secret};
+use tidewire_shared::spec::{PostgresSource, TlsMode};
+use tidewire_shared::{Fault, FaultKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::fault::{connection_error, standby};
+use crate::session::{Host, Login, Session};
 use crate::tls::TlsPolicy;
 use crate::transport::Transport;
 use crate::{ReplicationClient, Sql};
@@ -20,50 +21,6 @@ use crate::{ReplicationClient, Sql};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the remaining hosts once a writable one is found.
 const REMAINING_HOSTS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// One `host:port`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Host {
-    pub(crate) name: String,
-    pub(crate) port: u16,
-}
-
-impl fmt::Display for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.name.contains(':') {
-            write!(f, "[{}]:{}", self.name, self.port)
-        } else {
-            write!(f, "{}:{}", self.name, self.port)
-        }
-    }
-}
-
-impl Host {
-    fn parse(text: &str) -> Option<Self> {
-        let (name, port) = text.rsplit_once(':')?;
-        let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
-        let name = bare.or_else(|| (!name.contains(':')).then_some(name))?;
-        let port = port.parse().ok().filter(|port| *port != 0)?;
-        (!name.is_empty()).then(|| Self { name: name.to_owned(), port })
-    }
-}
-
-/// Credentials and startup parameters of a session.
-pub(crate) struct Login {
-    pub(crate) database: String,
-    pub(crate) user: String,
-    pub(crate) password: Option<Secret>,
-    pub(crate) tls: TlsPolicy,
-    pub(crate) flavor: Flavor,
-    pub(crate) application_name: String,
-}
-
-impl Login {
-    /// Returns the name of a session on `host` in error messages.
-    pub(crate) fn session(&self, host: &Host) -> String {
-        format!("role {} at {host}", self.user)
-    }
-}
 
 /// A connection factory for a source, with secrets resolved. Cheap to clone.
 #[derive(Clone)]
@@ -166,6 +123,18 @@ impl Source {
         self.first_writable(|host, transport| Sql::open(&self.login, host, transport)).await
     }
 
+    /// Returns the connection in `cached`, opening a new one if there is none or it has closed.
+    ///
+    /// # Errors
+    /// See [`Source::connect`].
+    pub async fn reconnect<'a>(&self, cached: &'a mut Option<Sql>) -> Result<&'a mut Sql, Fault> {
+        let sql = match cached.take().filter(|sql| !sql.is_closed()) {
+            Some(open) => open,
+            None => self.connect().await?,
+        };
+        Ok(cached.insert(sql))
+    }
+
     /// Opens a replication connection to the first host that accepts writes.
     ///
     /// # Errors
@@ -251,11 +220,6 @@ fn rank(fault: &Fault) -> u8 {
         FaultKind::SourceBusy => 1,
         _ => 0,
     }
-}
-
-/// Server state available on both SQL and replication sessions.
-pub(crate) trait Session {
-    fn in_recovery(&self) -> bool;
 }
 
 impl fmt::Debug for Source {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
 };
@@ -118,7 +119,7 @@ fn certificates(
     object: &str,
 ) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let pem = resolve(reference)?;
-    let found = rustls_pemfile::certs(&mut pem.expose().as_bytes())
+    let found = CertificateDer::pem_slice_iter(pem.expose().as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| certificate_error(object, error))?;
     if found.is_empty() {
@@ -130,7 +131,9 @@ fn certificates(
 
 fn private_key(reference: &SecretRef) -> Result<PrivateKeyDer<'static>, Fault> {
     let pem = resolve(reference)?;
-    rustls_pemfile::private_key(&mut pem.expose().as_bytes())
+    PrivateKeyDer::pem_slice_iter(pem.expose().as_bytes())
+        .next()
+        .transpose()
         .map_err(|error| certificate_error("tls.key", error))?
         .ok_or_else(|| certificate_error("tls.key", "contains no private key"))
 }

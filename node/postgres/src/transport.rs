@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::fault::{io_error, protocol_error};
-use crate::source::Host;
+use crate::session::Host;
 use crate::tls::{TlsPolicy, server_end_point};
 
 /// How long sent data may remain unacknowledged before the kernel closes the connection.

@@ -8,7 +8,7 @@ use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify};
 use tidewire_shared::ClusterId;
 use tokio::task::JoinSet;
 
-use super::leader::connect;
+use crate::leader::connect;
 
 /// An endpoint that does not answer within this time is left out of the comparison.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,7 +6,6 @@
 
 mod cluster_id;
 mod control_stream;
-mod leader;
 mod work;
 
 use std::collections::BTreeMap;
@@ -20,11 +19,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::NodeConfig;
+use crate::leader::{self, Leader};
 use crate::lease::Lease;
 use crate::shard::{Command, ReportBoard};
 use crate::task_log::TaskLog;
-
-pub(crate) use leader::Leader;
 
 /// Capacity of the queue of shard events that wait for a session. Each shard sends about one per
 /// state change.

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::leader::Leader;
+use crate::leader::Leader;
 use crate::task_log::TaskLog;
 use crate::work_order;
 
@@ -109,7 +109,7 @@ mod tests {
     use tonic::{Request, Response, Status, Streaming};
 
     use super::*;
-    use crate::agent::leader::connect;
+    use crate::leader::connect;
 
     type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 

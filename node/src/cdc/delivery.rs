@@ -77,34 +77,23 @@ pub(crate) struct PostgresWriterParts {
 
 impl PostgresBatchWriter {
     pub(crate) fn new(parts: PostgresWriterParts) -> Self {
-        let PostgresWriterParts {
-            progress,
-            feedback,
-            stream_lsn: seen,
-            source_end,
-            meter,
-            pool: emptied,
-            dead_letters: letters,
-            atomic,
-            persisted: kept,
-        } = parts;
-        let start = progress.durable().position();
+        let start = parts.progress.durable().position();
         Self {
             received: start.lsn,
-            atomic,
+            atomic: parts.atomic,
             split_lsn: start.inside.map(|inside| inside.final_lsn),
             incarnation: (start.incarnation > 0).then(|| start.incarnation.to_string()),
-            progress,
-            feedback,
-            stream_lsn: seen,
-            source_end,
-            meter,
-            pool: emptied,
-            dead_letters: letters,
+            progress: parts.progress,
+            feedback: parts.feedback,
+            stream_lsn: parts.stream_lsn,
+            source_end: parts.source_end,
+            meter: parts.meter,
+            pool: parts.pool,
+            dead_letters: parts.dead_letters,
             pending: Pending::default(),
             server_end: Lsn::ZERO,
             unpersisted: VecDeque::new(),
-            persisted: kept,
+            persisted: parts.persisted,
         }
     }
 

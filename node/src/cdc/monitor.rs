@@ -106,14 +106,8 @@ impl SourceMonitor {
     /// Polls the publication and tables on a separate connection, so that table locks cannot delay
     /// polling of the WAL end.
     async fn monitor_objects(&self) {
-        let mut tracker = ObjectTracker {
-            published: self.objects.start_lsn(),
-            recreated: BTreeMap::new(),
-            identity_warned: BTreeSet::new(),
-            dropped: BTreeSet::new(),
-            shifted: BTreeSet::new(),
-            warnings: BTreeSet::new(),
-        };
+        let mut tracker =
+            ObjectTracker { published: self.objects.start_lsn(), ..ObjectTracker::default() };
         let mut sql = None;
         loop {
             let result = self.poll_objects(&mut sql, &mut tracker).await;
@@ -143,10 +137,7 @@ impl SourceMonitor {
         open: &mut Option<Sql>,
         tracker: &mut WalTracker,
     ) -> Result<(), Fault> {
-        let sql = match open {
-            Some(sql) => sql,
-            None => open.insert(self.source.connect().await?),
-        };
+        let sql = self.source.reconnect(open).await?;
         let at_ms = now_ms();
         let end = server::facts(sql).await?.flush_lsn;
         self.end.send_modify(|it| (it.lsn, it.at_ms) = (end, at_ms));
@@ -199,10 +190,7 @@ impl SourceMonitor {
         open: &mut Option<Sql>,
         tracker: &mut ObjectTracker,
     ) -> Result<(), Fault> {
-        let sql = match open {
-            Some(sql) => sql,
-            None => open.insert(self.source.connect().await?),
-        };
+        let sql = self.source.reconnect(open).await?;
         let end = server::facts(sql).await?.flush_lsn;
         let published: Vec<u32> = self.objects.published().into_keys().collect();
         if let Some(fault) = self.objects.detect_external_filter(sql, &published).await? {
@@ -397,6 +385,7 @@ struct WalTracker {
 }
 
 /// State kept between checks of the publication and its tables.
+#[derive(Default)]
 struct ObjectTracker {
     /// Warnings that were logged and still apply.
     warnings: BTreeSet<String>,

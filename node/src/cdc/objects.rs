@@ -19,13 +19,10 @@ use tidewire_node_core::cdc::publish::{
     self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
 };
 use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
-use tidewire_node_core::cdc::rewind::rewind_remedy;
 use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
-use tidewire_shared::{
-    Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId, TaskName, WalRewindTarget,
-};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId};
 
 use change::Change;
 use current::CurrentPublication;
@@ -267,10 +264,10 @@ impl SourceObjects {
         }
         self.create_missing(sql).await?;
         let mut changes = Vec::new();
-        for Publication { name, plan, observed: seen, .. } in
+        for Publication { name, plan, observed, .. } in
             self.publications.iter().filter(|_| self.managed)
         {
-            let Some(existing) = seen else { continue };
+            let Some(existing) = observed else { continue };
             let comment = publication::note(sql, name).await?;
             let mut alignment =
                 publish::repair(plan, existing, comment.as_ref(), intact.contains(&name.as_str()))?;
@@ -290,9 +287,8 @@ impl SourceObjects {
     /// altered.
     async fn restore_via_root(&mut self, sql: &Sql) -> Result<bool, Fault> {
         self.refresh(sql).await?;
-        let observed =
-            self.publications.iter().filter_map(|publication| publication.observed.as_ref());
-        let hidden = observed.filter(|observed| !observed.via_root && sql.version_num() >= 130_000);
+        let hidden =
+            self.observed().filter(|observed| !observed.via_root && sql.version_num() >= 130_000);
         let names: Vec<_> = hidden.map(|observed| observed.name.clone()).collect();
         if names.is_empty() || !self.managed {
             return Ok(false);
@@ -423,8 +419,8 @@ impl SourceObjects {
         self.omit_unused_publication();
         let position = self.stored.as_ref().map(|stored| stored.lsn);
         let (mut changes, mut faults, mut to_defer) = (Vec::new(), Vec::new(), Vec::new());
-        for Publication { name, plan, observed: seen, .. } in &self.publications {
-            let current = CurrentPublication::read(sql, seen.as_ref(), plan).await?;
+        for Publication { name, plan, observed, .. } in &self.publications {
+            let current = CurrentPublication::read(sql, observed.as_ref(), plan).await?;
             let align = |plan: &PublicationPlan| {
                 current.as_ref().map(|current| current.align(plan, position)).transpose()
             };
@@ -481,9 +477,12 @@ impl SourceObjects {
 
     /// Returns whether a publication contained the table when it was last read.
     fn publishes(&self, table: &TableName) -> bool {
-        let observed =
-            self.publications.iter().filter_map(|publication| publication.observed.as_ref());
-        observed.flat_map(|observed| &observed.tables).any(|entry| entry.name == *table)
+        self.observed().flat_map(|observed| &observed.tables).any(|entry| entry.name == *table)
+    }
+
+    /// The publications that existed at the last refresh.
+    fn observed(&self) -> impl Iterator<Item = &PublicationFacts> {
+        self.publications.iter().filter_map(|it| it.observed.as_ref())
     }
 
     /// Applies the changes unless one would make the application's statements fail. Repeats that
@@ -528,7 +527,6 @@ impl SourceObjects {
     pub(crate) fn expected(&self) -> Vec<ExpectedPublication<'_>> {
         let expected = self.publications.iter().map(|publication| ExpectedPublication {
             name: &publication.name,
-            oid: None,
             managed: self.managed,
             plan: &publication.plan,
             actual: publication.observed.as_ref(),
@@ -557,9 +555,7 @@ impl SourceObjects {
 
     /// Returns the names of the currently published tables, by OID.
     pub(crate) fn published(&self) -> HashMap<u32, TableName> {
-        let observed =
-            self.publications.iter().filter_map(|publication| publication.observed.as_ref());
-        let tables = observed.flat_map(|observed| &observed.tables);
+        let tables = self.observed().flat_map(|observed| &observed.tables);
         tables.map(|table| (table.oid, table.name.clone())).collect()
     }
 }

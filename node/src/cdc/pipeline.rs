@@ -66,8 +66,13 @@ pub(crate) fn build_postgres(
     let delivery_done = spawn_delivery(parts.delivery, batches)?;
     spawn_thread("watch-target", move || parts.target_monitor.run())?;
     actix_rt::spawn(parts.source_monitor.run());
-    let produce = StageActor::start("produce", source, &kill, ProduceStage::new(sender));
-    let encode = EncodeStage::new(parts.encoder, changes.clone(), parts.pool, produce);
+    let produce = StageActor::start("produce", source, &kill, ProduceStage { delivery: sender });
+    let encode = EncodeStage {
+        encoder: parts.encoder,
+        input_pool: changes.clone(),
+        output_pool: parts.pool,
+        next: produce,
+    };
     let encode = StageActor::start("encode", codec, &kill, encode);
     let decode = DecodeStage::new(parts.decoder, catalog, changes, encode, log);
     let decode = StageActor::start("decode", codec, &kill, decode);

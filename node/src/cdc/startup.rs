@@ -22,6 +22,7 @@ use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 use parts::PipelineBuilder;
 use source::SourceSide;
+use tidewire_postgres::Source;
 
 pub(crate) use rewind::rewind;
 
@@ -77,10 +78,9 @@ fn target(
 }
 
 /// Connects to the database once and ignores the result.
-pub(crate) async fn warm_up(task: &PostgresTask, assignment: &Assignment, cluster: &ClusterId) {
-    if let Ok(mut source) = SourceSide::new(task, assignment, cluster) {
-        source.connect_ahead();
-        source.warm_up().await;
+pub(crate) async fn warm_up(task: &PostgresTask) {
+    if let Ok(source) = Source::new(&task.source, "tidewire-prepare") {
+        drop(source.writable().await);
     }
 }
 

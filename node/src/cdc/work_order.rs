@@ -17,7 +17,7 @@ use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
-use tidewire_proto::convert::{ConvertError, required};
+use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{BadRecord, Delivery, Managed, PostgresTask, TableName};
@@ -25,9 +25,10 @@ use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, Tas
 
 use super::objects::SourceObjects;
 use super::startup;
+use crate::cdc::wal::drop_now;
 use crate::runtime::earlier_position::search;
 use crate::runtime::target::blocking;
-use crate::runtime::work_order::{first_shard, log_rewind, parse, stopped_assignment};
+use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 
 /// The names of a task's slot and publication.
@@ -129,13 +130,9 @@ pub(crate) async fn rewind(
 ) -> Result<pb::RewindDone, Fault> {
     let spec = parse_postgres(order.spec)?;
     let first = first_shard(&order.task_id)?;
-    let parse_request = || -> Result<_, ConvertError> {
-        let shard = order.shard.ok_or_else(|| ConvertError::new("shard", "is missing"))?;
-        let shard = stopped_assignment(&spec.clone().into(), &first, shard)?;
-        Ok((shard, required("at", order.at)?))
-    };
-    let (shard, target) =
-        parse_request().map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
+    let shard = order.shard.ok_or_else(|| invalid("has no shard"))?;
+    let shard = stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
+    let target = required("at", order.at).map_err(invalid)?;
     let done = startup::rewind(&spec, &shard, (cluster, node), target, order.look_only).await?;
     if !order.look_only {
         log_rewind(log, &shard, &done.moved);
@@ -175,18 +172,6 @@ fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<String> {
 /// Returns an owner with the maximum epoch, which may terminate any session of the shard.
 pub(crate) fn max_epoch_owner(cluster: &ClusterId, shard: &ShardId) -> Owner {
     Owner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(u64::MAX) }
-}
-
-/// Terminates the shard's remaining sessions and drops the slot. A deleted task has no owner, but
-/// its last one may have crashed with an open connection or still be streaming behind a network
-/// partition.
-async fn drop_slot(
-    sql: &Sql,
-    name: &str,
-    cluster: &ClusterId,
-    shard: &ShardId,
-) -> Result<(), Fault> {
-    crate::cdc::wal::drop_now(sql, name, &max_epoch_owner(cluster, shard)).await
 }
 
 /// Drops the source objects that the task created. Appends those that remain to `leftovers`, with
@@ -272,7 +257,7 @@ impl ManagedObject {
 
     async fn drop(&self, sql: &Sql, cluster: &ClusterId, shard: &ShardId) -> Result<(), Fault> {
         match self {
-            Self::Slot(name) => drop_slot(sql, name, cluster, shard).await,
+            Self::Slot(name) => drop_now(sql, name, &max_epoch_owner(cluster, shard)).await,
             Self::HeartbeatRow { table, slot } => heartbeat::delete_row(sql, table, slot).await,
             Self::Publication(name) => publication::drop(sql, name).await,
         }

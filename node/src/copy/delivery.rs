@@ -148,8 +148,7 @@ impl CopyBatchWriter {
         if !matches!(record.timestamp, Timestamp::None) && stamp <= self.max_plausible_ms {
             self.pending.newest_ms = self.pending.newest_ms.max(stamp);
         }
-        let bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        let bytes = outgoing.record.size() as u64;
         let counters = &mut self.pending.counters;
         counters.records += 1;
         counters.bytes += bytes;

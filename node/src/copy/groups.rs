@@ -125,15 +125,9 @@ impl GroupSync {
             partitions.iter().map(|at| (name(at), at.partition)).collect()
         };
         let (source, target) = (&self.search.source.topics, &self.search.target.topics);
-        let lows =
-            target.offsets(&names(|at| at.target_topic), OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
-        let target_offsets =
-            target.offsets(&names(|at| at.target_topic), committed, REQUEST_TIMEOUT)?;
-        let highs = target.offsets(
-            &names(|at| at.target_topic),
-            OffsetSpec::Latest(Isolation::Uncommitted),
-            REQUEST_TIMEOUT,
-        )?;
+        let on_target = |spec| target.offsets(&names(|at| at.target_topic), spec, REQUEST_TIMEOUT);
+        let (lows, target_offsets) = (on_target(OffsetSpec::Earliest)?, on_target(committed)?);
+        let highs = on_target(OffsetSpec::Latest(Isolation::Uncommitted))?;
         let source_offsets = source.offsets(&names(|at| at.topic), committed, REQUEST_TIMEOUT)?;
         let target_offsets = lows.into_iter().zip(target_offsets).zip(highs);
         let bounds = partitions.iter().zip(target_offsets.zip(source_offsets));

@@ -146,7 +146,7 @@ impl MetadataSync for AclSync {
             return Err(Fault::new(FaultKind::SourceState, "source brokers", message)
                 .remedy("grant the task's user Describe on the cluster, or remove syncAcls"));
         }
-        let MissingAcls { rules, skipped: left_out } =
+        let MissingAcls { rules, skipped } =
             missing_acls(topics, &rules, &target.acls(REQUEST_TIMEOUT)?, self.principal.as_deref());
         let object = "ACLs";
         if rules.len() > MAX_NEW_ACLS {
@@ -162,11 +162,11 @@ impl MetadataSync for AclSync {
             target.add_acls(&rules, REQUEST_TIMEOUT)?;
             tracing::info!(rules = rules.len(), "copied ACLs to the target topics");
         }
-        if let Some(first) = left_out.first() {
+        if let Some(first) = skipped.first() {
             let message = format!(
                 "were not copied to {first} and {} more target topics, because adding the first \
                  ACL to a topic might lock the task out",
-                left_out.len() - 1
+                skipped.len() - 1
             );
             return Err(Fault::new(FaultKind::TargetState, object, message)
                 .remedy("grant the task's user Write on the target topics, by name or by prefix"));

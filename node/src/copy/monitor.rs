@@ -10,7 +10,6 @@ use tidewire_node_core::copy::{Layout, SourceTopic, check_same_cluster, check_sa
 use tidewire_shared::{Fault, RetryClass};
 
 use super::metadata_sync::SyncRunner;
-use super::startup::{list_topics, list_topics_without_ids};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
@@ -92,8 +91,8 @@ impl SourceTopicsMonitor {
         // Most polls find nothing, so try the cheap listing first. Confirm a change with the full
         // listing that startup uses.
         if discovery_timer.tick()
-            && self.needs_rebuild(&list_topics_without_ids(topics, REQUEST_TIMEOUT)?)?
-            && self.needs_rebuild(&list_topics(topics, REQUEST_TIMEOUT)?)?
+            && self.needs_rebuild(&topics.list_basic(REQUEST_TIMEOUT)?)?
+            && self.needs_rebuild(&topics.list(REQUEST_TIMEOUT)?)?
         {
             tracing::info!("found new topics or partitions to copy");
             // Synchronize now, because the baseline is lost in the rebuild.

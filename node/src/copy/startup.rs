@@ -7,14 +7,12 @@ mod target_topics;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_kafka::{Idempotence, Isolation, Settings};
 use tidewire_node_core::copy::{
-    FirstStart, Layout, NewPartitions, PartitionFacts, PredecessorPositions, SourceTopic,
-    TargetPartition, adopt_cluster, check_same_targets, has_new_partitions, new_topics, unlisted,
-    verify_source,
+    FirstStart, Layout, NewPartitions, PartitionFacts, PredecessorPositions, TargetPartition,
+    adopt_cluster, check_same_targets, has_new_partitions, new_topics, unlisted, verify_source,
 };
 use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, Verdict};
 use tidewire_node_core::facts::TopicFacts;
@@ -234,22 +232,9 @@ pub(crate) fn source_settings(task: &KafkaTask) -> Result<Settings, Fault> {
     Settings::source(&from.brokers, &from.security, &from.properties, task.limits.record_bytes)
 }
 
-/// Lists the source topics with their IDs.
-pub(crate) fn list_topics(topics: &Topics, timeout: Duration) -> Result<Vec<SourceTopic>, Fault> {
-    Ok(topics.list(timeout)?.into_iter().map(SourceTopic::from).collect())
-}
-
-/// Lists the source topics without their IDs, which is cheaper for frequent polling.
-pub(crate) fn list_topics_without_ids(
-    topics: &Topics,
-    timeout: Duration,
-) -> Result<Vec<SourceTopic>, Fault> {
-    Ok(topics.list_basic(timeout)?.into_iter().map(SourceTopic::from).collect())
-}
-
 /// Applies the topic rules to the source's current topic list.
 fn layout(rules: &[TopicRule], source: &Topics, shard: (u32, u32)) -> Result<Layout, Fault> {
-    let layout = Layout::new(rules, &list_topics(source, REQUEST_TIMEOUT)?, shard)?;
+    let layout = Layout::new(rules, &source.list(REQUEST_TIMEOUT)?, shard)?;
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
@@ -315,7 +300,7 @@ impl RouteStartup for KafkaStartup<'_> {
             let (source, target) = (&clients.source, &clients.target);
             let target_topics =
                 TargetTopics { source, target, sync: &sync, pins: &pins, layout: &layout };
-            let (described, log_lines) = target_topics.ensure(REQUEST_TIMEOUT)?;
+            let (described, log_lines) = target_topics.ensure()?;
             match described.iter().find(|(_, facts)| inherits && facts.is_none()) {
                 Some((deleted, _)) => Err(PinPolicy::Mirrored.deleted_error(deleted)),
                 None => Ok((layout, described, log_lines)),

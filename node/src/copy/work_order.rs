@@ -10,13 +10,13 @@ use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, TaskSpec};
+use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, NodeName, ShardId, TaskSpec};
 
 use super::startup::{self, source_settings};
 use crate::runtime::assignment::{Assignment, generations};
 use crate::runtime::earlier_position::search;
 use crate::runtime::target::blocking;
-use crate::runtime::work_order::{first_shard, log_rewind, parse, stopped_assignment};
+use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 
 /// Returns the topics from which the task has already copied, or `None` on an error or timeout.
@@ -70,10 +70,9 @@ pub(crate) async fn rewind(
     log: &TaskLog,
     order: pb::RewindCopy,
 ) -> Result<pb::RewindDone, Fault> {
-    let invalid = |error: String| Fault::new(FaultKind::Internal, "work order", error);
     let spec = parse(order.spec)?;
     let TaskSpec::KafkaToKafka(task) = &spec else {
-        return Err(invalid("is not for a Kafka copy task".to_owned()));
+        return Err(invalid("is not for a Kafka copy task"));
     };
     let first = first_shard(&order.task_id)?;
     let predecessors = generations(&first, order.before)?;
@@ -84,12 +83,10 @@ pub(crate) async fn rewind(
     let shards: Result<Vec<_>, ConvertError> = shards.collect();
     let targets: Result<Vec<_>, _> =
         order.places.into_iter().map(CopyRewindTarget::try_from).collect();
-    let shards = shards.map_err(|error| invalid(error.to_string()))?;
-    let targets = targets.map_err(|error| invalid(error.to_string()))?;
-    let first_assignment = shards.first().cloned();
+    let (shards, targets) = (shards.map_err(invalid)?, targets.map_err(invalid)?);
     let done = startup::rewind(task, (&shards, &predecessors), &targets, cluster, node).await?;
-    if let Some(first_assignment) = first_assignment {
-        log_rewind(log, &first_assignment, &done.moved);
+    if let Some(first_assignment) = shards.first() {
+        log_rewind(log, first_assignment, &done.moved);
     }
     Ok(done)
 }

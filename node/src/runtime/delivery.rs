@@ -162,8 +162,7 @@ impl Writer {
 
     /// Enqueues a record, blocking while the producer's queue is full.
     pub(crate) fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Fault> {
-        let record = &outgoing.record;
-        let bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+        let bytes = outgoing.record.size();
         let open = self.ensure_open()?;
         open.bytes += u64::try_from(bytes).unwrap_or(0);
         open.records += 1;
@@ -212,10 +211,10 @@ struct DeliveryLoop<C> {
 
 impl<C: BatchWriter> DeliveryLoop<C> {
     fn new(delivery: Delivery<C>) -> Self {
-        let Delivery { batch_writer: carrier, sink: outlet, kill, throttle } = delivery;
+        let Delivery { batch_writer, sink, kill, throttle } = delivery;
         let now = Instant::now();
         let writer = Writer {
-            sink: outlet,
+            sink,
             kill,
             started: now,
             open: None,
@@ -223,7 +222,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
             commit_duration: Duration::ZERO,
             allowance: TransactionSizeLimit::default(),
         };
-        Self { batch_writer: carrier, writer, throttle }
+        Self { batch_writer, writer, throttle }
     }
 
     async fn serve(mut self, batches: &mut mpsc::Receiver<C::Batch>) -> Result<(), Fault> {

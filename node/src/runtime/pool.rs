@@ -9,15 +9,14 @@ pub(crate) struct Pool<T>(Arc<Mutex<Vec<T>>>);
 /// Enough for the batches in circulation: one being filled, one queued and one being drained.
 const CAPACITY: usize = 4;
 
-impl<T> Pool<T> {
+impl<T: Default> Pool<T> {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Vec::with_capacity(CAPACITY))))
     }
 
-    /// Returns a pooled value, or creates one if the pool is empty.
-    pub(crate) fn take(&self, new: impl FnOnce() -> T) -> T {
-        let pooled = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        pooled.unwrap_or_else(new)
+    /// Returns a recycled value, or a new one if the pool is empty.
+    pub(crate) fn take(&self) -> T {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop().unwrap_or_default()
     }
 
     /// Returns a used value to the pool, or drops it if the pool is full.

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use tidewire_kafka::{Sent, TopicHandle, TransactionalProducer};
-use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition};
+use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition, TopicPin};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;
@@ -15,7 +15,7 @@ use crate::clock::now_ms;
 const ENQUEUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// A source position that can be stored in a position record.
-pub(crate) trait StoredPosition: SourcePosition {
+pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// Stores the position in the record's field for this task kind.
     fn put(&self, record: &mut pb::PositionRecord);
 
@@ -127,7 +127,7 @@ pub(crate) fn record<P: StoredPosition>(
     record
 }
 
-fn pin(pin: &tidewire_node_core::delivery::takeover::TopicPin) -> pb::TopicPin {
+fn pin(pin: &TopicPin) -> pb::TopicPin {
     pb::TopicPin {
         name: pin.name.clone(),
         id_high: pin.id.0,
@@ -147,12 +147,11 @@ pub(crate) fn entry<P: StoredPosition>(
         )
     };
     let position = P::take(&mut record).ok_or_else(|| unreadable("has no position".to_owned()))?;
-    let topics =
-        record.topics.into_iter().map(|pin| tidewire_node_core::delivery::takeover::TopicPin {
-            name: pin.name,
-            id: (pin.id_high, pin.id_low),
-            partitions: pin.partitions,
-        });
+    let topics = record.topics.into_iter().map(|pin| TopicPin {
+        name: pin.name,
+        id: (pin.id_high, pin.id_low),
+        partitions: pin.partitions,
+    });
     Ok(PositionEntry {
         serial: record.serial,
         epoch: tidewire_shared::Epoch(record.epoch),

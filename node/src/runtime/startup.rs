@@ -11,7 +11,7 @@ use crate::lease::Lease;
 /// The startup steps that are specific to one task kind.
 pub(crate) trait RouteStartup: Sized {
     /// The source position type.
-    type Position: StoredPosition + Send + 'static;
+    type Position: StoredPosition;
 
     /// The pipeline components that startup creates.
     type Parts;

@@ -12,14 +12,14 @@ use tidewire_kafka::{
     EndReport, Idempotence, PlainProducer, PositionRead, Positions, Settings, TopicIdentity,
     TransactionalProducer, positions,
 };
-use tidewire_node_core::delivery::takeover::{
-    PinPolicy, PositionEntry, PositionHint, SourcePosition, TopicPin,
-};
+use tidewire_node_core::delivery::takeover::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_proto::node::v1::Rewound;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Compression, Delivery};
-use tidewire_shared::{ByteSize, ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, report};
+use tidewire_shared::{
+    ByteSize, ClusterId, Fault, FaultKind, NodeName, PositionHint, ShardId, TaskName,
+};
 
 use super::assignment::Assignment;
 use super::kill::KillSwitch;
@@ -31,9 +31,6 @@ use crate::lease::Lease;
 
 /// Timeout of one broker request, after which the supervisor retries.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for reading a position. Another producer's open transaction can block the read until
-/// `transaction.timeout.ms` expires and the broker's next sweep aborts it.
-pub(crate) const POSITION_READ_TIMEOUT: Duration = Duration::from_secs(45);
 /// How often to check whether the coordinators have stored a claim.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to log while waiting for the coordinators to store a claim.
@@ -118,12 +115,7 @@ impl TargetSide {
                 None => Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?,
             };
             let partition = positions.partition_of(ordinal);
-            let read = positions.read(
-                &key,
-                partition,
-                hint.map(wire_hint).as_ref(),
-                POSITION_READ_TIMEOUT,
-            )?;
+            let read = positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
             Ok((positions, read))
         })
         .await?;
@@ -153,13 +145,10 @@ impl TargetSide {
     }
 
     /// Commits the claim in its own transaction and returns whether that transaction ended cleanly.
-    pub(crate) async fn commit_claim<P>(
+    pub(crate) async fn commit_claim<P: StoredPosition>(
         &mut self,
         claim: PositionEntry<P>,
-    ) -> Result<EndVerdict, Fault>
-    where
-        P: StoredPosition + Send + 'static,
-    {
+    ) -> Result<EndVerdict, Fault> {
         let end = self.commit_position(claim).await?;
         // Return the error so that it is reported and retried with backoff. An immediate retry
         // would hide it.
@@ -173,10 +162,10 @@ impl TargetSide {
         Ok(observed.verdict())
     }
 
-    async fn commit_position<P>(&mut self, claim: PositionEntry<P>) -> Result<EndReport, Fault>
-    where
-        P: StoredPosition + Send + 'static,
-    {
+    async fn commit_position<P: StoredPosition>(
+        &mut self,
+        claim: PositionEntry<P>,
+    ) -> Result<EndReport, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
         let (writer, as_of) = (self.writer(&mut producer)?, self.as_of);
         let (producer, end) = blocking(move || {
@@ -222,7 +211,7 @@ impl TargetSide {
         match delivery {
             Delivery::ExactlyOnce => {
                 self.init_producer().await?;
-                self.read_positions(assignment.hint.as_ref().map(core_hint)).await
+                self.read_positions(assignment.hint).await
             }
             Delivery::AtLeastOnce => self.load_stored_position(&assignment.record),
         }
@@ -230,15 +219,12 @@ impl TargetSide {
 
     /// Stores the rewound position of a stopped shard. With at_least_once, returns the record for
     /// the coordinators to store instead.
-    pub(crate) async fn store_rewind<P>(
+    pub(crate) async fn store_rewind<P: StoredPosition>(
         &mut self,
         rewound: PositionEntry<P>,
         delivery: Delivery,
         shard: &ShardId,
-    ) -> Result<Option<Rewound>, Fault>
-    where
-        P: StoredPosition + Send + 'static,
-    {
+    ) -> Result<Option<Rewound>, Fault> {
         match delivery {
             Delivery::ExactlyOnce => self.commit_rewind(rewound).await.map(|()| None),
             Delivery::AtLeastOnce => {
@@ -250,10 +236,10 @@ impl TargetSide {
     }
 
     /// Commits the position record of a rewind.
-    async fn commit_rewind<P>(&mut self, rewound: PositionEntry<P>) -> Result<(), Fault>
-    where
-        P: StoredPosition + Send + 'static,
-    {
+    async fn commit_rewind<P: StoredPosition>(
+        &mut self,
+        rewound: PositionEntry<P>,
+    ) -> Result<(), Fault> {
         // The old source time does not apply to the new position.
         self.as_of = None;
         let serial = rewound.serial;
@@ -295,9 +281,9 @@ impl TargetSide {
             Delivery::ExactlyOnce => self.fenced_sink(serial, topics, meter).map(Sink::Fenced),
             Delivery::AtLeastOnce => {
                 let producer = self.plain_producer(topics)?;
-                let owner = (self.task.clone(), self.node.clone());
-                let leased = LeasedSink::new(producer, owner, meter.clone(), lease, kill.clone());
-                Ok(Sink::Leased(leased))
+                let (task, node) = (self.task.clone(), self.node.clone());
+                let (meter, kill) = (meter.clone(), kill.clone());
+                Ok(Sink::Leased(LeasedSink { producer, task, node, meter, lease, kill }))
             }
         }
     }
@@ -348,7 +334,7 @@ impl TargetSide {
     }
 
     fn plain_producer(&self, topics: &[SinkTopic]) -> Result<PlainProducer, Fault> {
-        let mut producer = PlainProducer::create(&self.settings, &[], self.idempotence)?;
+        let mut producer = PlainProducer::create(&self.settings, self.idempotence)?;
         for topic in topics {
             producer.topic(&topic.name, topic.compression);
         }
@@ -392,20 +378,4 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 pub(crate) fn step_out_of_order() -> Fault {
     Fault::new(FaultKind::Internal, "startup sequence", "ran a step before its prerequisite")
-}
-
-/// Converts an assignment's position hint to the core crate's type.
-pub(crate) fn core_hint(hint: &report::PositionHint) -> PositionHint {
-    let report::PositionHint { topic_id, partition, offset, serial } = *hint;
-    PositionHint { topic_id, partition, offset, serial }
-}
-
-pub(crate) fn wire_hint(hint: PositionHint) -> pb::PositionHint {
-    pb::PositionHint {
-        topic_id_high: hint.topic_id.0,
-        topic_id_low: hint.topic_id.1,
-        partition: hint.partition,
-        offset: hint.offset,
-        serial: hint.serial,
-    }
 }

@@ -36,13 +36,14 @@ pub(crate) fn log_rewind(log: &TaskLog, shard: &Assignment, moved: &[String]) {
 /// it gets a fixed one that matches no managed slot.
 pub(crate) fn first_shard(task_id: &str) -> Result<ShardId, Fault> {
     let task: Result<TaskId, _> = if task_id.is_empty() { "precheck" } else { task_id }.parse();
-    task.map(|task| ShardId { task, index: 0 })
-        .map_err(|error| Fault::new(FaultKind::Internal, "work order", error))
+    task.map(|task| ShardId { task, index: 0 }).map_err(invalid)
 }
 
 pub(crate) fn parse(spec: Option<tidewire_proto::task::v1::TaskSpec>) -> Result<TaskSpec, Fault> {
-    let invalid = |reason: String| Fault::new(FaultKind::Internal, "work order", reason);
-    spec.ok_or_else(|| invalid("has no task".to_owned()))?
-        .try_into()
-        .map_err(|error| invalid(format!("{error}")))
+    spec.ok_or_else(|| invalid("has no task"))?.try_into().map_err(invalid)
+}
+
+/// Returns the error for a malformed work order.
+pub(crate) fn invalid(reason: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultKind::Internal, "work order", reason)
 }

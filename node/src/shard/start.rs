@@ -13,7 +13,7 @@ use tidewire_node_core::delivery::takeover::{
 };
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
 
 use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
@@ -27,7 +27,6 @@ use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target;
 
 /// Delay between ownership requests while the coordinators are unreachable.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -74,22 +73,8 @@ pub(super) async fn start(
 
 /// Connects to the source ahead of an assignment, to resolve host names and check that it responds.
 pub(super) async fn prepare(spec: &TaskSpec) {
-    let (Ok(cluster), Ok(task)) = ("prepare".parse::<ClusterId>(), "prepare".parse()) else {
-        return;
-    };
-    let assignment = Assignment {
-        shard: tidewire_shared::ShardId { task, index: 0 },
-        epoch: Epoch(0),
-        spec: spec.clone(),
-        ordinal: 0,
-        hint: None,
-        record: Vec::new(),
-        rank: (0, 1),
-        predecessors: Vec::new(),
-        resumed_over: Vec::new(),
-    };
     if let TaskSpec::PostgresToKafka(task) = spec {
-        warm_up(task, &assignment, &cluster).await;
+        warm_up(task).await;
     }
 }
 
@@ -165,9 +150,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         match assignment.spec.delivery() {
             Delivery::ExactlyOnce => {
                 let hint = meter.report().position.or(assignment.hint);
-                let remembered = hint.map_or(PriorProgress::Nothing, |hint| {
-                    PriorProgress::Position(target::core_hint(&hint))
-                });
+                let remembered = hint.map_or(PriorProgress::Nothing, PriorProgress::Position);
                 let begin = if is_retry { Takeover::retry } else { Takeover::begin };
                 let (sequence, step) = begin(shard, epoch, remembered, policy);
                 Ok((StartupSequence::Fenced(sequence), step))

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use actix::prelude::ArbiterHandle;
 use tidewire_shared::report::{Counters, ShardPhase, ShardReport};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, TaskSpec};
 use tokio::sync::watch;
@@ -12,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 use super::ReportBoard;
 use super::backoff::Backoff;
 use super::start::{self, Parts};
-use crate::agent::Leader;
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
+use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
@@ -39,11 +38,6 @@ impl NodeContext {
     /// Warms up name resolution and the source connection ahead of an assignment.
     pub(crate) fn prepare(&self, spec: TaskSpec) {
         actix_rt::spawn(async move { start::prepare(&spec).await });
-    }
-
-    /// Returns two arbiters for a pipeline: one for I/O and one for decoding and encoding.
-    fn two_arbiters(&self) -> (ArbiterHandle, ArbiterHandle) {
-        (self.arbiters.next(), self.arbiters.next())
     }
 }
 
@@ -104,8 +98,8 @@ impl Supervisor {
                     self.context.board.remove(shard, self.assignment.epoch);
                     return;
                 }
-                AttemptOutcome::Failed { fault, made_progress: flowed } => {
-                    if flowed {
+                AttemptOutcome::Failed { fault, made_progress } => {
+                    if made_progress {
                         backoff.reset();
                         repeats = RepeatLimiter::default();
                     }
@@ -169,7 +163,7 @@ impl Supervisor {
             }
         };
         let before = self.meter.report().counters.records;
-        let (source, codec) = self.context.two_arbiters();
+        let (source, codec) = (self.context.arbiters.next(), self.context.arbiters.next());
         let started_at = tokio::time::Instant::now();
         let pipeline = match start::build(parts, &source, &codec) {
             Ok(pipeline) => pipeline,

@@ -6,13 +6,15 @@ use tidewire_postgres::Source;
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::connection::{
-    ConnectionTest, Discovery, Endpoint, KafkaEndpoint, PostgresEndpoint, Verdict,
+    AccountPrivilege, ConnectionTest, Discovery, Endpoint, HostTest, KafkaEndpoint,
+    PostgresEndpoint, Verdict,
 };
 use tidewire_shared::spec::PostgresSource;
-use tidewire_shared::{Connection, Fault, FaultKind, NodeName};
+use tidewire_shared::{Connection, Fault, NodeName};
 
 use crate::clock::now_ms;
 use crate::runtime::target::blocking;
+use crate::runtime::work_order::invalid;
 
 /// Timeout of one broker request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,15 +46,7 @@ pub(super) async fn test(
     Ok(ConnectionTest { node: node.to_string(), at_ms: now_ms(), hosts, rights: privileges })
 }
 
-fn test_kafka(
-    endpoint: &KafkaEndpoint,
-) -> Result<
-    (
-        Vec<tidewire_shared::connection::HostTest>,
-        Vec<tidewire_shared::connection::AccountPrivilege>,
-    ),
-    Fault,
-> {
+fn test_kafka(endpoint: &KafkaEndpoint) -> Result<(Vec<HostTest>, Vec<AccountPrivilege>), Fault> {
     let hosts = tidewire_kafka::discover::try_brokers(endpoint);
     let usable = hosts.iter().any(|host| host.verdict == Verdict::Usable);
     let privileges =
@@ -82,6 +76,5 @@ fn source(endpoint: &PostgresEndpoint) -> Result<Source, Fault> {
 }
 
 fn parse(work: pb::ConnectionWork) -> Result<Connection, Fault> {
-    required("connection", work.connection)
-        .map_err(|error| Fault::new(FaultKind::Internal, "work order", error))
+    required("connection", work.connection).map_err(invalid)
 }

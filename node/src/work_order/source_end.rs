@@ -16,7 +16,7 @@ use tidewire_shared::spec::{KafkaTask, PostgresTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, ShardId, TaskSpec};
 
 use crate::cdc::work_order::{SourceNames, source};
-use crate::copy::startup::{list_topics_without_ids, source_settings};
+use crate::copy::startup::source_settings;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, parse};
 
@@ -69,8 +69,7 @@ async fn flushed_end(sql: &Sql) -> Result<Lsn, Fault> {
 fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let topics = Topics::new(&source_settings(task)?)?;
     // A layout of one shard has every partition of the task.
-    let layout =
-        Layout::new(&task.topics, &list_topics_without_ids(&topics, REQUEST_TIMEOUT)?, (0, 1))?;
+    let layout = Layout::new(&task.topics, &topics.list_basic(REQUEST_TIMEOUT)?, (0, 1))?;
     let partitions: Vec<_> =
         layout.partitions().map(|it| (it.copied.source.name.as_str(), it.partition)).collect();
     let (stable, _) = stable_ends(&topics, &partitions)?;

@@ -8,7 +8,7 @@ mod page;
 use std::time::Duration;
 
 use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{ListedTopic, Topics};
+use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::avro_reader::{self, Row};
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::{self as pb, record::Value};
@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
 use page::PageReader;
+use tidewire_node_core::copy::SourceTopic;
 
 const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +72,7 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
 
 /// Returns the partitions of the topics that match `filter`, or of all topics if it is empty.
 fn select_partitions<'t>(
-    topics: &'t [ListedTopic],
+    topics: &'t [SourceTopic],
     filter: &str,
 ) -> Result<Vec<(&'t str, u32)>, Fault> {
     let pattern = NamePattern::Glob(filter.to_owned());

@@ -81,12 +81,6 @@ impl ChangeBatch {
         self.changes.is_empty()
     }
 
-    /// The size of the row text, in bytes.
-    #[must_use]
-    pub fn byte_len(&self) -> usize {
-        self.bytes.len()
-    }
-
     /// Clears the batch, retaining a bounded amount of its capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();

@@ -1,5 +1,8 @@
 //! Row changes decoded from the source. Their values are stored separately, in the batch's arena.
 
+use std::fmt::Display;
+use std::io::{Cursor, Write};
+
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::Operations;
 
@@ -137,53 +140,33 @@ pub struct Identity {
     pub xid: u32,
 }
 
-/// A stack-allocated record header value.
-pub type HeaderText = TextBuffer<24>;
-
 impl Identity {
     /// Names and values of the headers that carry the identity.
     #[must_use]
     pub fn headers(&self) -> [(&'static str, HeaderText); 3] {
         [
-            ("tw.lsn", HeaderText::of(format_args!("{}", self.commit_lsn))),
-            ("tw.seq", HeaderText::of(format_args!("{}", self.sequence))),
-            ("tw.xid", HeaderText::of(format_args!("{}", self.xid))),
+            ("tw.lsn", HeaderText::of(self.commit_lsn)),
+            ("tw.seq", HeaderText::of(self.sequence)),
+            ("tw.xid", HeaderText::of(self.xid)),
         ]
     }
 }
 
-/// A stack-allocated string of at most `N` bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TextBuffer<const N: usize> {
-    bytes: [u8; N],
-    len: usize,
-}
+/// An LSN or a number as text, stored inline.
+#[derive(Clone, Debug)]
+pub struct HeaderText(Cursor<[u8; 24]>);
 
-impl<const N: usize> TextBuffer<N> {
-    /// Formats `arguments`, truncating the result to at most `N` bytes.
-    #[must_use]
-    pub fn of(arguments: std::fmt::Arguments<'_>) -> Self {
-        let mut text = Self { bytes: [0; N], len: 0 };
-        // Writing fails only if the buffer is full, which is the documented truncation.
-        if std::fmt::Write::write_fmt(&mut text, arguments).is_err() {
-            text.len = text.len.min(N);
-        }
-        text
+impl HeaderText {
+    fn of(value: impl Display) -> Self {
+        let mut text = Cursor::new([0; 24]);
+        // This cannot fail, because the longest `u64` has 20 digits.
+        drop(write!(text, "{value}"));
+        Self(text)
     }
 
-    /// The bytes of the text.
+    /// The text.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.bytes[..self.len]
-    }
-}
-
-impl<const N: usize> std::fmt::Write for TextBuffer<N> {
-    fn write_str(&mut self, text: &str) -> std::fmt::Result {
-        let end = self.len + text.len();
-        let destination = self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?;
-        destination.copy_from_slice(text.as_bytes());
-        self.len = end;
-        Ok(())
+        &self.0.get_ref()[..usize::try_from(self.0.position()).unwrap_or(0)]
     }
 }

@@ -266,3 +266,10 @@ pub struct TargetPrecheck {
     /// The positions topic. `Ok(None)` means that it does not exist.
     pub positions_topic: Result<Option<TopicFacts>, Fault>,
 }
+
+impl TargetPrecheck {
+    /// The topics that exist and could be described.
+    pub(crate) fn existing_topics(&self) -> impl Iterator<Item = &TopicFacts> + Clone {
+        self.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref())
+    }
+}

@@ -151,12 +151,6 @@ impl Progress {
         &self.durable
     }
 
-    /// Returns the LSN last confirmed to PostgreSQL.
-    #[must_use]
-    pub fn confirmed(&self) -> ConfirmedLsn {
-        self.confirmed
-    }
-
     /// Serial of the newest durable record.
     #[must_use]
     pub fn serial(&self) -> u64 {

@@ -21,6 +21,7 @@ use super::filter::{Condition, FilterColumn};
 use super::objects::ListedTable;
 use super::rewind::rewind_remedy;
 use super::schema::{TableRule, TaskTables};
+use crate::cdc::change::Operation;
 
 /// A table's planned entry in a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,31 @@ pub struct PublicationPlans {
     /// created on the first start even if empty, because PostgreSQL 17 and earlier cannot decode
     /// WAL that predates a requested publication.
     pub inserts: Option<PublicationPlan>,
+}
+
+/// Returns the operations that any of `sets` includes, as named in the `publish` option.
+#[must_use]
+pub fn operation_names(sets: &[Operations]) -> Vec<&'static str> {
+    use Operation::{Delete, Insert, Truncate, Update};
+    let all = [("insert", Insert), ("update", Update), ("delete", Delete), ("truncate", Truncate)];
+    let included = all.into_iter().filter(|(_, it)| sets.iter().any(|set| it.is_in(*set)));
+    included.map(|(name, _)| name).collect()
+}
+
+impl PublicationFacts {
+    /// The operations that are published.
+    #[must_use]
+    pub fn operations(&self) -> Operations {
+        let Self { insert, update, delete, truncate, .. } = *self;
+        Operations { insert, update, delete, truncate }
+    }
+
+    /// Returns the names of the `wanted` operations that are not published.
+    #[must_use]
+    pub fn missing(&self, wanted: &[Operations]) -> Vec<&'static str> {
+        let published = operation_names(&[self.operations()]);
+        operation_names(wanted).into_iter().filter(|name| !published.contains(name)).collect()
+    }
 }
 
 impl PublicationPlans {

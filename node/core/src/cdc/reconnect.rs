@@ -7,25 +7,23 @@
 
 mod fingerprint;
 mod lineage;
-mod resume;
 mod slot;
 
 pub use fingerprint::{DecodingOptions, Fingerprint};
 pub(crate) use lineage::last_read_lsn;
 pub use lineage::{Lineage, select_primary};
-pub use resume::{Resume, resume_at};
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, WalRewindTarget};
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
-use super::precheck::{identifier, qualified};
+use super::precheck::identifier;
 use super::publish::{PublicationPlan, PublishTable};
 use super::rewind::rewind_remedy;
-use crate::cdc::publish::unpublished;
+use crate::cdc::publish::{operation_names, unpublished};
 use crate::cdc::rewind::skip_remedy;
 use crate::delivery::takeover::{SourcePosition, Verdict};
 
@@ -34,8 +32,6 @@ use crate::delivery::takeover::{SourcePosition, Verdict};
 pub struct ExpectedPublication<'a> {
     /// Publication name.
     pub name: &'a str,
-    /// The OID that this process observed earlier, or `None` on the first connection.
-    pub oid: Option<u32>,
     /// Whether the task manages the publication, which must then match the plan. Otherwise its
     /// owner controls row filters and column lists.
     pub managed: bool,
@@ -54,6 +50,14 @@ pub struct ExpectedSlot<'a> {
     pub database: &'a str,
     /// Whether Tidewire creates the slot.
     pub managed: bool,
+}
+
+impl<'a> ExpectedSlot<'a> {
+    /// Returns what a task with this `source` expects of its slot.
+    #[must_use]
+    pub fn new(name: &'a str, source: &'a PostgresSource) -> Self {
+        Self { name, database: &source.database, managed: source.slot == Managed::Managed }
+    }
 }
 
 /// Inputs for deciding whether streaming can resume.
@@ -197,17 +201,8 @@ impl ExpectedPublication<'_> {
     /// [`FaultKind::SourceState`], with the SQL statement that enables them.
     pub fn verify_operations(&self) -> Result<(), Fault> {
         let Some(actual) = self.actual else { return Ok(()) };
-        let wanted = self.plan.publish;
-        let published = [
-            ("insert", wanted.insert, actual.insert),
-            ("update", wanted.update, actual.update),
-            ("delete", wanted.delete, actual.delete),
-            ("truncate", wanted.truncate, actual.truncate),
-        ];
-        if published.iter().any(|(_, wanted, published)| *wanted && !published) {
-            let names: Vec<_> =
-                published.iter().filter(|(_, wanted, _)| *wanted).map(|(name, ..)| *name).collect();
-            let names = names.join(", ");
+        if !actual.missing(&[self.plan.publish]).is_empty() {
+            let names = operation_names(&[self.plan.publish]).join(", ");
             let name = identifier(self.name);
             return self.stop(
                 &format!("does not publish all of {names}"),
@@ -229,10 +224,6 @@ impl ExpectedPublication<'_> {
             let create = if self.managed { "" } else { "create the publication; then, " };
             return self.stop(text, &format!("{create}{skip_remedy}"));
         };
-        if self.oid.is_some_and(|oid| oid != actual.oid) {
-            let text = "was dropped and created again: changes made in between cannot be decoded";
-            return self.stop(text, &skip_remedy);
-        }
         self.verify_operations()?;
         let by_name: BTreeMap<_, _> =
             actual.tables.iter().map(|table| (&table.name, table)).collect();

@@ -42,11 +42,7 @@ pub fn check_rewindable(
         )
         .remedy("start the task: it has not streamed yet")
     })?;
-    if newest.epoch > epoch {
-        let text = format!("was claimed by a newer owner ({})", newest.epoch);
-        return Err(Fault::new(FaultKind::Fenced, "shard", text)
-            .remedy("pause the task and wait until it is Paused"));
-    }
+    newest.check_rewindable(epoch)?;
     Ok(newest)
 }
 

@@ -20,6 +20,7 @@ use super::decode::pgoutput::RelationMessage;
 use super::facts::{TableFacts, UniqueKey};
 use super::filter::Condition;
 use super::objects::{self, ListedTable, ResolvedTable};
+use crate::cdc::precheck::qualified;
 
 /// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
 /// cannot see it in the source, so it is never a record key.
@@ -286,14 +287,6 @@ impl TaskTables {
         objects::collisions(&self.rules, &resolved.collect::<Vec<_>>())
     }
 
-    /// Changes which operations are replicated for `table`. Does nothing if the table was not
-    /// resolved.
-    pub fn set_operations(&mut self, table: &TableName, change: impl FnOnce(&mut Operations)) {
-        if let Some(rule) = self.tables.get_mut(table) {
-            change(&mut Arc::make_mut(rule).operations);
-        }
-    }
-
     /// Returns the settings of `table`, or `None` if it was not resolved.
     #[must_use]
     pub fn rule(&self, table: &TableName) -> Option<&TableRule> {
@@ -329,9 +322,7 @@ impl Relation {
 
     /// Returns the TRUNCATE statement to write to records, using output names.
     pub(crate) fn truncate_statement(&self) -> String {
-        let quoted = |name: &str| name.replace('"', "\"\"");
-        let (schema, table) = (quoted(&self.out_name.schema), quoted(&self.out_name.table));
-        format!("TRUNCATE TABLE \"{schema}\".\"{table}\"")
+        format!("TRUNCATE TABLE {}", qualified(&self.out_name))
     }
 
     /// Builds a relation from a Relation message, which describes the table at the time of the

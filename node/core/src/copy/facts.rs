@@ -121,6 +121,11 @@ impl EndpointFacts {
         self.cluster.as_ref().ok()?.id.as_ref()
     }
 
+    /// The number of brokers, or why the cluster could not be reached.
+    pub(crate) fn brokers(&self) -> Result<usize, &Fault> {
+        self.cluster.as_ref().map(|cluster| cluster.addresses.len())
+    }
+
     /// Whether the brokers are known to be older than `release`.
     #[must_use]
     pub fn is_before(&self, release: Release) -> bool {

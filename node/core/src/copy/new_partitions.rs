@@ -12,8 +12,9 @@ use tidewire_shared::spec::ExistingData;
 use tidewire_shared::{Fault, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout};
-use super::open::{PartitionFacts, topic_ids_differ};
+use super::open::PartitionFacts;
 use super::start::{TargetPartition, clearing, set_offset};
+use crate::facts::topic_ids_differ;
 
 /// Inputs for choosing the start offsets of new partitions.
 #[derive(Clone, Copy, Debug)]

@@ -5,6 +5,7 @@ use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicP
 
 use super::layout::{CopiedPartition, Layout};
 use crate::delivery::takeover::{SourcePosition, Verdict};
+use crate::facts::topic_ids_differ;
 
 /// Current offsets of a source partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct PartitionFacts {
 
 /// The position at which to start consuming a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PartitionStart {
+pub struct SourcePartition {
     /// Source topic.
     pub topic: String,
     /// Partition number.
@@ -31,7 +32,7 @@ pub struct PartitionStart {
 }
 
 impl SourcePosition for KafkaPosition {
-    type StreamParams = Vec<PartitionStart>;
+    type StreamParams = Vec<SourcePartition>;
 }
 
 /// Verifies every partition of the shard and returns the start offsets. `facts` must be in the
@@ -44,7 +45,7 @@ pub fn verify_source(
     layout: &Layout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
-) -> Verdict<Vec<PartitionStart>> {
+) -> Verdict<Vec<SourcePartition>> {
     let checked = check_cluster(layout, position).and_then(|()| {
         recorded_topics(layout, position)
             .try_for_each(|(name, recorded)| check_topic(layout, name, recorded))
@@ -202,10 +203,10 @@ fn starts(
     layout: &Layout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
-) -> Result<Vec<PartitionStart>, Fault> {
+) -> Result<Vec<SourcePartition>, Fault> {
     let pairs = layout.partitions().zip(facts);
-    let starts: Vec<_> = pairs.map(|(at, facts)| start(at, position, *facts)).collect();
-    let starts = starts.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let starts = pairs.map(|(at, facts)| start(at, position, *facts));
+    let starts = starts.collect::<Result<Vec<_>, _>>()?;
     if starts.len() == layout.partitions().count() {
         return Ok(starts);
     }
@@ -220,14 +221,14 @@ fn start(
     at: CopiedPartition<'_>,
     position: &KafkaPosition,
     facts: PartitionFacts,
-) -> Result<PartitionStart, Fault> {
+) -> Result<SourcePartition, Fault> {
     let topic = &at.copied.source;
     let recorded = position.topics.get(&topic.name);
     if let Some(recorded) = recorded {
         check_same_topic(&topic.name, recorded.id, Some(topic.id))?;
     }
     let reached = recorded.and_then(|recorded| recorded.partitions.get(&at.partition));
-    let open = |offset, leader_epoch| PartitionStart {
+    let open = |offset, leader_epoch| SourcePartition {
         topic: topic.name.clone(),
         partition: at.partition,
         offset,
@@ -268,11 +269,6 @@ pub fn check_same_topic(
         "was deleted and recreated: its topic ID has changed since the task last read it",
     )
     .remedy(recreated_remedy(name)))
-}
-
-/// Whether both topic IDs are known and differ. Brokers without topic IDs report (0, 0).
-pub(super) fn topic_ids_differ(recorded: (i64, i64), current: (i64, i64)) -> bool {
-    recorded != (0, 0) && current != (0, 0) && recorded != current
 }
 
 fn recreated_remedy(name: &str) -> String {

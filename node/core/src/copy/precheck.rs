@@ -22,7 +22,7 @@ use super::facts::{CopyPrecheck, CopyTopicFacts};
 use super::{CopiedTopic, selected_topics};
 use crate::facts::OtherTask;
 use crate::precheck::exactly_once::{ExactlyOnceFacts, TopicId};
-use crate::precheck::{Finding, lines, listed, topics};
+use crate::precheck::{Finding, auth, lines, listed, topics};
 
 pub use earlier_position::CopySuccessor;
 
@@ -60,23 +60,10 @@ struct CopyContext<'a> {
 /// produces only its `…_connect` and `…_auth` items.
 #[must_use]
 pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
-    let CopyInput {
-        task,
-        positions_in,
-        previous_targets: known,
-        other_tasks: neighbours,
-        facts: seen,
-    } = *input;
-    let listed = seen.listed.as_deref().unwrap_or_default();
+    let CopyInput { task, positions_in, previous_targets, other_tasks, facts } = *input;
+    let listed = facts.listed.as_deref().unwrap_or_default();
     let copies = selected_topics(&task.topics, listed);
-    let context = CopyContext {
-        task,
-        positions_in,
-        previous_targets: known,
-        other_tasks: neighbours,
-        facts: seen,
-        copies,
-    };
+    let context = CopyContext { task, positions_in, previous_targets, other_tasks, facts, copies };
     let mut items = context.source();
     items.extend(context.target());
     items
@@ -85,7 +72,7 @@ pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
 impl CopyContext<'_> {
     fn source(&self) -> Vec<CheckItem> {
         let source = &self.task.source;
-        let mut items = clusters::connection("source", &self.facts.source, &source.security);
+        let mut items = auth::connection("source", self.facts.source.brokers(), &source.security);
         if self.facts.source.cluster.is_err() {
             return items;
         }
@@ -103,7 +90,7 @@ impl CopyContext<'_> {
 
     fn target(&self) -> Vec<CheckItem> {
         let (facts, target) = (self.facts, &self.task.target);
-        let mut items = clusters::connection("target", &facts.target, &target.security);
+        let mut items = auth::connection("target", facts.target.brokers(), &target.security);
         if facts.target.cluster.is_err() {
             return items;
         }
@@ -146,7 +133,7 @@ impl CopyContext<'_> {
 
     /// How many brokers the target has.
     fn target_brokers(&self) -> usize {
-        self.facts.target.cluster.as_ref().map_or(0, |cluster| cluster.addresses.len())
+        self.facts.target.brokers().unwrap_or(0)
     }
 
     /// Whether the task is known not to have copied from this topic yet.
@@ -173,18 +160,9 @@ impl CopyContext<'_> {
         missing.map(|copied| (copied, self.facts.source.topic(&copied.source.name)))
     }
 
-    /// `--bootstrap-server` of the target.
-    fn target_bootstrap_arg(&self) -> String {
-        format!("--bootstrap-server {}", self.task.target.brokers.join(","))
-    }
-
     /// Returns the command that changes a setting of a target topic.
     fn alter_config_command(&self, copy: &str, setting: &str) -> String {
-        format!(
-            "kafka-configs.sh {} --alter --entity-type topics --entity-name {copy} --add-config \
-             {setting}",
-            self.target_bootstrap_arg()
-        )
+        topics::alter_config_command(&self.task.target.brokers, copy, setting)
     }
 }
 

@@ -128,15 +128,10 @@ impl PredecessorPositions {
     /// Returns every partition that appears in any record.
     fn partitions(&self) -> BTreeSet<(&str, u32)> {
         let topics = self.records().flat_map(|record| &record.position.topics);
-        topics.flat_map(|(name, topic)| partitions_of(name, topic)).collect()
+        topics
+            .flat_map(|(name, topic)| topic.partitions.keys().map(|it| (name.as_str(), *it)))
+            .collect()
     }
-}
-
-fn partitions_of<'p>(
-    name: &'p str,
-    topic: &'p tidewire_shared::TopicPosition,
-) -> impl Iterator<Item = (&'p str, u32)> {
-    topic.partitions.keys().map(move |partition| (name, *partition))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use tidewire_shared::{Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition};
 
 use super::layout::Layout;
-use super::open::PartitionStart;
+use super::open::SourcePartition;
 use crate::delivery::takeover::{PositionEntry, TopicPin};
 
 /// The progress of one shard under one owner.
@@ -41,9 +41,9 @@ impl CopyProgress {
     pub fn resume(
         claim: &PositionEntry<KafkaPosition>,
         layout: &Layout,
-        starts: &[PartitionStart],
+        starts: &[SourcePartition],
     ) -> Self {
-        let slot = |start: &PartitionStart| {
+        let slot = |start: &SourcePartition| {
             let copied = layout.find(&start.topic);
             Slot {
                 topic: start.topic.clone(),

@@ -15,6 +15,7 @@ use tidewire_shared::{
 use super::layout::rule_of;
 use super::open::{PartitionFacts, check_same_cluster, clusters_differ};
 use crate::delivery::takeover::PositionEntry;
+use crate::facts::topic_ids_differ;
 
 /// A partition selected by a rewind target, with its current state at the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,11 +137,7 @@ pub fn rewound(
     moves: &[PartitionMove],
     (rules, cluster): (&[TopicRule], Option<&String>),
 ) -> Result<(PositionEntry<KafkaPosition>, Vec<String>), Fault> {
-    if newest.epoch > epoch {
-        let text = format!("was claimed by a newer owner ({})", newest.epoch);
-        return Err(Fault::new(FaultKind::Fenced, "shard", text)
-            .remedy("pause the task and wait until it is Paused"));
-    }
+    newest.check_rewindable(epoch)?;
     let serial = newest.serial.checked_add(1).ok_or_else(|| {
         Fault::new(
             FaultKind::TargetHistory,
@@ -199,8 +196,7 @@ impl PartitionMove {
                 "{topic}/{partition}: {before} → removed: the partition no longer exists"
             ));
         };
-        let both_known = id != (0, 0) && found.id != (0, 0);
-        let recreated = both_known && id != found.id;
+        let recreated = topic_ids_differ(id, found.id);
         if recreated && !self.whole_topic {
             let message = "was deleted and recreated, so the recorded offsets of all its partitions are \
                  invalid";

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::{ExistingData, KafkaStart, StartOffset};
+use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, PartitionPosition};
 
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
@@ -85,14 +85,7 @@ impl FirstStart<'_> {
 
     fn explicit_offsets(&self) -> BTreeMap<(&str, u32), i64> {
         let KafkaStart::Offsets(starts) = self.start else { return BTreeMap::new() };
-        let named = |start: &'_ StartOffset| (start.partition, start.offset);
-        starts
-            .iter()
-            .map(|start| {
-                let (partition, offset) = named(start);
-                ((start.topic.as_str(), partition), offset)
-            })
-            .collect()
+        starts.iter().map(|it| ((it.topic.as_str(), it.partition), it.offset)).collect()
     }
 
     fn start_offset(

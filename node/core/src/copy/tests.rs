@@ -169,7 +169,7 @@ fn copied(next: i64) -> KafkaPosition {
     position
 }
 
-fn verify(position: &KafkaPosition, source: SourceTopic) -> Verdict<Vec<PartitionStart>> {
+fn verify(position: &KafkaPosition, source: SourceTopic) -> Verdict<Vec<SourcePartition>> {
     let partitions = usize::try_from(source.partitions).expect("few");
     verify_source(&all(&[source]), position, &vec![FACTS; partitions])
 }

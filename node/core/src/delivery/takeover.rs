@@ -15,11 +15,11 @@ mod entry;
 mod missing;
 mod pins;
 
-pub use entry::{PositionEntry, PositionHint, SourcePosition};
+pub use entry::{PositionEntry, SourcePosition};
 pub use missing::{LOST_POSITIONS_REMEDY, missing_record};
 pub use pins::{PinPolicy, TopicDifference, TopicPin, accepted_changes, check_pins, inherit_pins};
 
-use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
+use tidewire_shared::{Epoch, Fault, FaultKind, PositionHint, ShardId};
 
 use super::transaction::EndVerdict;
 use crate::facts::TopicFacts;
@@ -96,26 +96,6 @@ pub enum Stop {
     NotOwner(Epoch),
     /// A step failed. The error's kind determines whether to retry.
     Fault(Fault),
-}
-
-impl Stop {
-    /// Converts the stop reason into an error for `shard`.
-    #[must_use]
-    pub fn into_fault(self, shard: &ShardId) -> Fault {
-        match self {
-            Self::HigherEpoch(epoch) => Fault::new(
-                FaultKind::Fenced,
-                format!("shard {shard}"),
-                format!("the positions topic shows a newer owner ({epoch})"),
-            ),
-            Self::NotOwner(epoch) => Fault::new(
-                FaultKind::Fenced,
-                format!("shard {shard}"),
-                format!("the coordinators have reassigned it ({epoch})"),
-            ),
-            Self::Fault(fault) => fault,
-        }
-    }
 }
 
 /// The result of a [`Step`], reported by the startup driver.
@@ -215,12 +195,6 @@ impl<P: SourcePosition> Takeover<P> {
         policy: PinPolicy,
     ) -> (Self, Step<P>) {
         (Self { shard, epoch, prior, policy, state: State::Reentering }, Step::ConfirmOwnership)
-    }
-
-    /// Whether this owner has claimed the shard and may produce.
-    #[must_use]
-    pub fn is_streaming(&self) -> bool {
-        self.state == State::Streaming
     }
 
     /// Consumes the result of the previous step and returns the next step.

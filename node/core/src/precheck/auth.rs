@@ -1,11 +1,13 @@
-//! Reports how a task authenticates to a Kafka cluster.
+//! Reports how a task connects and authenticates to a Kafka cluster.
 
+use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
+use tidewire_shared::{Fault, FaultKind};
 
-use super::Finding;
+use super::{Finding, counted};
 
 /// Describes a successful login and warns if the password is sent unencrypted.
-pub(crate) fn login(side: &str, security: &KafkaSecurity) -> Finding {
+fn login(side: &str, security: &KafkaSecurity) -> Finding {
     let found = match (&security.sasl, &security.cert) {
         (Some(sasl), _) => format!("user {}", sasl.user),
         (None, Some(_)) => "a client certificate".to_owned(),
@@ -20,4 +22,30 @@ pub(crate) fn login(side: &str, security: &KafkaSecurity) -> Finding {
         );
     }
     Finding::pass(found)
+}
+
+/// Checks connectivity and authentication for one cluster. Omits the authentication item if the
+/// connection failed.
+pub(crate) fn connection(
+    side: &str,
+    brokers: Result<usize, &Fault>,
+    security: &KafkaSecurity,
+) -> Vec<CheckItem> {
+    use FaultKind::{SourceDenied, SourceLogin, TargetDenied, TargetLogin};
+    let (connect, auth) = (format!("{side}_connect"), format!("{side}_auth"));
+    match brokers {
+        Ok(brokers) => {
+            let (brokers, login) = (counted(brokers, "broker"), login(side, security));
+            vec![Finding::pass(brokers).item(&connect), login.item(&auth)]
+        }
+        Err(fault)
+            if matches!(fault.kind, SourceDenied | SourceLogin | TargetDenied | TargetLogin) =>
+        {
+            vec![
+                Finding::pass(&fault.object).item(&connect),
+                Finding::from_fault(fault).item(&auth),
+            ]
+        }
+        Err(fault) => vec![Finding::from_fault(fault).item(&connect)],
+    }
 }

@@ -10,6 +10,7 @@ use tidewire_shared::{ClusterId, Fault, ShardId};
 
 use super::{Finding, TopicId};
 use crate::delivery::takeover::TopicPin;
+use crate::facts::topic_ids_differ;
 
 pub(crate) const ITEM: &str = "earlier_position";
 pub(crate) const NONE_FOUND: &str = "no position left by another cluster";
@@ -36,7 +37,7 @@ pub struct EarlierPosition<P> {
 
 impl<P> EarlierPosition<P> {
     pub(crate) fn wrote_to(&self, topic: &str, id: TopicId) -> bool {
-        self.topics.iter().any(|pin| pin.name == topic && same_topic(pin.id, id))
+        self.topics.iter().any(|pin| pin.name == topic && !topic_ids_differ(pin.id, id))
     }
 
     pub(crate) fn author(&self) -> String {
@@ -66,9 +67,4 @@ pub fn unreadable(fault: &Fault) -> CheckItem {
     )
     .overridable()
     .item(ITEM)
-}
-
-/// Brokers before 2.8 report no topic IDs, so only the names can be compared.
-pub(crate) fn same_topic(a: TopicId, b: TopicId) -> bool {
-    a == b || a == (0, 0) || b == (0, 0)
 }

@@ -5,7 +5,7 @@ use tidewire_shared::Fault;
 
 use super::Finding;
 use crate::delivery::takeover::LOST_POSITIONS_REMEDY;
-use crate::facts::{Release, TopicFacts};
+use crate::facts::{Release, TopicFacts, topic_ids_differ};
 
 /// A Kafka topic ID as two 64-bit halves; (0, 0) if unknown.
 pub type TopicId = (i64, i64);
@@ -24,7 +24,7 @@ impl ExactlyOnceFacts<'_> {
     /// Whether the topic that stored the task's positions is missing or has a different ID.
     fn positions_topic_changed(&self, topic: Option<&TopicFacts>) -> bool {
         let Some(known) = self.positions_in else { return false };
-        topic.is_none_or(|topic| known != (0, 0) && topic.id != (0, 0) && topic.id != known)
+        topic.is_none_or(|topic| topic_ids_differ(known, topic.id))
     }
 
     pub(crate) fn check(&self) -> Finding {

@@ -1,4 +1,4 @@
-//! Checks target topics for other writers and unavailable partitions.
+//! Checks target topics for other writers, conflicting settings and unavailable partitions.
 
 use std::collections::BTreeSet;
 
@@ -82,4 +82,49 @@ pub(crate) fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
         ),
     )
     .overridable()
+}
+
+/// A configuration problem and its remedy.
+pub(crate) struct Problem {
+    pub(crate) fails: bool,
+    /// Whether the user may override the problem.
+    pub(crate) overridable: bool,
+    pub(crate) what: String,
+    pub(crate) remedy: String,
+}
+
+impl Problem {
+    pub(crate) fn warn(what: String, remedy: String) -> Self {
+        Self { fails: false, overridable: true, what, remedy }
+    }
+
+    pub(crate) fn fail(what: String, remedy: String) -> Self {
+        Self { fails: true, overridable: false, what, remedy }
+    }
+
+    pub(crate) fn overridable(what: String, remedy: String) -> Self {
+        Self { fails: true, overridable: true, what, remedy }
+    }
+
+    /// Combines problems into one finding with the severity of the worst.
+    pub(crate) fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> Finding {
+        let fails = problems.iter().any(|it| it.fails);
+        let overridable = problems.iter().all(|it| it.overridable);
+        let (found, remedies): (Vec<_>, Vec<_>) =
+            problems.into_iter().map(|it| (it.what, it.remedy)).unzip();
+        let (found, remedy) = (lines(&found), lines(&remedies));
+        match fails {
+            true => Finding { overridable, ..Finding::fail(found, failure, remedy) },
+            false => Finding::warn(found, warning, remedy),
+        }
+    }
+}
+
+/// Returns the command that changes a setting of a topic.
+pub(crate) fn alter_config_command(brokers: &[String], topic: &str, setting: &str) -> String {
+    format!(
+        "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {topic} \
+         --add-config {setting}",
+        brokers.join(",")
+    )
 }

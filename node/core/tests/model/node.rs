@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
-use tidewire_node_core::cdc::reconnect::{Resume, StreamParams, resume_at};
+use tidewire_node_core::cdc::reconnect::StreamParams;
 use tidewire_node_core::delivery::takeover::{
     Fact, PinPolicy, PositionEntry, PriorProgress, Start, Step, Takeover,
 };
@@ -146,10 +146,11 @@ impl Stream {
         let next = next.unwrap_or_else(|| history.txns().len());
         let mut row = 1;
         if let (Some(inside), Some(txn)) = (claim.position.inside, history.txns().get(next)) {
-            match resume_at(inside, txn.final_lsn, txn.xid).ok()? {
-                Resume::Skip(rows) => row = rows + 1,
-                Resume::MustBeEmpty => return None,
+            // Like the decoder, resume only inside the same transaction.
+            if (inside.final_lsn, inside.xid) != (txn.final_lsn, txn.xid) {
+                return None;
             }
+            row = inside.sequence + 1;
         }
         Some(Self { progress, history, at: (next, row), produced: false, sealed: false })
     }

@@ -254,7 +254,6 @@ impl World {
             slot: slot.as_ref(),
             publications: &[ExpectedPublication {
                 name: "tidewire_t",
-                oid: None,
                 managed: true,
                 plan: &self.plan,
                 actual: Some(&self.publication),

@@ -2,7 +2,7 @@
 
 use crate::stream::{
     Cell, ColumnSpec, OwnedValue, Stream, column_facts, decode_all, described, facts, images, name,
-    options, primary_key, seen, text,
+    options, primary_key, seen, text, with_truncate,
 };
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::change::{OldRow, Operation};
@@ -257,9 +257,7 @@ fn filtered_rows_do_not_start_partial_transaction() {
 
 #[test]
 fn enabled_truncate_produces_change() {
-    let mut tables =
-        TaskTables::new(&crate::stream::rules(&[("public", "orders", "orders")])).expect("rules");
-    tables.set_operations(&name("public", "orders"), |operations| operations.truncate = true);
+    let tables = with_truncate(&[("public", "orders", "orders")]);
     let mut stream = open_transaction();
     stream.truncate(&[OID]).commit(100, 150);
     let options = Options::new(tables, Lsn::ZERO);

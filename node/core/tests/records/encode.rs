@@ -10,7 +10,8 @@ mod schema_changes;
 
 use crate::reader::RecordReader;
 use crate::stream::{
-    Cell, ColumnSpec, Stream, decode_all, described, facts, name, options, primary_key, rules, text,
+    Cell, ColumnSpec, Stream, decode_all, described, facts, name, options, primary_key, rules,
+    text, with_truncate,
 };
 use serde_json::{Value, json};
 use tidewire_node_core::cdc::batch::ChangeBatch;
@@ -203,8 +204,7 @@ fn avro_delete_has_replica_identity_columns() {
 }
 
 fn truncating() -> Options {
-    let mut tables = TaskTables::new(&rules(&[("public", "orders", "orders")])).expect("rules");
-    tables.set_operations(&name("public", "orders"), |operations| operations.truncate = true);
+    let tables = with_truncate(&[("public", "orders", "orders")]);
     Options { hold: true, ..Options::new(tables, Lsn::ZERO) }
 }
 
@@ -562,11 +562,7 @@ fn dots_and_quotes_in_names_are_escaped() {
     let special_name = ("a.b", "c\"d");
     stream.begin(LSN, COMMIT_US, 741).relation(OID, special_name, 'd', &columns());
     stream.insert(OID, &row("1", "n", "1")).truncate(&[OID]).commit(LSN, LSN + 8);
-    let mut tables =
-        TaskTables::new(&rules(&[(special_name.0, special_name.1, "orders")])).expect("rules");
-    tables.set_operations(&name(special_name.0, special_name.1), |operations| {
-        operations.truncate = true
-    });
+    let tables = with_truncate(&[(special_name.0, special_name.1, "orders")]);
     let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders()));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);

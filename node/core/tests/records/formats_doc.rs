@@ -6,11 +6,10 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use crate::reader::RecordReader;
-use crate::stream::{Cell, Stream, described, facts, name, primary_key, rules, text};
+use crate::stream::{Cell, Stream, described, facts, name, primary_key, text, with_truncate};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
@@ -38,8 +37,7 @@ fn changes() -> ChangeBatch {
         .truncate(&[OID])
         .commit(LSN, LSN + 48);
     let table = name("public", "orders");
-    let mut tables = TaskTables::new(&rules(&[("public", "orders", "orders")])).expect("rules");
-    tables.set_operations(&table, |operations| operations.truncate = true);
+    let tables = with_truncate(&[("public", "orders", "orders")]);
     let mut decoder = Decoder::new(Options { hold: true, ..Options::new(tables, Lsn::ZERO) });
     let mut orders = facts(OID, table, &columns, vec![primary_key(&["id"])]);
     orders.columns[0].not_null = true;

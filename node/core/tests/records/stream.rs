@@ -272,6 +272,13 @@ pub fn options(tables: &[(&str, &str, &str)]) -> Options {
     Options::new(TaskTables::new(&rules(tables)).expect("rules"), Lsn::ZERO)
 }
 
+/// Selects `tables` with all operations, including truncate.
+pub fn with_truncate(tables: &[(&str, &str, &str)]) -> TaskTables {
+    let mut rules = rules(tables);
+    rules.iter_mut().for_each(|rule| rule.operations.truncate = true);
+    TaskTables::new(&rules).expect("rules")
+}
+
 /// An owned column value from a decoded row image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnedValue {

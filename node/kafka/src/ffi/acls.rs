@@ -12,7 +12,7 @@ use tidewire_node_core::copy::facts::Operation;
 
 use super::client::Client;
 use super::request::{Options, Owned, Queue, admin_request, error_of};
-use super::{array, c_string, sys, text_of};
+use super::{c_string, sys, text_from};
 use crate::fault::KafkaError;
 
 impl Client {
@@ -47,12 +47,10 @@ impl Client {
         // SAFETY: all four pointers are valid, and the request copies its arguments.
         unsafe { sys::rd_kafka_DescribeAcls(self.ptr(), filter.ptr(), options.ptr(), queue.ptr()) };
         let event = queue.wait(self, timeout)?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_DescribeAcls_result) }?;
-        let mut count = 0;
-        // SAFETY: the result is valid, and the array lives as long as the event.
-        let acls = unsafe { sys::rd_kafka_DescribeAcls_result_acls(result, &raw mut count) };
-        Ok(array(acls, count).iter().map(|acl| acl_from_native(*acl)).collect())
+        let result = sys::rd_kafka_event_DescribeAcls_result;
+        // SAFETY: both accessors belong to this request.
+        let acls = unsafe { event.items(result, sys::rd_kafka_DescribeAcls_result_acls) }?;
+        Ok(acls.iter().map(|acl| acl_from_native(*acl)).collect())
     }
 
     /// Creates topic ACLs (Kafka 0.11 or later). Existing ACLs are unaffected.
@@ -66,12 +64,10 @@ impl Client {
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request(self, operation, sys::rd_kafka_CreateAcls, &acls, timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_CreateAcls_result) }?;
-        let mut count = 0;
-        // SAFETY: the result is valid, and the array lives as long as the event.
-        let outcomes = unsafe { sys::rd_kafka_CreateAcls_result_acls(result, &raw mut count) };
-        let first_error = array(outcomes, count).iter().find_map(|outcome| {
+        let result = sys::rd_kafka_event_CreateAcls_result;
+        // SAFETY: both accessors belong to this request.
+        let outcomes = unsafe { event.items(result, sys::rd_kafka_CreateAcls_result_acls) }?;
+        let first_error = outcomes.iter().find_map(|outcome| {
             // SAFETY: the outcome lives as long as the event.
             error_of(unsafe { sys::rd_kafka_acl_result_error(*outcome) })
         });
@@ -81,22 +77,19 @@ impl Client {
 
 fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> TopicAcl {
     // SAFETY: `acl` points to a valid binding.
-    let topic = unsafe { sys::rd_kafka_AclBinding_name(acl) };
+    let topic = unsafe { text_from(sys::rd_kafka_AclBinding_name, acl) };
     // SAFETY: as above.
-    let principal = unsafe { sys::rd_kafka_AclBinding_principal(acl) };
+    let principal = unsafe { text_from(sys::rd_kafka_AclBinding_principal, acl) };
     // SAFETY: as above.
-    let host = unsafe { sys::rd_kafka_AclBinding_host(acl) };
+    let host = unsafe { text_from(sys::rd_kafka_AclBinding_host, acl) };
     // SAFETY: as above.
     let pattern = unsafe { sys::rd_kafka_AclBinding_resource_pattern_type(acl) };
     // SAFETY: as above.
     let permission = unsafe { sys::rd_kafka_AclBinding_permission_type(acl) };
     TopicAcl {
-        // SAFETY: the strings live as long as the binding.
-        topic: unsafe { text_of(topic) },
-        // SAFETY: as above.
-        principal: unsafe { text_of(principal) },
-        // SAFETY: as above.
-        host: unsafe { text_of(host) },
+        topic,
+        principal,
+        host,
         prefixed: pattern == Pattern::RD_KAFKA_RESOURCE_PATTERN_PREFIXED as u32,
         // SAFETY: as above.
         operation: operation_of(unsafe { sys::rd_kafka_AclBinding_operation(acl) }),

@@ -1,30 +1,24 @@
 //! Receives librdkafka's errors and log lines, and keeps the state that its callbacks share.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CString, c_char, c_int, c_void};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ptr::{self, NonNull};
+use std::collections::BTreeMap;
+use std::ffi::{c_char, c_int, c_void};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_node_core::facts::Release;
 use tidewire_shared::FaultKind;
 use tidewire_shared::spec::Compression;
 
 use super::brokers::{self, BrokerThreads};
-use super::certificate::on_certificate;
-use super::metadata::MetadataScope;
 use super::request_tracker::{self, RequestTracker};
-use super::transaction::{FailedDelivery, on_delivery};
-use super::{c_string, lock, millis, sys, text_of};
-use crate::config::Properties;
+use super::transaction::FailedDelivery;
+use super::{lock, sys, text_of};
 use crate::fault::{KafkaError, kind_of, with_tls_details};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
+use crate::text::parse_missing_topic;
 use crate::text::release::{ApiVersions, VERSIONS_LINE};
-use crate::text::{creation_error_code, parse_missing_topic};
 
 /// State written by librdkafka callbacks and read by the client. librdkafka holds a pointer to it.
 #[derive(Debug)]

@@ -1,7 +1,6 @@
 //! Records why a broker certificate failed verification, which librdkafka does not report.
 
 use std::ffi::{c_char, c_int, c_void};
-use std::sync::PoisonError;
 
 use super::callbacks::callback_state;
 use super::{lock, sys};

@@ -1,29 +1,22 @@
 //! Wraps a librdkafka client handle and reports the state of its connections.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CString, c_char, c_int, c_void};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ptr::{self, NonNull};
-use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::ffi::CString;
+use std::ptr::NonNull;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_node_core::facts::Release;
+use tidewire_shared::Fault;
 use tidewire_shared::spec::Compression;
-use tidewire_shared::{Fault, FaultKind};
 
-use super::brokers::{self, BrokerThreads};
 use super::callbacks::{CallbackState, is_auth_error};
-use super::certificate::on_certificate;
 use super::conf::{Kind, create_handle};
 use super::metadata::MetadataScope;
-use super::request_tracker::{self, RequestTracker};
-use super::transaction::{FailedDelivery, on_delivery};
-use super::{c_string, lock, millis, sys, text_of};
+use super::{c_string, lock, millis, sys};
 use crate::config::{Properties, Settings};
-use crate::fault::{KafkaError, kind_of, with_tls_details};
+use crate::fault::KafkaError;
 
 /// Timeout of each metadata request while connecting. Connection errors are checked between
 /// requests.

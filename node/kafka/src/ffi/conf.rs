@@ -1,31 +1,20 @@
 //! Creates a librdkafka handle from properties and installs its callbacks.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CString, c_char, c_int, c_void};
+use std::collections::BTreeSet;
+use std::ffi::{c_char, c_void};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ptr::{self, NonNull};
-use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::ptr::NonNull;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_node_core::facts::Release;
-use tidewire_shared::FaultKind;
-use tidewire_shared::spec::Compression;
 
-use super::brokers::{self, BrokerThreads};
 use super::callbacks::{CallbackState, on_error, on_log, on_new};
 use super::certificate::on_certificate;
-use super::metadata::MetadataScope;
-use super::request_tracker::{self, RequestTracker};
-use super::transaction::{FailedDelivery, on_delivery};
-use super::{c_string, lock, millis, sys, text_of};
+use super::transaction::on_delivery;
+use super::{c_string, lock, sys, text_of};
 use crate::config::Properties;
-use crate::fault::{KafkaError, kind_of, with_tls_details};
-use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
-use crate::text::release::{ApiVersions, VERSIONS_LINE};
-use crate::text::{creation_error_code, parse_missing_topic};
+use crate::fault::KafkaError;
+use crate::text::creation_error_code;
 
 /// The librdkafka client type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use tidewire_node_core::copy::facts::{Setting, TopicSettings};
 use super::client::Client;
 use super::request::{Owned, admin_request};
 use super::transaction::check;
-use super::{array, c_string, code_error, sys, text_of};
+use super::{array, c_string, code_error, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
 /// A topic's configuration by key. Keys without a value are omitted.
@@ -39,13 +39,11 @@ impl Client {
         let event = unsafe {
             admin_request(self, operation, sys::rd_kafka_DescribeConfigs, &resources, timeout)
         }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_DescribeConfigs_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
+        let result = sys::rd_kafka_event_DescribeConfigs_result;
+        // SAFETY: both accessors belong to this request.
         let responses =
-            unsafe { sys::rd_kafka_DescribeConfigs_result_resources(result, &raw mut count) };
-        Ok(array(responses, count).iter().map(|response| settings_of(*response)).collect())
+            unsafe { event.items(result, sys::rd_kafka_DescribeConfigs_result_resources) }?;
+        Ok(responses.iter().map(|response| settings_of(*response)).collect())
     }
 
     /// Alters individual topic settings and leaves the others unchanged (Kafka 2.3 or later).
@@ -82,14 +80,11 @@ impl Client {
         let function = sys::rd_kafka_IncrementalAlterConfigs;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe { admin_request(self, operation, function, &resources, timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_IncrementalAlterConfigs_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let responses = unsafe {
-            sys::rd_kafka_IncrementalAlterConfigs_result_resources(result, &raw mut count)
-        };
-        Ok(array(responses, count).iter().map(|response| outcome_of(*response)).collect())
+        let result = sys::rd_kafka_event_IncrementalAlterConfigs_result;
+        // SAFETY: both accessors belong to this request.
+        let responses =
+            unsafe { event.items(result, sys::rd_kafka_IncrementalAlterConfigs_result_resources) }?;
+        Ok(responses.iter().map(|response| outcome_of(*response)).collect())
     }
 
     /// Replaces all configuration overrides of the given topics (Kafka 0.11 or later).
@@ -122,31 +117,25 @@ impl Client {
         let event = unsafe {
             admin_request(self, operation, sys::rd_kafka_AlterConfigs, &resources, timeout)
         }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_AlterConfigs_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
+        let result = sys::rd_kafka_event_AlterConfigs_result;
+        // SAFETY: both accessors belong to this request.
         let responses =
-            unsafe { sys::rd_kafka_AlterConfigs_result_resources(result, &raw mut count) };
-        Ok(array(responses, count).iter().map(|response| outcome_of(*response)).collect())
+            unsafe { event.items(result, sys::rd_kafka_AlterConfigs_result_resources) }?;
+        Ok(responses.iter().map(|response| outcome_of(*response)).collect())
     }
 }
 
 /// Returns a resource's name and its error, if any.
 fn outcome_of(resource: *const sys::rd_kafka_ConfigResource_t) -> (String, Result<(), KafkaError>) {
     // SAFETY: a live resource, here and below.
-    let name = unsafe { sys::rd_kafka_ConfigResource_name(resource) };
-    // SAFETY: the name lives as long as the resource.
-    let name = unsafe { text_of(name) };
+    let name = unsafe { text_from(sys::rd_kafka_ConfigResource_name, resource) };
     // SAFETY: as above.
     let code = Code::from(unsafe { sys::rd_kafka_ConfigResource_error(resource) });
     if code == Code::NoError {
         return (name, Ok(()));
     }
     // SAFETY: as above.
-    let text = unsafe { sys::rd_kafka_ConfigResource_error_string(resource) };
-    // SAFETY: the text lives as long as the resource.
-    let text = unsafe { text_of(text) };
+    let text = unsafe { text_from(sys::rd_kafka_ConfigResource_error_string, resource) };
     (name, Err(KafkaError { code, text }))
 }
 
@@ -187,9 +176,7 @@ fn entry_of(entry: *const sys::rd_kafka_ConfigEntry_t) -> Option<(String, Settin
         return None;
     }
     // SAFETY: as above.
-    let key = unsafe { sys::rd_kafka_ConfigEntry_name(entry) };
-    // SAFETY: the key lives as long as the entry.
-    let key = unsafe { text_of(key) };
+    let key = unsafe { text_from(sys::rd_kafka_ConfigEntry_name, entry) };
     // SAFETY: not null, and it lives as long as the entry.
     let value = unsafe { text_of(value) };
     Some((key, Setting { value, is_override: is_override(entry) }))

@@ -1,13 +1,13 @@
 //! Consumes many partitions through one queue with librdkafka's simple consumer API, which needs no
 //! consumer group or group ACL.
 
-use std::ptr::NonNull;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::Client;
 use super::message::Message;
 use super::partitions::Partitions;
+use super::request::Queue;
 use super::topic::Topic;
 use super::{c_string, code_error, millis, sys};
 use crate::fault::KafkaError;
@@ -15,7 +15,8 @@ use crate::fault::KafkaError;
 /// Receives the messages of all partitions, in order within each partition.
 #[derive(Debug)]
 pub(crate) struct ConsumerQueue {
-    native: NonNull<sys::rd_kafka_queue_t>,
+    // Declared first so that the queue is dropped before its client.
+    queue: Queue,
     client: Arc<Client>,
     /// Reusable buffer for the messages of one poll.
     buffer: Vec<*mut sys::rd_kafka_message_t>,
@@ -26,10 +27,7 @@ unsafe impl Send for ConsumerQueue {}
 
 impl ConsumerQueue {
     pub(crate) fn new(client: &Arc<Client>) -> Self {
-        // SAFETY: the handle is live; `rd_kafka_queue_new` aborts if allocation fails.
-        let native = unsafe { sys::rd_kafka_queue_new(client.ptr()) };
-        let native = NonNull::new(native).unwrap_or_else(|| std::process::abort());
-        Self { native, client: Arc::clone(client), buffer: Vec::new() }
+        Self { queue: Queue::new(client), client: Arc::clone(client), buffer: Vec::new() }
     }
 
     pub(crate) fn client(&self) -> &Arc<Client> {
@@ -45,7 +43,7 @@ impl ConsumerQueue {
     ) -> Result<(), KafkaError> {
         // SAFETY: the topic and queue are live and belong to the same consumer.
         let outcome = unsafe {
-            sys::rd_kafka_consume_start_queue(topic.ptr(), partition, offset, self.native.as_ptr())
+            sys::rd_kafka_consume_start_queue(topic.ptr(), partition, offset, self.queue.ptr())
         };
         if outcome == 0 { Ok(()) } else { Err(last_error()) }
     }
@@ -84,7 +82,7 @@ impl ConsumerQueue {
         // SAFETY: the queue is live, and the buffer has capacity for `limit` pointers.
         let count = unsafe {
             sys::rd_kafka_consume_batch_queue(
-                self.native.as_ptr(),
+                self.queue.ptr(),
                 millis(timeout),
                 self.buffer.as_mut_ptr(),
                 limit,
@@ -100,13 +98,6 @@ impl ConsumerQueue {
             }
         }
         count
-    }
-}
-
-impl Drop for ConsumerQueue {
-    fn drop(&mut self) {
-        // SAFETY: the queue is not used again, and the client is still live.
-        unsafe { sys::rd_kafka_queue_destroy(self.native.as_ptr()) };
     }
 }
 

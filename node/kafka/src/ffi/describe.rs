@@ -12,7 +12,7 @@ use super::acls::operation_of;
 use super::client::Client;
 use super::metadata::MetadataScope;
 use super::request::{Options, Queue, error_of};
-use super::{array, c_string, sys, text_of};
+use super::{array, c_string, sys, text_from};
 use crate::fault::KafkaError;
 
 /// A topic as one broker describes it.
@@ -108,12 +108,10 @@ impl Client {
             sys::rd_kafka_DescribeTopics(self.ptr(), collection.0, options.ptr(), queue.ptr());
         };
         let event = queue.wait(self, timeout)?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_DescribeTopics_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let topics = unsafe { sys::rd_kafka_DescribeTopics_result_topics(result, &raw mut count) };
-        Ok(array(topics, count).iter().map(|topic| describe(*topic)).collect())
+        let result = sys::rd_kafka_event_DescribeTopics_result;
+        // SAFETY: both accessors belong to this request.
+        let topics = unsafe { event.items(result, sys::rd_kafka_DescribeTopics_result_topics) }?;
+        Ok(topics.iter().map(|topic| describe(*topic)).collect())
     }
 }
 
@@ -121,9 +119,7 @@ fn describe(
     topic: *const sys::rd_kafka_TopicDescription_t,
 ) -> (String, Result<DescribedTopic, KafkaError>) {
     // SAFETY: a live description, here and below.
-    let name = unsafe { sys::rd_kafka_TopicDescription_name(topic) };
-    // SAFETY: the name lives as long as the description.
-    let name = unsafe { text_of(name) };
+    let name = unsafe { text_from(sys::rd_kafka_TopicDescription_name, topic) };
     // SAFETY: as above.
     let error = unsafe { sys::rd_kafka_TopicDescription_error(topic) };
     if let Some(error) = error_of(error) {

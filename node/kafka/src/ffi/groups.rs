@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::partitions::{Element, Partitions, elements};
-use super::request::{Event, Options, Owned, Queue, admin_request, error_of, unexpected};
-use super::{array, c_string, sys, text_of};
+use super::request::{Options, Owned, Queue, admin_request, error_of, unexpected};
+use super::{array, c_string, sys, text_from};
 use crate::fault::KafkaError;
 
 impl Client {
@@ -32,9 +32,7 @@ impl Client {
             unsafe { sys::rd_kafka_ListConsumerGroups_result_valid(result, &raw mut count) };
         let name_of = |group: &*const sys::rd_kafka_ConsumerGroupListing_t| {
             // SAFETY: a live listing.
-            let name = unsafe { sys::rd_kafka_ConsumerGroupListing_group_id(*group) };
-            // SAFETY: the name lives as long as its listing.
-            unsafe { text_of(name) }
+            unsafe { text_from(sys::rd_kafka_ConsumerGroupListing_group_id, *group) }
         };
         Ok(array(groups, count).iter().map(name_of).collect())
     }
@@ -58,13 +56,11 @@ impl Client {
         let list = sys::rd_kafka_ListConsumerGroupOffsets;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe { admin_request(self, operation, list, &[request], timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_ListConsumerGroupOffsets_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
+        let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result;
+        // SAFETY: both accessors belong to this request.
         let groups =
-            unsafe { sys::rd_kafka_ListConsumerGroupOffsets_result_groups(result, &raw mut count) };
-        partition_results(&event, array(groups, count), convert)
+            unsafe { event.items(result, sys::rd_kafka_ListConsumerGroupOffsets_result_groups) }?;
+        partition_results(groups, convert)
     }
 
     /// Alters a group's committed offsets and returns the result for each partition.
@@ -86,20 +82,16 @@ impl Client {
         let alter = sys::rd_kafka_AlterConsumerGroupOffsets;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe { admin_request(self, operation, alter, &[request], timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_AlterConsumerGroupOffsets_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let groups = unsafe {
-            sys::rd_kafka_AlterConsumerGroupOffsets_result_groups(result, &raw mut count)
-        };
-        partition_results(&event, array(groups, count), outcome)
+        let result = sys::rd_kafka_event_AlterConsumerGroupOffsets_result;
+        // SAFETY: both accessors belong to this request.
+        let groups =
+            unsafe { event.items(result, sys::rd_kafka_AlterConsumerGroupOffsets_result_groups) }?;
+        partition_results(groups, outcome)
     }
 }
 
 /// Maps the per-partition results of a response for a single group.
 fn partition_results<T>(
-    _event: &Event,
     groups: &[*const sys::rd_kafka_group_result_t],
     read: impl Fn(Element<'_>) -> T,
 ) -> Result<Vec<T>, KafkaError> {

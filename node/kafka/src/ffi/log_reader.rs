@@ -7,26 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::types::RDKafkaErrorCode as Code;
-
 use super::client::Client;
 use super::topic::Topic;
-use super::{code_error, millis, sys};
+use super::{Message, code_error, millis, sys};
 use crate::fault::KafkaError;
-
-/// A record or an end-of-partition event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
-    Record {
-        offset: i64,
-        key: Option<Vec<u8>>,
-        value: Option<Vec<u8>>,
-    },
-    /// All records below `offset` have been returned.
-    End {
-        offset: i64,
-    },
-}
 
 /// Consumes one partition until dropped.
 #[derive(Debug)]
@@ -53,19 +37,13 @@ impl PartitionReader {
         Err(code_error(unsafe { sys::rd_kafka_last_error() }))
     }
 
-    /// Returns the next entry, or `None` if `timeout` expires.
-    pub(crate) fn next(&self, timeout: Duration) -> Result<Option<Entry>, KafkaError> {
+    /// Returns the next message, or `None` if `timeout` expires. It must not outlive the client.
+    pub(crate) fn next(&self, timeout: Duration) -> Option<Message> {
         // SAFETY: the topic is live and was started.
         let message =
             unsafe { sys::rd_kafka_consume(self.topic.ptr(), self.partition, millis(timeout)) };
-        if message.is_null() {
-            return Ok(None);
-        }
-        // SAFETY: the message is non-null and owned by this function until it is destroyed below.
-        let entry = entry_of(unsafe { &*message.cast() });
-        // SAFETY: the message is not used again; the entry is a copy.
-        unsafe { sys::rd_kafka_message_destroy(message) };
-        entry.map(Some)
+        // SAFETY: the message is null or has no other owner.
+        unsafe { Message::own(message) }
     }
 }
 
@@ -74,32 +52,4 @@ impl Drop for PartitionReader {
         // SAFETY: the topic is live and was started.
         unsafe { sys::rd_kafka_consume_stop(self.topic.ptr(), self.partition) };
     }
-}
-
-fn entry_of(message: &sys::RawMessage) -> Result<Entry, KafkaError> {
-    match message.err {
-        sys::RawCode::NO_ERROR => Ok(Entry::Record {
-            offset: message.offset,
-            key: bytes_of(message.key.cast(), message.key_len),
-            value: bytes_of(message.payload.cast(), message.len),
-        }),
-        sys::RawCode::PARTITION_EOF => Ok(Entry::End { offset: message.offset }),
-        // The payload of an error event is its message text.
-        code => Err(KafkaError {
-            code: Code::from(code),
-            text: bytes_of(message.payload.cast(), message.len)
-                .map(|text| String::from_utf8_lossy(&text).trim_end_matches('\0').to_owned())
-                .filter(|text| !text.is_empty())
-                .unwrap_or_else(|| code_error(code).text),
-        }),
-    }
-}
-
-fn bytes_of(start: *const u8, length: usize) -> Option<Vec<u8>> {
-    if start.is_null() {
-        return None;
-    }
-    // SAFETY: librdkafka provides the pointer and length, and the memory lives as long as the
-    // message.
-    Some(unsafe { std::slice::from_raw_parts(start, length) }.to_vec())
 }

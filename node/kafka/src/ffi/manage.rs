@@ -9,18 +9,21 @@ use super::client::Client;
 use super::configs::Altered;
 use super::partitions::{Element, Partitions, elements};
 use super::request::{Options, Owned, Queue, admin_request, admin_request_with_options};
-use super::{array, c_string, code_error, sys, text_of};
+use super::{Config, c_string, code_error, sys, text_from};
 use crate::config::Isolation;
 use crate::fault::KafkaError;
 
 /// A topic to create.
-#[derive(Clone, Debug)]
-pub(crate) struct TopicPlan<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) partitions: u32,
-    /// `None` uses the broker default (Kafka 2.4 or later).
-    pub(crate) replicas: Option<u32>,
-    pub(crate) config: Vec<(&'a str, &'a str)>,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewTopic {
+    /// The topic name.
+    pub name: String,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// The replication factor. `None` uses the broker default (Kafka 2.4 or later).
+    pub replicas: Option<u32>,
+    /// Topic-level configuration overrides.
+    pub configs: Config,
 }
 
 /// Whether an admin request is applied or only validated.
@@ -55,7 +58,7 @@ impl Client {
     /// 0.10.2 for validation only.
     pub(crate) fn create_topics(
         &self,
-        plans: &[TopicPlan<'_>],
+        plans: &[NewTopic],
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Altered, KafkaError> {
@@ -65,12 +68,10 @@ impl Client {
             (mode.options(self, operation, timeout), sys::rd_kafka_CreateTopics);
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe { admin_request_with_options(self, &options, create, &plans, timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_CreateTopics_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let topics = unsafe { sys::rd_kafka_CreateTopics_result_topics(result, &raw mut count) };
-        Ok(array(topics, count).iter().map(|topic| outcome(*topic)).collect())
+        let result = sys::rd_kafka_event_CreateTopics_result;
+        // SAFETY: both accessors belong to this request.
+        let topics = unsafe { event.items(result, sys::rd_kafka_CreateTopics_result_topics) }?;
+        Ok(topics.iter().map(|topic| outcome(*topic)).collect())
     }
 
     /// Increases partition counts to the given totals (Kafka 1.0 or later).
@@ -87,13 +88,10 @@ impl Client {
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request_with_options(self, &options, create, &totals, timeout) }?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_CreatePartitions_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let topics =
-            unsafe { sys::rd_kafka_CreatePartitions_result_topics(result, &raw mut count) };
-        Ok(array(topics, count).iter().map(|topic| outcome(*topic)).collect())
+        let result = sys::rd_kafka_event_CreatePartitions_result;
+        // SAFETY: both accessors belong to this request.
+        let topics = unsafe { event.items(result, sys::rd_kafka_CreatePartitions_result_topics) }?;
+        Ok(topics.iter().map(|topic| outcome(*topic)).collect())
     }
 
     /// Deletes the records below the given offsets and returns the new log start offsets (Kafka
@@ -140,11 +138,9 @@ impl Client {
             sys::rd_kafka_ListOffsets(self.ptr(), requested.ptr(), options.ptr(), queue.ptr());
         };
         let event = queue.wait(self, timeout)?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_ListOffsets_result) }?;
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
-        let infos = unsafe { sys::rd_kafka_ListOffsets_result_infos(result, &raw mut count) };
+        let result = sys::rd_kafka_event_ListOffsets_result;
+        // SAFETY: both accessors belong to this request.
+        let infos = unsafe { event.items(result, sys::rd_kafka_ListOffsets_result_infos) }?;
         let offset_of = |info: &*const sys::rd_kafka_ListOffsetsResultInfo_t| {
             // SAFETY: the result is live and owns the partition.
             let partition = unsafe { sys::rd_kafka_ListOffsetsResultInfo_topic_partition(*info) };
@@ -152,7 +148,7 @@ impl Client {
             unsafe { partition.cast::<sys::RawTopicPartition>().as_ref() }
                 .map(|partition| offset(Element::of(partition)))
         };
-        Ok(array(infos, count).iter().filter_map(offset_of).collect())
+        Ok(infos.iter().filter_map(offset_of).collect())
     }
 }
 
@@ -163,9 +159,7 @@ fn offset(element: Element<'_>) -> Offset {
 
 fn outcome(topic: *const sys::rd_kafka_topic_result_t) -> (String, Result<(), KafkaError>) {
     // SAFETY: `topic` is a live result.
-    let name = unsafe { sys::rd_kafka_topic_result_name(topic) };
-    // SAFETY: the name lives as long as the result.
-    let name = unsafe { text_of(name) };
+    let name = unsafe { text_from(sys::rd_kafka_topic_result_name, topic) };
     // SAFETY: as above.
     let native = unsafe { sys::rd_kafka_topic_result_error(topic) };
     let code = Code::from(native);
@@ -173,15 +167,13 @@ fn outcome(topic: *const sys::rd_kafka_topic_result_t) -> (String, Result<(), Ka
         return (name, Ok(()));
     }
     // SAFETY: as above.
-    let text = unsafe { sys::rd_kafka_topic_result_error_string(topic) };
-    // SAFETY: the text is null or lives as long as the result.
-    let text = unsafe { text_of(text) };
+    let text = unsafe { text_from(sys::rd_kafka_topic_result_error_string, topic) };
     let error = if text.is_empty() { code_error(native) } else { KafkaError { code, text } };
     (name, Err(error))
 }
 
-fn new_topic(plan: &TopicPlan<'_>) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaError> {
-    let name = c_string(plan.name)?;
+fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaError> {
+    let name = c_string(&plan.name)?;
     let partitions = i32::try_from(plan.partitions).map_err(|_| too_many("partitions"))?;
     let replicas = plan.replicas.map_or(Ok(-1), i32::try_from).map_err(|_| too_many("replicas"))?;
     // SAFETY: the name is copied; no error text is written to a null buffer.
@@ -191,7 +183,7 @@ fn new_topic(plan: &TopicPlan<'_>) -> Result<Owned<sys::rd_kafka_NewTopic_t>, Ka
     let error_text = "invalid topic name, partition count or replication factor";
     // SAFETY: the object was just created and has no other owner.
     let topic = unsafe { Owned::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
-    for (key, value) in &plan.config {
+    for (key, value) in &plan.configs {
         let (key, value) = (c_string(key)?, c_string(value)?);
         // SAFETY: the topic is live; both strings are copied.
         let code =

@@ -8,9 +8,9 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use rdkafka_sys::rd_kafka_timestamp_type_t as Kind;
 
+use super::record::Timestamp;
 use super::sys;
 use crate::fault::KafkaError;
-use crate::record::Timestamp;
 
 /// An owned librdkafka message, freed on drop. The client must outlive it.
 #[derive(Debug)]

@@ -19,6 +19,7 @@ mod manage;
 mod message;
 mod metadata;
 mod partitions;
+mod record;
 mod request;
 mod request_tracker;
 mod sys;
@@ -31,12 +32,14 @@ pub(crate) use configs::Altered;
 pub use configs::{Changes, Config};
 pub(crate) use consumer::ConsumerQueue;
 pub(crate) use describe::{Described, DescribedTopic};
-pub(crate) use log_reader::{Entry, PartitionReader};
-pub(crate) use manage::{AdminMode, TopicPlan};
+pub(crate) use log_reader::PartitionReader;
+pub(crate) use manage::AdminMode;
+pub use manage::NewTopic;
 pub use message::HeaderList;
 pub(crate) use message::Message;
 pub(crate) use metadata::{MetadataScope, TopicMetadata};
 pub(crate) use partitions::Partitions;
+pub use record::{Headers, Record, Timestamp};
 pub(crate) use topic::{Topic, TopicOptions};
 pub(crate) use transaction::CallError;
 
@@ -97,4 +100,16 @@ unsafe fn text_of(text: *const c_char) -> String {
 /// Locks a mutex even if it is poisoned, because a callback must not unwind into C.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Copies the string that `accessor` returns for `object`.
+///
+/// # Safety
+///
+/// `object` must be live, and `accessor` must return null or a NUL-terminated string.
+unsafe fn text_from<P>(accessor: unsafe extern "C" fn(P) -> *const c_char, object: P) -> String {
+    // SAFETY: guaranteed by the caller.
+    let text = unsafe { accessor(object) };
+    // SAFETY: the string lives as long as the object.
+    unsafe { text_of(text) }
 }

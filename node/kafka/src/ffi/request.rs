@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 
 use super::client::Client;
-use super::{code_error, millis, sys, text_of};
+use super::{array, code_error, millis, sys, text_from, text_of};
 use crate::config::Isolation;
 use crate::fault::KafkaError;
 
@@ -176,6 +176,7 @@ pub(super) unsafe fn admin_request_with_options<T>(
 }
 
 /// The queue that receives an admin response.
+#[derive(Debug)]
 pub(super) struct Queue(NonNull<sys::rd_kafka_queue_t>);
 
 impl Queue {
@@ -234,6 +235,24 @@ impl Event {
         if result.is_null() { Err(unexpected()) } else { Ok(result) }
     }
 
+    /// Returns the list in the event's result.
+    ///
+    /// # Safety
+    ///
+    /// `result` must be valid for [`Event::result`], and `list` must be an accessor of that result.
+    pub(super) unsafe fn items<R, T>(
+        &self,
+        result: unsafe extern "C" fn(*mut sys::rd_kafka_event_t) -> *const R,
+        list: unsafe extern "C" fn(*const R, *mut usize) -> *mut T,
+    ) -> Result<&[T], KafkaError> {
+        // SAFETY: guaranteed by the caller.
+        let result = unsafe { self.result(result) }?;
+        let mut count = 0;
+        // SAFETY: the result and its list live as long as the event.
+        let items = unsafe { list(result, &raw mut count) };
+        Ok(array(items, count))
+    }
+
     fn checked(self) -> Result<Self, KafkaError> {
         // SAFETY: the event is live.
         let code = Code::from(unsafe { sys::rd_kafka_event_error(self.0) });
@@ -264,9 +283,7 @@ pub(super) fn error_of(error: *const sys::rd_kafka_error_t) -> Option<KafkaError
         return None;
     }
     // SAFETY: as above.
-    let text = unsafe { sys::rd_kafka_error_string(error) };
-    // SAFETY: the string lives as long as the error.
-    let text = unsafe { text_of(text) };
+    let text = unsafe { text_from(sys::rd_kafka_error_string, error) };
     Some(KafkaError { code, text })
 }
 

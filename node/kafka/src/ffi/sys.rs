@@ -16,8 +16,6 @@ pub(super) struct RawCode(pub(super) c_int);
 
 impl RawCode {
     pub(super) const NO_ERROR: Self = Self(0);
-    pub(super) const PARTITION_EOF: Self =
-        Self(rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR__PARTITION_EOF as c_int);
 
     /// Returns the named code, if librdkafka has a name for this value.
     pub(super) fn known(self) -> Option<RDKafkaErrorCode> {

@@ -1,30 +1,13 @@
 //! Wraps a librdkafka topic handle.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CString, c_char, c_int, c_void};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ptr::{self, NonNull};
-use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_node_core::facts::Release;
-use tidewire_shared::FaultKind;
 use tidewire_shared::spec::Compression;
 
-use super::brokers::{self, BrokerThreads};
-use super::certificate::on_certificate;
-use super::metadata::MetadataScope;
-use super::request_tracker::{self, RequestTracker};
-use super::transaction::{FailedDelivery, on_delivery};
-use super::{Client, c_string, millis, sys, text_of};
-use crate::config::Properties;
-use crate::fault::{KafkaError, kind_of, with_tls_details};
-use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
-use crate::text::release::{ApiVersions, VERSIONS_LINE};
-use crate::text::{creation_error_code, parse_missing_topic};
+use super::{Client, c_string, sys};
+use crate::fault::KafkaError;
 
 /// Per-topic overrides of the client configuration.
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,7 +2,6 @@
 
 use std::ffi::{c_char, c_void};
 use std::ptr::NonNull;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,10 +11,10 @@ use rdkafka_sys::rd_kafka_vtype_t as Vtype;
 
 use super::callbacks::callback_state;
 use super::client::Client;
+use super::record::{self, Record};
 use super::topic::Topic;
-use super::{lock, millis, sys, text_of};
+use super::{lock, millis, sys, text_from, text_of};
 use crate::fault::KafkaError;
-use crate::record::{self, Record};
 
 /// Opaque value that marks records whose offset is recorded on delivery. Never dereferenced.
 const MARK: *mut c_void = std::ptr::without_provenance_mut(1);
@@ -243,9 +242,7 @@ pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> 
     // SAFETY: the error is live and owned by this function.
     let code = Code::from(unsafe { sys::rd_kafka_error_code(error) });
     // SAFETY: as above.
-    let text = unsafe { sys::rd_kafka_error_string(error) };
-    // SAFETY: the string lives as long as the error.
-    let text = unsafe { text_of(text) };
+    let text = unsafe { text_from(sys::rd_kafka_error_string, error) };
     // SAFETY: as above.
     let retriable = unsafe { sys::rd_kafka_error_is_retriable(error) } != 0;
     // SAFETY: as above.
@@ -279,9 +276,7 @@ pub(super) unsafe extern "C" fn on_delivery(
     let error = super::code_error(code);
     if failed.as_ref().is_none_or(|first| first.is_superseded_by(&error, size)) {
         // SAFETY: a delivery report always carries its topic.
-        let name = unsafe { sys::rd_kafka_topic_name(message.rkt) };
-        // SAFETY: the name lives as long as the topic.
-        let topic = unsafe { text_of(name) };
+        let topic = unsafe { text_from(sys::rd_kafka_topic_name, message.rkt) };
         let partition = u32::try_from(message.partition).unwrap_or(u32::MAX);
         *failed = Some(FailedDelivery { topic, partition, size, error });
     }

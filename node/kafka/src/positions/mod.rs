@@ -18,10 +18,10 @@ pub(crate) use topic::probe;
 use std::time::Duration;
 
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_proto::position::v1::PositionHint;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, PositionHint};
 
 use crate::config::{Settings, TRANSACTION_TIMEOUT_MS};
+use crate::ffi::Record;
 use crate::producer::{Sent, TransactionalProducer};
 use crate::topics::Topics;
 
@@ -110,7 +110,8 @@ impl Positions {
         producer.init(timeout)?;
         let topic = producer.topic(TOPIC);
         producer.begin()?;
-        if producer.send_tombstone(&topic, partition, Some(key.as_bytes()), &[])? == Sent::Full {
+        let tombstone = Record { partition, key: Some(key.as_bytes()), ..Record::default() };
+        if producer.send_record(&topic, &tombstone)? == Sent::Full {
             return Err(Fault::new(
                 FaultKind::Internal,
                 format!("topic {TOPIC}"),

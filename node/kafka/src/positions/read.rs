@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::delivery::takeover::LOST_POSITIONS_REMEDY;
-use tidewire_node_core::facts::TopicFacts;
-use tidewire_proto::position::v1::{PositionHint, PositionRecord};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_node_core::facts::{TopicFacts, topic_ids_differ};
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::{Fault, FaultKind, PositionHint};
 
 use super::TOPIC;
 use crate::config::{Isolation, Settings};
 use crate::fault::KafkaError;
-use crate::ffi::{Client, Entry, Kind, PartitionReader};
+use crate::ffi::{Client, Kind, PartitionReader};
 
 /// Timeout of one poll. Authentication errors and the deadline are checked between polls.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -34,22 +34,6 @@ pub struct PositionRead {
     pub partition: u32,
     /// The offset up to which the partition was read. All transactions below it have ended.
     pub end: i64,
-    /// Whether a record with at least the hint's serial was read. Always `true` without a hint.
-    pub saw_serial_at_least_hint: bool,
-}
-
-impl PositionRead {
-    /// Returns the hint that the coordinators store for the shard's next start.
-    #[must_use]
-    pub fn hint(&self) -> Option<PositionHint> {
-        Some(PositionHint {
-            topic_id_high: self.topic_id.0,
-            topic_id_low: self.topic_id.1,
-            partition: self.partition,
-            offset: self.offset?,
-            serial: self.record.as_ref()?.serial,
-        })
-    }
 }
 
 pub(super) fn read(
@@ -83,8 +67,7 @@ pub(super) fn read(
             }
         })?;
     }
-    let reached_hint = hint.is_none_or(|hint| latest.highest >= hint.serial);
-    if !reached_hint {
+    if let Some(hint) = hint.filter(|hint| latest.highest < hint.serial) {
         return Err(positions_lost(partition, hint));
     }
     Ok(PositionRead {
@@ -93,7 +76,6 @@ pub(super) fn read(
         topic_id: topic.id,
         partition,
         end,
-        saw_serial_at_least_hint: reached_hint,
     })
 }
 
@@ -134,8 +116,7 @@ fn start_at(
     partition: u32,
     end: i64,
 ) -> Result<i64, Fault> {
-    let id = (hint.topic_id_high, hint.topic_id_low);
-    if id != (0, 0) && topic.id != (0, 0) && id != topic.id {
+    if topic_ids_differ(hint.topic_id, topic.id) {
         return Err(history_error(
             partition,
             "the topic was recreated, so the stored positions are lost",
@@ -151,7 +132,7 @@ fn start_at(
         ));
     }
     if hint.offset >= end || hint.offset < 0 {
-        return Err(positions_lost(partition, Some(hint)));
+        return Err(positions_lost(partition, hint));
     }
     Ok(hint.offset)
 }
@@ -213,16 +194,16 @@ impl Log<'_> {
             .map_err(|error| request_error(self.client, &error, self.partition))?;
         let mut reached = start;
         while reached < end {
-            match reader.next(POLL_TIMEOUT) {
-                Ok(Some(Entry::Record { offset, key, value })) => {
-                    if let Some(key) = key {
-                        on_record(offset, &key, value.as_deref())?;
+            if let Some(message) = reader.next(POLL_TIMEOUT) {
+                reached = match (message.event_code(), message.key()) {
+                    (None, Some(key)) => {
+                        on_record(message.offset(), key, message.value())?;
+                        message.offset() + 1
                     }
-                    reached = offset + 1;
-                }
-                Ok(Some(Entry::End { offset })) => reached = offset,
-                Ok(None) => {}
-                Err(error) => return Err(self.read_error(&error)),
+                    (None, None) => message.offset() + 1,
+                    (Some(Code::PartitionEOF), _) => message.offset(),
+                    (Some(code), _) => return Err(self.read_error(&message.error(code))),
+                };
             }
             self.client.poll(Duration::ZERO);
             if let Err(error) = self.client.check_authentication() {
@@ -290,14 +271,12 @@ fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
     Fault::new(FaultKind::TargetHistory, object(partition), message).remedy(LOST_POSITIONS_REMEDY)
 }
 
-fn positions_lost(partition: u32, hint: Option<&PositionHint>) -> Fault {
-    let detail = hint.map_or_else(String::new, |hint| {
-        format!(
-            ": serial {} was recorded at offset {}, but neither it nor a later serial remains",
-            hint.serial, hint.offset
-        )
-    });
-    history_error(partition, format!("has lost positions{detail}"))
+fn positions_lost(partition: u32, PositionHint { serial, offset, .. }: &PositionHint) -> Fault {
+    let message = format!(
+        "has lost positions: serial {serial} was recorded at offset {offset}, but neither it nor a \
+         later serial remains"
+    );
+    history_error(partition, message)
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(super) fn ensure(
         return Ok(facts);
     }
     let replicas = topics.count_brokers(timeout)?.clamp(1, REPLICAS);
-    if create(&topics, partitions, replicas, timeout)? {
+    if topics.create_all(&[plan(partitions, replicas)], timeout)?.contains(&true) {
         tracing::info!(topic = TOPIC, partitions, replicas, "created topic");
     }
     // The new topic's metadata may take a moment to propagate from the controller.
@@ -95,16 +95,6 @@ pub(crate) fn probe(topics: &Topics, timeout: Duration) -> Result<Option<TopicFa
              --operation Describe --operation DescribeConfigs --topic {TOPIC}"
         ))),
     }
-}
-
-/// Creates the topic. Returns `false` if it already exists.
-fn create(
-    topics: &Topics,
-    partitions: u32,
-    replicas: u32,
-    timeout: Duration,
-) -> Result<bool, Fault> {
-    Ok(topics.create_all(&[plan(partitions, replicas)], timeout)?.contains(&true))
 }
 
 fn plan(partitions: u32, replicas: u32) -> NewTopic {

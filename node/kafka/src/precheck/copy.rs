@@ -18,9 +18,9 @@ use tidewire_shared::{Fault, FaultKind};
 use super::{TIMEOUT, describe_cluster, remaining, transactions};
 use crate::config::{Isolation, Settings};
 use crate::ffi::{DescribedTopic, Kind};
+use crate::limits::SourceLimits;
 use crate::positions;
-use crate::source::SourceLimits;
-use crate::topics::{ListedTopic, NewTopic, OffsetSpec, TopicResults, Topics, count};
+use crate::topics::{NewTopic, OffsetSpec, TopicResults, Topics, count};
 
 /// Maximum number of topics sampled to distinguish clusters with the same ID, and of groups whose
 /// ACLs are checked.
@@ -102,7 +102,6 @@ impl Source {
             Err(fault) => return Self::unavailable(&fault),
         };
         let listed = topics.list(remaining(deadline));
-        let listed = listed.map(|it| it.into_iter().map(ListedTopic::into).collect::<Vec<_>>());
         let names = topics_to_inspect(task, listed.as_deref().unwrap_or_default());
         let at = match task.start {
             KafkaStart::Timestamp(ms) => Some(ms),
@@ -133,13 +132,6 @@ fn topics_to_inspect(task: &KafkaTask, listed: &[SourceTopic]) -> BTreeSet<Strin
     });
     names.extend(named.cloned());
     names
-}
-
-impl From<ListedTopic> for SourceTopic {
-    fn from(listed: ListedTopic) -> Self {
-        let ListedTopic { name, id, partitions, replicas, operations: _ } = listed;
-        Self { name, id, partitions, replicas }
-    }
 }
 
 /// Facts about the target cluster.

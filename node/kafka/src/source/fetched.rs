@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::PartitionPosition;
 
-use crate::ffi::{Client, HeaderList, Message};
-use crate::record::Timestamp;
+use crate::ffi::{Client, HeaderList, Message, Timestamp};
 
 /// Records and end-of-partition events in arrival order, which preserves the order within each
 /// partition.

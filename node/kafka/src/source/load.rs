@@ -33,14 +33,13 @@ impl Default for Load {
 impl Load {
     /// Records consumed items. A partition's runs must be added in order.
     pub(super) fn add(&mut self, run: &PartitionRun) {
-        let PartitionRun { slot, memory_bytes: weight, end: at } = *run;
-        let partition = self.partitions.entry(slot).or_insert(PartitionLoad {
+        let partition = self.partitions.entry(run.slot).or_insert(PartitionLoad {
             memory_bytes: 0,
-            position: at,
+            position: run.end,
             full_period: false,
         });
-        partition.memory_bytes += weight;
-        partition.position = partition.position.advanced_to(at);
+        partition.memory_bytes += run.memory_bytes;
+        partition.position = partition.position.advanced_to(run.end);
     }
 
     /// Stops tracking a partition.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::facts::{Operation, Setting, TopicSettings};
+use tidewire_node_core::copy::SourceTopic;
+use tidewire_node_core::copy::facts::{Setting, TopicSettings};
 use tidewire_shared::Fault;
 
 use super::{TopicResults, Topics, count};
@@ -12,21 +13,6 @@ use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
 
 /// Maximum number of topics described in one request.
 pub(super) const TOPICS_PER_REQUEST: usize = 500;
-
-/// A topic as its cluster lists it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedTopic {
-    /// The topic name.
-    pub name: String,
-    /// High and low 64 bits of the topic ID; (0, 0) before Kafka 2.8.
-    pub id: (i64, i64),
-    /// Number of partitions.
-    pub partitions: u32,
-    /// Replicas of the first partition.
-    pub replicas: u32,
-    /// Operations that the user is authorized for; `None` before Kafka 2.3.
-    pub operations: Option<Vec<Operation>>,
-}
 
 impl Topics {
     /// Lists the topics that the user can describe, sorted by name. Works with all broker versions.
@@ -36,17 +22,16 @@ impl Topics {
     /// # Errors
     ///
     /// Fails if the cluster is unreachable or rejects the credentials.
-    pub fn list(&self, timeout: Duration) -> Result<Vec<ListedTopic>, Fault> {
+    pub fn list(&self, timeout: Duration) -> Result<Vec<SourceTopic>, Fault> {
         let deadline = Instant::now() + timeout;
         let mut listed = self.list_basic(timeout)?;
         let mut undescribed = BTreeSet::new();
         for rows in listed.chunks_mut(TOPICS_PER_REQUEST) {
-            let names: Vec<String> = rows.iter().map(|row| row.name.clone()).collect();
-            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
             let remaining = deadline.saturating_duration_since(Instant::now());
             let described = match self.client.describe_topics(&names, remaining) {
                 Ok(described) => described,
-                // Older brokers cannot report topic IDs or authorized operations.
+                // Older brokers cannot report topic IDs.
                 Err(error) if error.code == Code::UnsupportedFeature => break,
                 Err(error) => return Err(self.fault(&error)),
             };
@@ -56,7 +41,7 @@ impl Topics {
                 .collect();
             for row in rows {
                 match described.get(row.name.as_str()) {
-                    Some(topic) => row.add_details(topic),
+                    Some(topic) => (row.id, row.partitions) = (topic.id, count(topic.partitions)),
                     None => drop(undescribed.insert(row.name.clone())),
                 }
             }
@@ -65,19 +50,18 @@ impl Topics {
         Ok(listed)
     }
 
-    /// Like [`Self::list`], but uses a single request and omits IDs and operations.
+    /// Like [`Self::list`], but uses a single request and omits IDs.
     ///
     /// # Errors
     ///
     /// See [`Self::list`].
-    pub fn list_basic(&self, timeout: Duration) -> Result<Vec<ListedTopic>, Fault> {
+    pub fn list_basic(&self, timeout: Duration) -> Result<Vec<SourceTopic>, Fault> {
         let reported = self.metadata(timeout)?.into_iter().filter(|topic| topic.error.is_none());
-        let mut listed: Vec<ListedTopic> = reported
-            .map(|topic| ListedTopic {
+        let mut listed: Vec<SourceTopic> = reported
+            .map(|topic| SourceTopic {
                 id: (0, 0),
                 partitions: count(topic.partitions),
                 replicas: count(topic.replicas_of_first),
-                operations: None,
                 name: topic.name,
             })
             .collect();
@@ -161,15 +145,5 @@ impl Topics {
             }));
         }
         Ok(results)
-    }
-}
-
-impl ListedTopic {
-    fn add_details(&mut self, topic: &DescribedTopic) {
-        self.id = topic.id;
-        self.partitions = count(topic.partitions);
-        if !topic.operations.is_empty() {
-            self.operations = Some(topic.operations.clone());
-        }
     }
 }

@@ -12,23 +12,10 @@ use tidewire_shared::Fault;
 
 use super::{Topics, tuning};
 use crate::fault::KafkaError;
-use crate::ffi::{AdminMode, Altered, Changes, Config, TopicPlan};
+use crate::ffi::{AdminMode, Altered, Changes, Config, NewTopic};
 
 /// Kept small because the controller needs time for each topic.
 const TOPICS_PER_REQUEST: usize = 100;
-
-/// A topic to create.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewTopic {
-    /// The topic name.
-    pub name: String,
-    /// Number of partitions.
-    pub partitions: u32,
-    /// The replication factor. `None` uses the broker default (Kafka 2.4 or later).
-    pub replicas: Option<u32>,
-    /// Topic-level configuration overrides.
-    pub configs: BTreeMap<String, String>,
-}
 
 /// One result per topic, in request order.
 pub type Outcomes<T> = Vec<(String, Result<T, Fault>)>;
@@ -112,8 +99,7 @@ impl Topics {
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        let plans: Vec<TopicPlan<'_>> = topics.iter().map(NewTopic::plan).collect();
-        let outcomes = in_chunks(&plans, timeout, |plans, remaining| {
+        let outcomes = in_chunks(topics, timeout, |plans, remaining| {
             let result = self.create_with_fallbacks(plans, mode, remaining);
             result.map_err(|error| self.admin_error(CREATE, &error, None))
         })?;
@@ -134,7 +120,7 @@ impl Topics {
 
     fn create_with_fallbacks(
         &self,
-        plans: &[TopicPlan<'_>],
+        plans: &[NewTopic],
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Altered, KafkaError> {
@@ -148,12 +134,12 @@ impl Topics {
                     continue;
                 }
                 let omitted: Vec<_> =
-                    plan.config.extract_if(.., |(key, value)| is_optional(key, value)).collect();
+                    plan.configs.extract_if(.., |key, value| is_optional(key, value)).collect();
                 if omitted.is_empty() {
                     continue;
                 }
                 if mode == AdminMode::Apply {
-                    let topic = plan.name;
+                    let topic = &plan.name;
                     tracing::warn!(topic, ?omitted, "topic rejected; retrying with fewer settings");
                 }
                 retries.push(plan.clone());
@@ -292,7 +278,7 @@ impl Topics {
         results.collect()
     }
 
-    /// Converts an admin error and adds a remedy. An empty `object` refers to the whole request.
+    /// Converts an admin error and adds a remedy. Without an `object`, the whole request failed.
     pub(super) fn admin_error(
         &self,
         requirements: Requirements,
@@ -330,21 +316,6 @@ impl Topics {
             }
             _ if whole_request => self.fault(error),
             _ => fault,
-        }
-    }
-}
-
-impl NewTopic {
-    fn plan(&self) -> TopicPlan<'_> {
-        TopicPlan {
-            name: &self.name,
-            partitions: self.partitions,
-            replicas: self.replicas,
-            config: self
-                .configs
-                .iter()
-                .map(|(key, value)| (key.as_str(), value.as_str()))
-                .collect(),
         }
     }
 }

@@ -8,11 +8,10 @@ mod offsets;
 mod tuning;
 
 pub use groups::GroupOffset;
-pub use list::ListedTopic;
-pub use manage::{NewTopic, Outcomes};
+pub use manage::Outcomes;
 pub use offsets::OffsetSpec;
 
-pub use crate::ffi::{Changes, Config};
+pub use crate::ffi::{Changes, Config, NewTopic};
 pub use tidewire_node_core::copy::facts::Operation;
 
 use std::collections::BTreeMap;

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::Topics;
+use super::manage::DELETE;
 use crate::config::Isolation;
-use crate::fault::{is_unknown, metadata_not_propagated};
+use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::Partitions;
 
 /// The offset to look up in a partition.
@@ -107,28 +108,18 @@ impl Topics {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let requested = partition_list(partitions.iter().copied())?;
+        let requested = partition_list(partitions)?;
         let results = self
             .client
             .list_offsets(&requested, isolation, timeout)
             .map_err(|error| self.fault(&error))?;
-        let mut results: BTreeMap<(String, i32), _> = results
-            .into_iter()
-            .map(|(topic, partition, result)| ((topic, partition), result))
-            .collect();
-        let result_for = |(topic, partition, _): &(&str, u32, i64)| {
-            let object = object(topic, *partition);
-            let key = ((*topic).to_owned(), i32::try_from(*partition).unwrap_or(-1));
-            match results.remove(&key) {
-                Some(Ok(offset)) => Ok((offset >= 0).then_some(offset)),
-                Some(Err(error)) if is_unknown(error.code) => {
-                    Err(metadata_not_propagated(self.settings.side(), object))
-                }
-                Some(Err(error)) => Err(error.fault_at(self.settings.side(), object)),
-                None => Err(self.missing_result(object)),
-            }
-        };
-        Ok(partitions.iter().map(result_for).collect())
+        let side = self.settings.side();
+        let offsets =
+            self.in_order(partitions, results, |error, object| match is_unknown(error.code) {
+                true => metadata_not_propagated(side, object),
+                false => error.fault_at(side, object),
+            });
+        Ok(offsets.into_iter().map(|it| it.map(|offset| (offset >= 0).then_some(offset))).collect())
     }
 
     /// Deletes each partition's records below the given offset, where -1 means the high watermark.
@@ -146,34 +137,41 @@ impl Topics {
         if below.is_empty() {
             return Ok(Vec::new());
         }
-        let requested = partition_list(below.iter().copied())?;
-        let results = self.client.delete_records(&requested, timeout).map_err(|error| {
-            self.admin_error(super::manage::DELETE, &error, Some("records".to_owned()))
-        })?;
-        let mut results: BTreeMap<(String, i32), _> = results
-            .into_iter()
-            .map(|(topic, partition, result)| ((topic, partition), result))
+        let requested = partition_list(below)?;
+        let results = self
+            .client
+            .delete_records(&requested, timeout)
+            .map_err(|error| self.admin_error(DELETE, &error, Some("records".to_owned())))?;
+        Ok(self.in_order(below, results, |error, object| {
+            self.admin_error(DELETE, error, Some(object))
+        }))
+    }
+
+    /// Returns the result for each requested partition, in the order of the request.
+    fn in_order(
+        &self,
+        requested: &[(&str, u32, i64)],
+        results: Vec<(String, i32, Result<i64, KafkaError>)>,
+        fault: impl Fn(&KafkaError, String) -> Fault,
+    ) -> Vec<Result<i64, Fault>> {
+        let results: BTreeMap<_, _> = results
+            .iter()
+            .map(|(topic, number, it)| ((&**topic, i64::from(*number)), it))
             .collect();
-        let result_for = |(topic, partition, _): &(&str, u32, i64)| {
-            let object = object(topic, *partition);
-            let key = ((*topic).to_owned(), i32::try_from(*partition).unwrap_or(-1));
-            match results.remove(&key) {
-                Some(Ok(low)) => Ok(low),
-                Some(Err(error)) => {
-                    Err(self.admin_error(super::manage::DELETE, &error, Some(object)))
-                }
-                None => Err(self.missing_result(object)),
+        let ordered = requested.iter().map(|&(topic, partition, _)| {
+            match results.get(&(topic, partition.into())) {
+                Some(Ok(offset)) => Ok(*offset),
+                Some(Err(error)) => Err(fault(error, object(topic, partition))),
+                None => Err(self.missing_result(object(topic, partition))),
             }
-        };
-        Ok(below.iter().map(result_for).collect())
+        });
+        ordered.collect()
     }
 }
 
-fn partition_list<'a>(
-    partitions: impl ExactSizeIterator<Item = (&'a str, u32, i64)>,
-) -> Result<Partitions, Fault> {
+fn partition_list(partitions: &[(&str, u32, i64)]) -> Result<Partitions, Fault> {
     let mut list = Partitions::with_capacity(partitions.len());
-    for (topic, partition, offset) in partitions {
+    for &(topic, partition, offset) in partitions {
         let object = || object(topic, partition);
         let number = i32::try_from(partition).map_err(|_| {
             Fault::new(FaultKind::Internal, object(), "partition number is out of range")

@@ -15,6 +15,7 @@ use tidewire_shared::spec::TopicChange;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};
 
 use crate::broker::{REQUEST_TIMEOUT, settings, settings_at};
+use crate::target::pins;
 
 const API_VERSIONS: i16 = 18;
 const METADATA: i16 = 3;
@@ -87,7 +88,7 @@ fn topics_are_not_reported_deleted_during_broker_startup() {
     // A restarted broker takes seconds to load this many partitions.
     kafka.create_topic("wide", 600, &[]).expect("topic");
     let identity = TopicIdentity::new(&settings(&kafka)).expect("identity");
-    let pins = identity.pin(&["wide"], REQUEST_TIMEOUT).expect("pins");
+    let pins = pins(&settings(&kafka), &["wide"]);
     kafka.stop_broker(0);
     kafka.restart_broker(0).expect("again");
     let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;

@@ -77,8 +77,7 @@ fn copy_preserves_all_record_fields() {
 
     let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&original, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let mut plain =
-        PlainProducer::create(&settings(&kafka), &[], Idempotence::On).expect("producer");
+    let mut plain = PlainProducer::create(&settings(&kafka), Idempotence::On).expect("producer");
     let index = plain.topic(&plain_copy, Some(Compression::None));
     let mut sent = 0;
     while sent < 3 {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Idempotence, PlainProducer, Sent, Settings, TopicIdentity, precheck};
+use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
 use tidewire_node_core::delivery::takeover::PinPolicy;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::ByteSize;
@@ -13,13 +13,16 @@ use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 
 use crate::broker::{REQUEST_TIMEOUT, settings_at};
 use crate::precheck::{only_finding, task_at};
+use crate::target::pins;
 
 const ROWS: u32 = 500;
 
 fn send(producer: &mut PlainProducer, rows: std::ops::Range<u32>) {
     for row in rows {
         let value = format!("row {row}");
-        let sent = producer.send(0, row % 2, Some(b"key"), Some(value.as_bytes()), &[]);
+        let (key, value) = (Some(b"key".as_slice()), Some(value.as_bytes()));
+        let sent = producer
+            .send_record(0, &Record { partition: row % 2, key, value, ..Record::default() });
         assert_eq!(sent.expect("queued"), Sent::Queued);
     }
 }
@@ -50,8 +53,8 @@ fn produce_across_restart(
     settings: &Settings,
     idempotence: Idempotence,
 ) -> [Vec<String>; 2] {
-    let topics = ["orders".to_owned()];
-    let mut producer = PlainProducer::create(settings, &topics, idempotence).expect("producer");
+    let mut producer = PlainProducer::create(settings, idempotence).expect("producer");
+    producer.topic("orders", None);
     send(&mut producer, 0..ROWS);
     producer.flush(REQUEST_TIMEOUT, || Ok(())).expect("acknowledged");
     send(&mut producer, ROWS..2 * ROWS);
@@ -74,7 +77,7 @@ fn kafka_0_10_receives_rows_in_order_without_idempotence() {
     let results = topics.describe(&["absent"], REQUEST_TIMEOUT).expect("results");
     assert_eq!(results[0].1, Ok(None));
     let identity = TopicIdentity::new(&settings).expect("identity");
-    let pins = identity.pin(&["orders"], REQUEST_TIMEOUT).expect("pins");
+    let pins = pins(&settings, &["orders"]);
     let inspected = precheck::inspect_topics(&settings, &["orders"]);
     assert_eq!((inspected.brokers, inspected.transactions), (Ok(1), Ok(())));
     let target = KafkaTarget { brokers: vec![kafka.bootstrap()], ..KafkaTarget::default() };

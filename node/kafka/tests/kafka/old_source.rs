@@ -32,7 +32,7 @@ fn start(version: &str) -> (OldKafka, Settings, Topics) {
 /// Writes 100 records, half of them with a key, into partition 1.
 fn fill(kafka: &OldKafka, idempotence: Idempotence) {
     let target = settings_at(&kafka.bootstrap(), 1 << 20);
-    let mut producer = PlainProducer::create(&target, &[], idempotence).expect("producer");
+    let mut producer = PlainProducer::create(&target, idempotence).expect("producer");
     let topic = producer.topic("orders", Some(Compression::Gzip));
     for n in 0..100_i64 {
         let value = format!("v{n}");
@@ -66,7 +66,7 @@ fn check_consume(settings: &Settings) {
 fn check_metadata_and_offsets(topics: &Topics) {
     let listed = topics.list(REQUEST_TIMEOUT).expect("list");
     let orders = listed.iter().find(|topic| topic.name == "orders").expect("listed");
-    assert_eq!((orders.partitions, orders.id, orders.operations.is_none()), (2, (0, 0), true));
+    assert_eq!((orders.partitions, orders.id), (2, (0, 0)));
     let partitions = [("orders", 0), ("orders", 1)];
     for (at, expected) in [
         (OffsetSpec::Earliest, [Some(0), Some(0)]),

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_kafka::positions::{self, Positions, TOPIC};
-use tidewire_kafka::{Settings, TransactionalProducer};
-use tidewire_proto::position::v1::{PositionHint, PositionRecord};
-use tidewire_shared::FaultKind;
+use tidewire_kafka::{PositionRead, Settings, TransactionalProducer};
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::{FaultKind, PositionHint};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, producer, settings, unique_name};
@@ -35,6 +35,16 @@ fn commit(producer: &mut TransactionalProducer, key: &str, partition: u32, seria
     assert!(end.clean, "{end:?}");
 }
 
+fn hint_of(read: &PositionRead) -> PositionHint {
+    let (offset, record) = read.offset.zip(read.record.as_ref()).expect("a record");
+    PositionHint {
+        topic_id: read.topic_id,
+        partition: read.partition,
+        offset,
+        serial: record.serial,
+    }
+}
+
 #[test]
 fn reads_latest_committed_record_with_and_without_hint() {
     let kafka = broker();
@@ -54,9 +64,8 @@ fn reads_latest_committed_record_with_and_without_hint() {
     let read = positions.read(&key, 0, None, REQUEST_TIMEOUT).expect("read");
     assert_eq!(read.record.as_ref().map(|record| record.serial), Some(2));
     assert_eq!(read.offset, second);
-    let hint = read.hint().expect("hint");
+    let hint = hint_of(&read);
     let again = positions.read(&key, 0, Some(&hint), REQUEST_TIMEOUT).expect("read from the hint");
-    assert!(again.saw_serial_at_least_hint);
     assert_eq!(again.record, read.record);
 
     positions.erase(&id, &key, 0, REQUEST_TIMEOUT).expect("erase");
@@ -100,11 +109,11 @@ fn rejects_hint_that_does_not_match_log() {
     let positions = ensure_positions(&settings);
     let key = unique_name("c/t");
     commit(&mut producer(&settings, &unique_name("id")), &key, 2, 5);
-    let hint = positions.read(&key, 2, None, REQUEST_TIMEOUT).expect("read").hint().expect("hint");
+    let hint = hint_of(&positions.read(&key, 2, None, REQUEST_TIMEOUT).expect("read"));
     for wrong in [
         PositionHint { serial: 6, ..hint },
         PositionHint { offset: hint.offset + 1000, ..hint },
-        PositionHint { topic_id_low: hint.topic_id_low ^ 1, ..hint },
+        PositionHint { topic_id: (hint.topic_id.0, hint.topic_id.1 ^ 1), ..hint },
         PositionHint { partition: 3, ..hint },
     ] {
         let fault = positions.read(&key, 2, Some(&wrong), REQUEST_TIMEOUT).expect_err("lost");
@@ -121,11 +130,8 @@ fn detects_recreated_positions_topic() {
     let settings = settings(&kafka);
     let key = "c/t/0";
     commit(&mut positions_producer(&settings), key, 0, 1);
-    let hint = ensure_positions(&settings)
-        .read(key, 0, None, REQUEST_TIMEOUT)
-        .expect("read")
-        .hint()
-        .expect("hint");
+    let hint =
+        hint_of(&ensure_positions(&settings).read(key, 0, None, REQUEST_TIMEOUT).expect("read"));
     kafka.delete_topic(TOPIC).expect("delete");
     commit(&mut positions_producer(&settings), key, 0, 1);
     let fault = ensure_positions(&settings)

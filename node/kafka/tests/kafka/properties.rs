@@ -60,7 +60,7 @@ fn source(brokers: &str, properties: &BTreeMap<String, String>) -> Settings {
 fn create_target_clients(settings: &Settings) -> Result<(), Fault> {
     TransactionalProducer::create(settings, &unique_name("id"))?;
     for idempotence in [Idempotence::On, Idempotence::Off] {
-        PlainProducer::create(settings, &[], idempotence)?;
+        PlainProducer::create(settings, idempotence)?;
     }
     Topics::new(settings).map(drop)
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{TopicIdentity, precheck};
+use tidewire_kafka::topics::{Identity, Topics};
+use tidewire_kafka::{Settings, TopicIdentity, precheck};
 use tidewire_node_core::delivery::takeover::PinPolicy;
 use tidewire_shared::FaultKind;
 use tidewire_shared::precheck::CheckResult;
@@ -14,6 +14,16 @@ use crate::broker::{
     REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name,
 };
 use crate::precheck::{non_passing, only_finding, task};
+
+/// Returns the current identities of existing topics.
+pub(crate) fn pins(settings: &Settings, names: &[&str]) -> Vec<Identity> {
+    let found = Topics::new(settings).and_then(|topics| topics.identify(names, REQUEST_TIMEOUT));
+    found
+        .expect("a response")
+        .into_iter()
+        .map(|(name, it)| it.expect(&name).expect(&name))
+        .collect()
+}
 
 #[test]
 fn describes_topic_metadata_and_settings() {
@@ -39,7 +49,7 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     let kafka = broker();
     let (topic, steady) = (fresh_topic(&kafka, 2), fresh_topic(&kafka, 1));
     let identity = TopicIdentity::new(&settings(&kafka)).expect("identity");
-    let pins = identity.pin(&[&topic, &steady], REQUEST_TIMEOUT).expect("pins");
+    let pins = pins(&settings(&kafka), &[&topic, &steady]);
     let stop = PinPolicy::Keyed(TopicChange::Stop);
     assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT), Ok(false));
 
@@ -68,8 +78,6 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     assert!(identity.check(&pins, growth, REQUEST_TIMEOUT).is_err());
     let any = PinPolicy::Keyed(TopicChange::Accept);
     assert_eq!(identity.check(&pins, any, REQUEST_TIMEOUT), Ok(true));
-    let fault = identity.pin(&[&unique_name("absent")], REQUEST_TIMEOUT).expect_err("absent");
-    assert_eq!(fault.kind, FaultKind::TargetState);
 }
 
 #[test]

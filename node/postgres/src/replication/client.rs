@@ -16,8 +16,7 @@ use super::reader::StreamReader;
 use super::wire::{Received, TextRow, Wire};
 use crate::fault::{ServerError, connection_error, protocol_error};
 use crate::quote;
-use crate::session::PIN_NLS_FORMATS;
-use crate::source::{Host, Login, Session};
+use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
 use crate::transport::Transport;
 
 /// Detects a frozen backend, whose connection stays open. Does not apply to slot creation, which
@@ -235,12 +234,8 @@ async fn with_timeout<T>(
     timeout(COMMAND_TIMEOUT, response).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
-fn first(mut rows: Vec<TextRow>, object: &str) -> Result<TextRow, Fault> {
-    if rows.is_empty() {
-        Err(protocol_error(object, "the server returned no rows"))
-    } else {
-        Ok(rows.swap_remove(0))
-    }
+fn first(rows: Vec<TextRow>, object: &str) -> Result<TextRow, Fault> {
+    rows.into_iter().next().ok_or_else(|| protocol_error(object, "the server returned no rows"))
 }
 
 fn number<T: std::str::FromStr>(text: &str, object: &str) -> Result<T, Fault> {

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::{BufMut, BytesMut};
-use postgres_protocol::message::frontend;
 use tidewire_shared::Lsn;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -48,9 +47,7 @@ impl Feedback {
             self.progress.wake.notify_one();
         }
     }
-}
 
-impl Feedback {
     /// Returns the flush position that has been sent or will be within a second.
     #[must_use]
     pub fn flushed(&self) -> Lsn {
@@ -91,8 +88,6 @@ pub(super) struct Progress {
     waiting: AtomicBool,
     /// The walsender was observed to be busy since the reader last checked.
     server_busy: AtomicBool,
-    /// Shutdown was requested.
-    ended: AtomicBool,
     wake: Notify,
 }
 
@@ -136,24 +131,18 @@ impl Progress {
         Lsn(self.highest_lsn.load(Ordering::Acquire))
     }
 
-    pub(super) fn end(&self) {
-        self.ended.store(true, Ordering::Release);
-        self.wake.notify_one();
-    }
-
     /// Returns the durable LSN, capped at the highest LSN received.
     fn flush(&self) -> Lsn {
         Lsn(self.flush.load(Ordering::Acquire)).min(self.highest_lsn())
     }
 }
 
-/// Sends status updates until shutdown, then sends CopyDone and returns the socket. Returns `None`
-/// if the connection fails, which the reader detects independently.
+/// Sends status updates until the connection fails, which the reader detects independently.
 pub(super) async fn send_status_updates(
     mut write_half: WriteHalf,
     progress: Arc<Progress>,
     sender_timeout_ms: u64,
-) -> Option<WriteHalf> {
+) {
     let unchanged = match Duration::from_millis(sender_timeout_ms) {
         Duration::ZERO => IDLE_INTERVAL,
         limit => IDLE_INTERVAL.min(limit / 3),
@@ -165,11 +154,10 @@ pub(super) async fn send_status_updates(
             () = progress.wake.notified() => {}
             () = sleep(ACTIVE_INTERVAL.min(unchanged)) => {}
         }
-        let ended = progress.ended.load(Ordering::Acquire);
         let flush = progress.flush();
         let overdue = at.elapsed() >= unchanged;
         let changed = flush > sent && at.elapsed() >= ACTIVE_INTERVAL;
-        if !(ended || progress.due.swap(false, Ordering::AcqRel) || overdue || changed) {
+        if !(progress.due.swap(false, Ordering::AcqRel) || overdue || changed) {
             continue;
         }
         let mut message = BytesMut::new();
@@ -177,15 +165,9 @@ pub(super) async fn send_status_updates(
         // that `StreamReader::next` can treat silence as a failure.
         let request_reply = !progress.received.swap(false, Ordering::AcqRel);
         status(progress.highest_lsn(), flush, request_reply, &mut message);
-        if ended {
-            frontend::copy_done(&mut message);
-        }
         if let Err(error) = write_half.send(&message).await {
             tracing::debug!(%error, "failed to send standby status update");
-            return None;
-        }
-        if ended {
-            return Some(write_half);
+            return;
         }
         (sent, at) = (flush, Instant::now());
     }
@@ -229,13 +211,6 @@ impl WriteHalf {
             }
         }
         Ok(())
-    }
-
-    /// Sends the Terminate message.
-    pub(super) async fn terminate(&mut self) -> io::Result<()> {
-        let mut message = BytesMut::new();
-        frontend::terminate(&mut message);
-        self.send(&message).await
     }
 }
 

@@ -12,8 +12,7 @@ use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use super::wire::{Received, Wire};
 use crate::fault::{ServerError, protocol_error};
-use crate::session::PINNED;
-use crate::source::Login;
+use crate::session::{Login, PINNED};
 
 /// Logs in for logical replication and returns the process id of our walsender.
 pub(super) async fn log_in(wire: &mut Wire, login: &Login) -> Result<i32, Fault> {

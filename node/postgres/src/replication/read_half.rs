@@ -107,12 +107,10 @@ enum Socket {
 
 impl Socket {
     fn polled(&mut self) -> io::Result<&TcpStream> {
-        if let Self::Unregistered(_) = self {
-            let Self::Unregistered(socket) = std::mem::replace(self, Self::Lost) else {
-                return Err(io::ErrorKind::NotConnected.into());
-            };
-            *self = Self::Polled(TcpStream::from_std(socket)?);
-        }
+        *self = match std::mem::replace(self, Self::Lost) {
+            Self::Unregistered(socket) => Self::Polled(TcpStream::from_std(socket)?),
+            other => other,
+        };
         match self {
             Self::Polled(socket) => Ok(socket),
             _ => Err(io::ErrorKind::NotConnected.into()),
@@ -120,12 +118,10 @@ impl Socket {
     }
 
     fn deregister(&mut self) -> io::Result<&std::net::TcpStream> {
-        if let Self::Polled(_) = self {
-            let Self::Polled(socket) = std::mem::replace(self, Self::Lost) else {
-                return Err(io::ErrorKind::NotConnected.into());
-            };
-            *self = Self::Unregistered(socket.into_std()?);
-        }
+        *self = match std::mem::replace(self, Self::Lost) {
+            Self::Polled(socket) => Self::Unregistered(socket.into_std()?),
+            other => other,
+        };
         match self {
             Self::Unregistered(socket) => Ok(socket),
             _ => Err(io::ErrorKind::NotConnected.into()),

@@ -28,17 +28,12 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Idle timeout if `wal_sender_timeout` is disabled. The server may then decode for a long time
 /// without sending anything.
 const FALLBACK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for a graceful shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Consecutive, complete CopyData frames, including tags, lengths and keepalives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawBatch {
     /// Up to about 1 MiB of frames, or a single frame of up to 1 GiB.
     pub bytes: Bytes,
-    /// Whether a keepalive requested a reply. [`Feedback`] has already resent the old position; the
-    /// caller should now persist and report a newer one.
-    pub reply_requested: bool,
 }
 
 /// The reading half of a stream. Dropping it ends the connection and its feedback.
@@ -49,7 +44,7 @@ pub struct StreamReader {
     /// Size estimate for the next batch, based on the previous one.
     size_hint: usize,
     progress: Arc<Progress>,
-    reporter: JoinHandle<Option<WriteHalf>>,
+    reporter: JoinHandle<()>,
     host: String,
     session: String,
     /// Maximum time without any data from the server.
@@ -120,7 +115,7 @@ impl StreamReader {
             if scan.complete_bytes > 0 {
                 self.progress.record_lsn(scan.highest_lsn, scan.reply_requested);
                 let bytes = self.split_to(scan.complete_bytes);
-                return Ok(RawBatch { bytes, reply_requested: scan.reply_requested });
+                return Ok(RawBatch { bytes });
             }
             let missing = match scan.next_header {
                 Some((tag, length)) if tag != b'd' && length <= self.buffer.len() => {
@@ -140,60 +135,6 @@ impl StreamReader {
     #[must_use]
     pub fn highest_lsn(&self) -> Lsn {
         self.progress.highest_lsn()
-    }
-
-    /// Ends the stream gracefully (final status update, CopyDone, CommandComplete) and discards
-    /// frames in flight.
-    ///
-    /// # Errors
-    /// `SourceUnreachable` if that takes more than 5 s. The connection is always closed.
-    pub async fn stop(mut self) -> Result<(), Fault> {
-        self.progress.end();
-        let shutdown = async {
-            let written = (&mut self.reporter).await.ok().flatten();
-            let Some(mut write_half) = written else {
-                return Err(connection_error(
-                    &self.host,
-                    "the connection broke while ending the stream",
-                ));
-            };
-            while self.discard_pending().await? {}
-            write_half.terminate().await.map_err(|error| io_error(&error, &self.host))
-        };
-        let result = timeout(SHUTDOWN_TIMEOUT, shutdown).await;
-        result.unwrap_or_else(|_| {
-            Err(connection_error(
-                &self.host,
-                format!("the server did not end the stream within {SHUTDOWN_TIMEOUT:?}"),
-            ))
-        })
-    }
-
-    /// Discards available frames. Returns false once the command is complete.
-    async fn discard_pending(&mut self) -> Result<bool, Fault> {
-        let scan =
-            scan_frames(&self.buffer).map_err(|error| protocol_error(&self.host, error.0))?;
-        if scan.complete_bytes > 0 {
-            self.split_to(scan.complete_bytes);
-            return Ok(true);
-        }
-        match scan.next_header {
-            Some((tag, length)) if tag != b'd' && length <= self.buffer.len() => {
-                let control = self.split_to(length);
-                match tag {
-                    b'C' | b'Z' => return Ok(false),
-                    b'c' => {}
-                    _ => self.handle_control_message(tag, control)?,
-                }
-            }
-            next_header => {
-                let missing =
-                    next_header.map_or(MIN_BUFFER_BYTES, |(_, length)| length - self.buffer.len());
-                self.reserve(missing);
-                self.fill().await?;
-            }
-        }
-        Ok(true)
     }
 
     /// Splits the first `len` bytes off the buffer without copying them.

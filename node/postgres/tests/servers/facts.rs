@@ -1,6 +1,6 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
-use crate::support::{VERSIONS, plan, server, source, sql, table, text};
+use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table, text};
 use tidewire_node_core::cdc::facts::{ColumnFacts, MismatchedPartition, TableFacts};
 use tidewire_node_core::cdc::publication_mark::{Comparison, PublicationSnapshot};
 use tidewire_node_core::cdc::publish;
@@ -112,7 +112,7 @@ async fn recreated_publication_is_detected() {
         assert_eq!(publication::fetch(&connection, "it's").await.expect("fetch"), None);
         let tables = [table("A b"), table("t")];
         let created =
-            publication::create(&connection, "it's", &plan(&tables, false)).await.expect("created");
+            create_publication(&connection, "it's", &plan(&tables, false)).await.expect("created");
         let names: Vec<_> = created.tables.iter().map(|t| t.name.table.as_str()).collect();
         assert_eq!(names, ["A b", "t"]);
         assert!(
@@ -127,7 +127,7 @@ async fn recreated_publication_is_detected() {
             publication::compare(&created, observed.as_ref())
         };
         watch().await.expect("as it was");
-        let fault = publication::create(&connection, "it's", &plan(&tables, false)).await;
+        let fault = create_publication(&connection, "it's", &plan(&tables, false)).await;
         assert_eq!(fault.expect_err("exists").kind, FaultKind::SourceState);
 
         sql(&server, "ALTER PUBLICATION \"it's\" DROP TABLE t").await;
@@ -142,7 +142,7 @@ async fn recreated_publication_is_detected() {
 
         publication::drop(&connection, "it's").await.expect("drop");
         assert!(watch().await.is_err());
-        publication::create(&connection, "it's", &plan(&tables, true)).await.expect("recreated");
+        create_publication(&connection, "it's", &plan(&tables, true)).await.expect("recreated");
         let fault = watch().await.expect_err("another one");
         assert!(fault.message.contains("oid"), "{fault}");
         publication::drop(&connection, "it's").await.expect("drop");
@@ -175,7 +175,7 @@ async fn reverted_publication_changes_are_detected() {
         sql(&server, setup).await;
         let connection = source(&server, 1).connect().await.expect("connection");
         let tables = [table("t"), table("u")];
-        let created = publication::create(&connection, "p", &plan(&tables[..1], false)).await;
+        let created = create_publication(&connection, "p", &plan(&tables[..1], false)).await;
         let created = created.expect("created");
         let first = read_mark(&connection, "p", &tables, true).await;
         assert_eq!((first.mark.oid, first.mark.tables.len()), (created.oid, 1));
@@ -377,7 +377,7 @@ async fn missing_replication_privilege_is_reported_as_fact() {
     assert_eq!(fault.kind, FaultKind::SourceDenied, "{fault}");
     let connection = source.connect().await.expect("connection");
     let fault =
-        publication::create(&connection, "p", &plan(&names, false)).await.expect_err("refused");
+        create_publication(&connection, "p", &plan(&names, false)).await.expect_err("refused");
     assert_eq!(fault.kind, FaultKind::SourceDenied, "{fault}");
     heartbeat::emit_message(&connection).await.expect("heartbeats need no extra privileges");
 }

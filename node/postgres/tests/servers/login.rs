@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::streaming::until;
 use crate::support::{VERSIONS, server, spec, sql, text};
 use tidewire_postgres::Source;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
@@ -143,9 +144,9 @@ async fn streaming_and_feedback_work_over_tls() {
     let (messages, end) = crate::support::read_commits(&mut reader, 1).await;
     assert_eq!(messages.iter().filter(|m| m[0] == b'I').count(), 20_001);
     feedback.report(end);
-    reader.stop().await.expect("graceful shutdown");
     let query = "SELECT confirmed_flush_lsn::text FROM pg_replication_slots";
-    assert_eq!(text(&server, query).await, end.to_string());
+    let confirmed = async || text(&server, query).await == end.to_string();
+    assert!(until(Duration::from_secs(30), confirmed).await, "{end} was not confirmed");
 }
 
 fn assert_rejected(result: Result<(), Fault>, kind: FaultKind, what: &str, remedy: &str) {

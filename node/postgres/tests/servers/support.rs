@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use tidewire_node_core::cdc::facts::PublicationFacts;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
-use tidewire_postgres::{RawBatch, Source, StreamReader};
+use tidewire_postgres::{RawBatch, Source, Sql, StreamReader, publication};
 use tidewire_shared::spec::{Managed, Operations, PostgresSource, TableName, Tls, TlsMode};
-use tidewire_shared::{Epoch, Lsn, SecretRef, ShardId};
+use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId};
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 
 /// The oldest and the newest major, and one between.
@@ -114,4 +115,14 @@ pub(crate) fn plan(tables: &[TableName], truncate: bool) -> PublicationPlan {
         tables: tables.iter().map(table).collect(),
         publish: Operations { truncate, ..Operations::default() },
     }
+}
+
+/// Creates a publication as startup does.
+pub(crate) async fn create_publication(
+    sql: &Sql,
+    name: &str,
+    plan: &PublicationPlan,
+) -> Result<PublicationFacts, Fault> {
+    publication::align(sql, &[publication::Step { name, plan, alignment: None }]).await?;
+    Ok(publication::fetch(sql, name).await?.expect("the publication exists"))
 }

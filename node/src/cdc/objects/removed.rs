@@ -30,8 +30,8 @@ impl SourceObjects {
         to: Lsn,
     ) -> Result<RemovedTables, Fault> {
         let mut removed = RemovedTables::default();
-        for Publication { name, observed: seen, plan, mark } in &self.publications {
-            let Some(before) = seen else { continue };
+        for Publication { name, observed, plan, mark } in &self.publications {
+            let Some(before) = observed else { continue };
             let snapshot = publication_mark::fetch(sql, before, plan, self.managed).await?;
             let current = publication::fetch(sql, name).await?;
             if let Some((snapshot, before)) = snapshot.as_ref().zip(mark.as_ref()) {

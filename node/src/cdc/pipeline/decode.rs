@@ -40,30 +40,25 @@ impl DecodeStage {
     }
 
     async fn flush(&mut self) -> Result<(), Fault> {
-        let empty = self.pool.take(Box::default);
+        let empty = self.pool.take();
         forward(&self.next, std::mem::replace(&mut self.batch, empty)).await
     }
 
     /// Looks up the requested table together with the new tables in `rest`, because one transaction
     /// may introduce thousands of tables.
     async fn look_up(&mut self, need: &TableLookup, rest: &[u8]) -> Result<(), Fault> {
-        let open = self.catalog.take().filter(|sql| !sql.is_closed());
-        let mut sql = match open {
-            Some(sql) => sql,
-            None => self.source.connect().await?,
-        };
+        let sql = self.source.reconnect(&mut self.catalog).await?;
         let mut oids = self.decoder.tables_ahead(rest);
         oids.retain(|oid| *oid != need.oid);
         oids.push(need.oid);
-        let (mut found, types) = catalog::for_change(&mut sql, need, &oids).await?;
+        let (mut found, types) = catalog::for_change(sql, need, &oids).await?;
         self.decoder.provide_types(types);
         // The server describes a table again after its publication entry changes. If the entry was
         // narrowed externally, restart so that startup reports it before incomplete rows are
         // delivered.
-        if let Ok(Some(fault)) = self.objects.detect_external_filter(&sql, &oids).await {
+        if let Ok(Some(fault)) = self.objects.detect_external_filter(sql, &oids).await {
             return Err(fault);
         }
-        self.catalog = Some(sql);
         for oid in oids {
             let index = found.iter().position(|facts| facts.oid == oid);
             self.decoder.provide(oid, index.map(|index| found.swap_remove(index)));

@@ -10,29 +10,18 @@ use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 
 pub(super) struct EncodeStage {
-    encoder: Encoder,
+    pub(super) encoder: Encoder,
     /// Returns cleared change batches to the decode stage.
-    input_pool: Pool<Box<ChangeBatch>>,
-    output_pool: Pool<Box<EncodedBatch>>,
-    next: Recipient<Batch<Box<EncodedBatch>>>,
-}
-
-impl EncodeStage {
-    pub(super) fn new(
-        encoder: Encoder,
-        input_pool: Pool<Box<ChangeBatch>>,
-        output_pool: Pool<Box<EncodedBatch>>,
-        next: Recipient<Batch<Box<EncodedBatch>>>,
-    ) -> Self {
-        Self { encoder, input_pool, output_pool, next }
-    }
+    pub(super) input_pool: Pool<Box<ChangeBatch>>,
+    pub(super) output_pool: Pool<Box<EncodedBatch>>,
+    pub(super) next: Recipient<Batch<Box<EncodedBatch>>>,
 }
 
 impl Stage for EncodeStage {
     type Batch = Box<ChangeBatch>;
 
     async fn run(&mut self, mut changes: Box<ChangeBatch>) -> Result<(), Fault> {
-        let mut encoded = self.output_pool.take(Box::default);
+        let mut encoded = self.output_pool.take();
         self.encoder.encode(&changes, now_us(), &mut encoded)?;
         changes.clear();
         self.input_pool.put(changes);

@@ -9,13 +9,7 @@ use tokio::sync::mpsc;
 use crate::runtime::stage::Stage;
 
 pub(super) struct ProduceStage {
-    delivery: mpsc::Sender<Box<EncodedBatch>>,
-}
-
-impl ProduceStage {
-    pub(super) fn new(delivery: mpsc::Sender<Box<EncodedBatch>>) -> Self {
-        Self { delivery }
-    }
+    pub(super) delivery: mpsc::Sender<Box<EncodedBatch>>,
 }
 
 impl Stage for ProduceStage {

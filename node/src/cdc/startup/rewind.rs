@@ -14,7 +14,7 @@ use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, inta
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_postgres::{Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::{Delivery, Managed, PostgresTask};
+use tidewire_shared::spec::{Delivery, PostgresTask};
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName, PgPosition, WalRewindTarget};
 
 use super::primary::Primary;
@@ -22,7 +22,6 @@ use super::target;
 use crate::cdc::objects::SourceObjects;
 use crate::cdc::wal;
 use crate::runtime::assignment::Assignment;
-use crate::runtime::target::{TargetSide, core_hint};
 
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
 const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -36,7 +35,12 @@ pub(crate) async fn rewind(
     dry_run: bool,
 ) -> Result<pb::RewindDone, Fault> {
     let mut target = target(spec, assignment, cluster, node)?;
-    let latest = latest_position(&mut target, spec.delivery, assignment, dry_run).await?;
+    let latest = match spec.delivery {
+        // A dry run must not fence the task's producer.
+        Delivery::ExactlyOnce if dry_run => target.read_positions(assignment.hint).await?,
+        delivery => target.stopped_position(delivery, assignment).await?,
+    };
+    let latest: PositionEntry<PgPosition> = check_rewindable(latest, assignment.epoch)?;
     let owner = Owner {
         cluster: cluster.clone(),
         shard: assignment.shard.clone(),
@@ -47,9 +51,9 @@ pub(crate) async fn rewind(
         Primary::select(all.writable().await?, Some(&latest.position)).await?;
     let mut source_rewind =
         SourceRewind { spec, owner, source, sql, dry_run, log_lines: Vec::new() };
-    let RewindPlan { entry, summary: told } = source_rewind.prepare(&latest, destination).await?;
+    let RewindPlan { entry, summary } = source_rewind.prepare(&latest, destination).await?;
     let mut done = pb::RewindDone { moved: source_rewind.log_lines, ..pb::RewindDone::default() };
-    done.moved.extend(told);
+    done.moved.extend(summary);
     if dry_run {
         return Ok(done);
     }
@@ -57,26 +61,6 @@ pub(crate) async fn rewind(
     let record = target.store_rewind(entry, spec.delivery, &assignment.shard).await?;
     done.kept.extend(record.map(|record| pb::Rewound { lsn, ..record }));
     Ok(done)
-}
-
-/// Reads the shard's latest position. Except in a dry run, first fences any transactional producer
-/// that could still write one.
-async fn latest_position(
-    target: &mut TargetSide,
-    delivery: Delivery,
-    assignment: &Assignment,
-    dry_run: bool,
-) -> Result<PositionEntry<PgPosition>, Fault> {
-    let latest = match delivery {
-        Delivery::ExactlyOnce => {
-            if !dry_run {
-                target.init_producer().await?;
-            }
-            target.read_positions(assignment.hint.as_ref().map(core_hint)).await?
-        }
-        Delivery::AtLeastOnce => target.load_stored_position(&assignment.record)?,
-    };
-    check_rewindable(latest, assignment.epoch)
 }
 
 /// The source side of a rewind.
@@ -150,10 +134,9 @@ impl SourceRewind<'_> {
         name: &str,
         reached: Lsn,
     ) -> Result<(Option<Lsn>, Option<Lsn>), Fault> {
-        let managed = self.spec.source.slot == Managed::Managed;
-        let expected = ExpectedSlot { name, database: &self.spec.source.database, managed };
+        let expected = ExpectedSlot::new(name, &self.spec.source);
         let observed = slot::fetch(&self.sql, name).await?;
-        if destination == WalRewindTarget::Now && managed && is_lost(observed.as_ref()) {
+        if destination == WalRewindTarget::Now && expected.managed && is_lost(observed.as_ref()) {
             self.log_lines.push(format!("slot {name} is recreated"));
             return Ok((None, self.recreate_slot(name).await?));
         }

@@ -25,6 +25,7 @@ use super::primary::Primary;
 use crate::cdc::objects::SourceObjects;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
+use crate::runtime::target::step_out_of_order;
 
 /// How often the open transactions that block slot creation are reported.
 const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -124,13 +125,6 @@ impl SourceSide {
         self.position = Some(position.clone());
     }
 
-    /// Waits for the background connection attempt and ignores its result.
-    pub(super) async fn warm_up(&mut self) {
-        if let Some(connecting) = self.connecting.take() {
-            drop(connecting.await);
-        }
-    }
-
     async fn sql(&mut self) -> Result<&mut Sql, Fault> {
         let sql = match self.sql.take().filter(|sql| !sql.is_closed()) {
             Some(sql) => sql,
@@ -149,10 +143,10 @@ impl SourceSide {
             Some(connected) => connected?,
             None => self.source.writable().await?,
         };
-        let Primary { source, sql, log_lines: told } =
+        let Primary { source, sql, log_lines } =
             Primary::select(writable, self.position.as_ref()).await?;
         self.source = source;
-        self.log_lines.extend(told);
+        self.log_lines.extend(log_lines);
         Ok(sql)
     }
 
@@ -210,16 +204,14 @@ impl SourceSide {
                 SlotOrigin::Created { consistent_point: created_at }
             }
             None => {
-                return Err(missing(
-                    "slot",
-                    &name,
-                    "create the slot, or set source.slot.mode: managed",
-                ));
+                let object = format!("slot {name}");
+                return Err(Fault::new(FaultKind::SourceState, object, "does not exist")
+                    .remedy("create the slot, or set source.slot.mode: managed"));
             }
         };
         let position = first_position(&FirstSlot {
             server: &facts,
-            expected: self.expected_slot(),
+            expected: ExpectedSlot::new(&self.slot, &self.spec),
             origin,
             start: self.start,
             fingerprint: self.objects.fingerprint(&facts),
@@ -311,7 +303,7 @@ impl SourceSide {
             position,
             server: &facts,
             history: &history,
-            expected_slot: self.expected_slot(),
+            expected_slot: ExpectedSlot::new(&self.slot, &self.spec),
             slot: slot.as_ref(),
             publications: &self.objects.expected(),
             fingerprint: self.objects.fingerprint(&facts),
@@ -352,14 +344,6 @@ impl SourceSide {
             charset,
         })
     }
-
-    fn expected_slot(&self) -> ExpectedSlot<'_> {
-        ExpectedSlot {
-            name: &self.slot,
-            database: &self.spec.database,
-            managed: self.spec.slot == Managed::Managed,
-        }
-    }
 }
 
 /// Checks that the SQL and replication connections reached the same server and timeline. One
@@ -375,14 +359,6 @@ fn check_same_server(sql: &ServerFacts, stream: &ServerFacts, host: &str) -> Res
     );
     Err(Fault::new(FaultKind::SourceBusy, host, message)
         .remedy("use an address that resolves only to the primary"))
-}
-
-fn step_out_of_order() -> Fault {
-    Fault::new(FaultKind::Internal, "startup sequence", "ran a step before its prerequisite")
-}
-
-fn missing(what: &str, name: &str, remedy: &str) -> Fault {
-    Fault::new(FaultKind::SourceState, format!("{what} {name}"), "does not exist").remedy(remedy)
 }
 
 /// `server_version` from `server_version_num` (10 and later: major and minor).

@@ -5,7 +5,6 @@ use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
 use tidewire_postgres::{server, slot};
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::Managed;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};
 
 use super::{SourceNames, max_epoch_owner, parse_postgres, source};
@@ -26,8 +25,7 @@ pub(crate) async fn measure(
     let is_invalidated =
         |slot: &SlotFacts| slot.wal_status == "lost" || slot.invalidation.is_some();
     if order.durable_lsn > 0 && facts.as_ref().is_none_or(is_invalidated) {
-        let managed = spec.source.slot == Managed::Managed;
-        let expected = ExpectedSlot { name: &name, database: &spec.source.database, managed };
+        let expected = ExpectedSlot::new(&name, &spec.source);
         let lost = confirmed_lsn(expected, facts.as_ref(), Some(Lsn(order.durable_lsn))).err();
         measurement.lost = lost.map(|fault| fault.of_task(&spec.name).into());
         return Ok(measurement);

@@ -113,18 +113,17 @@ impl OffsetSearch {
         let (numbers, from): (Vec<usize>, Vec<_>) = from.unzip();
         let source = &self.source.settings;
         let read = scan(source, &from, READ_TIMEOUT, is_cancelled, |position, item| {
-            let PartitionSearch { request: open, unread, outcome: found } =
-                &mut search[numbers[position]];
+            let PartitionSearch { request, unread, outcome } = &mut search[numbers[position]];
             match item {
                 // Stop at the known end offset, because a busy partition never reports its end.
                 Item::Record(record) => {
                     unread.push(record.offset, fingerprint(&record), size(&record))
-                        && record.offset + 1 < open.bounds.source_end
+                        && record.offset + 1 < request.bounds.source_end
                 }
                 Item::EndOfPartition { offset, .. } => {
                     let position =
-                        open.bounds.translate_at_end(offset).filter(|_| unread.is_empty());
-                    *found = position.map_or(*found, SearchOutcome::Found);
+                        request.bounds.translate_at_end(offset).filter(|_| unread.is_empty());
+                    *outcome = position.map_or(*outcome, SearchOutcome::Found);
                     false
                 }
             }
@@ -159,36 +158,36 @@ impl OffsetSearch {
             .collect();
         let by_timestamp = self.target.topics.offsets_for_times(&times, REQUEST_TIMEOUT)?;
         let mut from = Vec::with_capacity(search.len());
-        for (PartitionSearch { request: open, unread, .. }, by_timestamp) in
+        for (PartitionSearch { request, unread, .. }, by_timestamp) in
             search.iter().zip(by_timestamp)
         {
             let by_timestamp = match unread.oldest_timestamp() {
-                Some(_) => by_timestamp?.unwrap_or(open.bounds.target_end),
-                None => open.bounds.low,
+                Some(_) => by_timestamp?.unwrap_or(request.bounds.target_end),
+                None => request.bounds.low,
             };
-            let start = by_timestamp.max(open.floor).max(open.searched);
-            from.push(partition(open.at.target_topic, open.at.partition, start));
+            let start = by_timestamp.max(request.floor).max(request.searched);
+            from.push(partition(request.at.target_topic, request.at.partition, start));
         }
         scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
-            let PartitionSearch { request: open, unread, outcome: found } = &mut *search[position];
+            let PartitionSearch { request, unread, outcome } = &mut *search[position];
             let (until, is_end) = match item {
                 Item::Record(SourceRecord { timestamp: Timestamp::LogAppend(_), .. }) => {
-                    *found = SearchOutcome::Untranslatable(RESTAMPED);
+                    *outcome = SearchOutcome::Untranslatable(RESTAMPED);
                     return false;
                 }
                 Item::Record(record) if unread.contains(fingerprint(&record)) => {
-                    *found = SearchOutcome::Found(record.offset);
+                    *outcome = SearchOutcome::Found(record.offset);
                     return false;
                 }
                 Item::Record(record) => (record.offset + 1, false),
                 Item::EndOfPartition { offset, .. } => (offset, true),
             };
             // Records beyond this end offset were written later and are searched at the next poll.
-            let all = until >= open.bounds.high;
-            *found = match all && unread.are_copied(open.bounds.durable) {
+            let all = until >= request.bounds.high;
+            *outcome = match all && unread.are_copied(request.bounds.durable) {
                 // None of the records is in the target, so fall back to the safe lower bound.
-                true => SearchOutcome::Found(open.floor),
-                false => SearchOutcome::Pending(open.progress(until)),
+                true => SearchOutcome::Found(request.floor),
+                false => SearchOutcome::Pending(request.progress(until)),
             };
             !all && !is_end
         })?;

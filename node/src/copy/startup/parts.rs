@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use tidewire_kafka::{
-    BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, SourcePartition, codec,
-};
+use tidewire_kafka::{BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, codec};
 use tidewire_node_core::copy::{CopyProgress, Layout, PartitionFacts};
 use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
@@ -136,17 +134,7 @@ impl PipelineBuilder<'_> {
 
     async fn open(&self) -> Result<Consumer, Fault> {
         let settings = self.source.clone();
-        let partitions: Vec<SourcePartition> = self
-            .start
-            .params
-            .iter()
-            .map(|start| SourcePartition {
-                topic: start.topic.clone(),
-                partition: start.partition,
-                offset: start.offset,
-                leader_epoch: start.leader_epoch,
-            })
-            .collect();
+        let partitions = self.start.params.clone();
         let limits = cap_to_rate_limits(limits(partitions.len()), &self.task.limits);
         blocking(move || {
             let mut consumer = Consumer::open(&settings, limits)?;

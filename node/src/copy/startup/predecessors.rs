@@ -3,7 +3,7 @@
 
 use std::thread::ScopedJoinHandle;
 
-use tidewire_kafka::{Positions, Settings, TransactionalProducer};
+use tidewire_kafka::{Positions, Settings, TransactionalProducer, positions};
 use tidewire_node_core::copy::LastPosition;
 use tidewire_node_core::copy::precheck::PreviousTargets;
 use tidewire_node_core::delivery::takeover::{PositionEntry, PriorProgress, missing_record};
@@ -15,9 +15,9 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, ShardId};
 use crate::runtime::assignment::RetiredShard;
 use crate::runtime::positions::entry;
 use crate::runtime::target::{
-    POSITION_READ_TIMEOUT, REQUEST_TIMEOUT, TargetSide, blocking, core_hint, decode_position,
-    step_out_of_order, wire_hint,
+    REQUEST_TIMEOUT, TargetSide, blocking, decode_position, step_out_of_order,
 };
+use crate::runtime::work_order::invalid;
 
 /// How many shards are read concurrently. Each needs two clients and several threads.
 const MAX_CONCURRENCY: usize = 4;
@@ -63,8 +63,6 @@ pub(crate) async fn copied_topics(
     shards: Vec<pb::ShardAtRest>,
     cluster: &ClusterId,
 ) -> Result<PreviousTargets, Fault> {
-    let invalid =
-        |error: ConvertError| Fault::new(FaultKind::Internal, "work order", error.to_string());
     let shard = |shard: pb::ShardAtRest| {
         Ok(RetiredShard {
             shard: ShardId { index: shard.shard, ..first.clone() },
@@ -73,7 +71,8 @@ pub(crate) async fn copied_topics(
             record: shard.record,
         })
     };
-    let shards = shards.into_iter().map(shard).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+    let shards =
+        shards.into_iter().map(shard).collect::<Result<Vec<_>, ConvertError>>().map_err(invalid)?;
     let settings = Settings::new(&task.target, task.limits.record_bytes)?;
     let (delivery, cluster) = (task.delivery, cluster.clone());
     let entries = blocking(move || match delivery {
@@ -123,9 +122,8 @@ fn read_latest(
 ) -> Result<LastPosition, Fault> {
     let key = retired.shard.position_key(cluster);
     let partition = positions.partition_of(retired.ordinal);
-    let hint = retired.hint.as_ref().map(core_hint);
-    let read =
-        positions.read(&key, partition, hint.map(wire_hint).as_ref(), POSITION_READ_TIMEOUT)?;
+    let hint = retired.hint;
+    let read = positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
     let latest = read.record.map(|record| entry(record, &key)).transpose()?;
     let remembered = hint.map_or(PriorProgress::Nothing, PriorProgress::Position);
     missing_record(&retired.shard, remembered, latest.as_ref()).map_or(Ok(latest), Err)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_kafka::topics::Topics;
 use tidewire_node_core::copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
 use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, PositionEntry, inherit_pins};
 use tidewire_proto::node::v1 as pb;
@@ -15,7 +15,7 @@ use tidewire_shared::{
     ShardId,
 };
 
-use super::{KafkaStartup, bounds, layout, list_topics, source_settings};
+use super::{KafkaStartup, bounds, layout, source_settings};
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 
@@ -63,13 +63,13 @@ pub(crate) async fn rewind(
     let (requested, source) =
         fetch_move_facts(task, moves(targets, &positions, &task.topics)?).await?;
     let mut done = pb::RewindDone::default();
-    for (StoppedShard { shard, epoch, mut target, latest: newest }, requested) in
+    for (StoppedShard { shard, epoch, mut target, latest }, requested) in
         stopped.into_iter().zip(requested)
     {
         if requested.is_empty() {
             continue;
         }
-        let moved = match rewound(&newest, epoch, &requested, (&task.topics, source.as_ref())) {
+        let moved = match rewound(&latest, epoch, &requested, (&task.topics, source.as_ref())) {
             Ok((entry, log_lines)) => {
                 let record = target.store_rewind(entry, task.delivery, shard).await;
                 record.map(|record| {
@@ -135,7 +135,8 @@ async fn fetch_move_facts(
     let source = source_settings(task)?;
     blocking(move || {
         let topics = Topics::new(&source)?;
-        let existing: BTreeMap<String, SourceTopic> = list_topics(&topics, REQUEST_TIMEOUT)?
+        let existing: BTreeMap<String, SourceTopic> = topics
+            .list(REQUEST_TIMEOUT)?
             .into_iter()
             .map(|topic| (topic.name.clone(), topic))
             .collect();
@@ -157,58 +158,25 @@ fn facts(
              `tidewire task apply`",
         ));
     }
-    let topic_id = |requested: &PartitionMove| {
-        let topic = existing.get(&requested.topic)?;
-        (requested.partition < topic.partitions).then_some(topic.id)
+    let topic_of = |it: &PartitionMove| {
+        existing.get(&it.topic).filter(|topic| it.partition < topic.partitions)
     };
-    let ids: Vec<_> = moves.iter().map(topic_id).collect();
-    let present: Vec<_> = moves.iter().zip(&ids).filter(|(_, id)| id.is_some()).collect();
-    let query: Vec<_> = present
-        .iter()
-        .map(|(requested, _)| (requested.topic.as_str(), requested.partition))
-        .collect();
-    let found = bounds(topics, &query)?;
-    let timestamp_offsets =
-        offsets_for_timestamps(topics, present.iter().map(|(requested, _)| *requested))?;
-    let found: Vec<_> = found.into_iter().zip(timestamp_offsets).collect();
-    let mut found = found.into_iter();
-    for (requested, id) in moves.iter_mut().zip(ids) {
-        requested.found = id.and_then(|id| {
-            let (bounds, at_timestamp) = found.next()?;
-            Some(MoveFacts { id, bounds, at_timestamp })
-        });
+    let (mut partitions, mut times) = (Vec::new(), Vec::new());
+    for it in moves.iter().filter(|it| topic_of(it).is_some()) {
+        partitions.push((it.topic.as_str(), it.partition));
+        if let RewindOffset::Timestamp(ms) = it.at {
+            times.push((it.topic.as_str(), it.partition, ms));
+        }
+    }
+    let mut bounds = bounds(topics, &partitions)?.into_iter();
+    let mut offsets = topics.offsets_for_times(&times, REQUEST_TIMEOUT)?.into_iter();
+    for it in &mut moves {
+        let Some(topic) = topic_of(it) else { continue };
+        let at_timestamp = match it.at {
+            RewindOffset::Timestamp(_) => offsets.next().transpose()?.flatten(),
+            _ => None,
+        };
+        it.found = bounds.next().map(|bounds| MoveFacts { id: topic.id, bounds, at_timestamp });
     }
     Ok(moves)
-}
-
-/// Looks up the offset for each move to a timestamp, with one request per distinct timestamp.
-fn offsets_for_timestamps<'m>(
-    topics: &Topics,
-    moves: impl Iterator<Item = &'m PartitionMove>,
-) -> Result<Vec<Option<i64>>, Fault> {
-    let moves: Vec<_> = moves.collect();
-    let mut timestamp_offsets = vec![None; moves.len()];
-    let mut query: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
-    for (item, requested) in moves.iter().enumerate() {
-        if let RewindOffset::Timestamp(ms) = requested.at {
-            query.entry(ms).or_default().push(item);
-        }
-    }
-    for (ms, targets) in query {
-        let partitions: Vec<_> = targets
-            .iter()
-            .filter_map(|item| moves.get(*item))
-            .map(|requested| (requested.topic.as_str(), requested.partition))
-            .collect();
-        for (item, offset) in targets.iter().zip(topics.offsets(
-            &partitions,
-            OffsetSpec::Timestamp(ms),
-            REQUEST_TIMEOUT,
-        )?) {
-            if let Some(slot) = timestamp_offsets.get_mut(*item) {
-                *slot = offset?;
-            }
-        }
-    }
-    Ok(timestamp_offsets)
 }

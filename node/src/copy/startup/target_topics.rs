@@ -11,6 +11,8 @@ use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::SyncConfigs;
 use tidewire_shared::{Fault, FaultKind};
 
+use crate::runtime::target::REQUEST_TIMEOUT;
+
 /// How often to poll for a newly created topic or partition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -31,26 +33,23 @@ type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
 impl TargetTopics<'_> {
     /// Ensures that each target topic exists with at least as many partitions as its source, except
     /// for deleted pinned topics. Returns the topic descriptions and a log line for each change.
-    pub(super) fn ensure(
-        &self,
-        timeout: Duration,
-    ) -> Result<(TopicDescriptions, Vec<String>), Fault> {
-        let deadline = Instant::now() + timeout;
+    pub(super) fn ensure(&self) -> Result<(TopicDescriptions, Vec<String>), Fault> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let topics: Vec<&CopiedTopic> = self.layout.topics_of_shard().collect();
         let topics = topics.as_slice();
         let mut log_lines = Vec::new();
         let described = self.target.retry_if_stale(
-            || self.describe(topics, timeout),
+            || self.describe(topics),
             |described| described.iter().any(|it| self.was_deleted(it) || self.has_shrunk(it)),
         )?;
-        self.reject_loop(&described, timeout)?;
-        let mut changed = self.create_missing(topics, &described, timeout, &mut log_lines)?;
-        changed |= self.add_partitions(topics, &described, timeout, &mut log_lines)?;
+        self.reject_loop(&described)?;
+        let mut changed = self.create_missing(topics, &described, &mut log_lines)?;
+        changed |= self.add_partitions(topics, &described, &mut log_lines)?;
         if !changed {
             return Ok((described, log_lines));
         }
         loop {
-            let described = self.describe(topics, timeout)?;
+            let described = self.describe(topics)?;
             let pending =
                 topics.iter().zip(&described).find(|(topic, described)| match &described.1 {
                     Some(facts) => {
@@ -71,7 +70,7 @@ impl TargetTopics<'_> {
     /// Returns an error if the task would copy its own output, which can happen if source and
     /// target are the same cluster. Queries the target topics of other shards only if they could
     /// form a loop.
-    fn reject_loop(&self, described: &TopicDescriptions, timeout: Duration) -> Result<(), Fault> {
+    fn reject_loop(&self, described: &TopicDescriptions) -> Result<(), Fault> {
         let own_topics =
             described.iter().flat_map(|(name, facts)| Some((name.as_str(), facts.as_ref()?.id)));
         let own_topics: BTreeMap<&str, (i64, i64)> = own_topics.collect();
@@ -79,7 +78,7 @@ impl TargetTopics<'_> {
             self.layout.loop_candidates().filter(|copy| !own_topics.contains_key(copy)).collect();
         let responses = match requested.is_empty() {
             true => Vec::new(),
-            false => self.target.identify(&requested, timeout)?,
+            false => self.target.identify(&requested, REQUEST_TIMEOUT)?,
         };
         let others = responses.iter().filter_map(|(name, response)| {
             Some((name.as_str(), response.as_ref().ok()?.as_ref()?.id))
@@ -87,13 +86,9 @@ impl TargetTopics<'_> {
         self.layout.check_no_loop(own_topics.into_iter().chain(others))
     }
 
-    fn describe(
-        &self,
-        topics: &[&CopiedTopic],
-        timeout: Duration,
-    ) -> Result<TopicDescriptions, Fault> {
+    fn describe(&self, topics: &[&CopiedTopic]) -> Result<TopicDescriptions, Fault> {
         let names: Vec<&str> = topics.iter().map(|topic| topic.target.as_str()).collect();
-        let responses = self.target.describe(&names, timeout)?;
+        let responses = self.target.describe(&names, REQUEST_TIMEOUT)?;
         responses.into_iter().map(|(name, response)| Ok((name, response?))).collect()
     }
 
@@ -115,7 +110,6 @@ impl TargetTopics<'_> {
         &self,
         topics: &[&CopiedTopic],
         described: &TopicDescriptions,
-        timeout: Duration,
         log_lines: &mut Vec<String>,
     ) -> Result<bool, Fault> {
         let missing =
@@ -125,8 +119,8 @@ impl TargetTopics<'_> {
             return Ok(false);
         }
         let names: Vec<&str> = missing.iter().map(|topic| topic.source.name.as_str()).collect();
-        let configs = self.source.config_overrides(&names, timeout)?;
-        let brokers = self.target.count_brokers(timeout)?.max(1);
+        let configs = self.source.config_overrides(&names, REQUEST_TIMEOUT)?;
+        let brokers = self.target.count_brokers(REQUEST_TIMEOUT)?.max(1);
         let mut plans = Vec::with_capacity(missing.len());
         for (topic, (_, configs)) in missing.iter().zip(configs) {
             plans.push(NewTopic {
@@ -137,7 +131,7 @@ impl TargetTopics<'_> {
                 configs: synced_configs(configs?.unwrap_or_default(), self.sync),
             });
         }
-        for (name, created) in self.target.create(&plans, timeout)? {
+        for (name, created) in self.target.create(&plans, REQUEST_TIMEOUT)? {
             if created? {
                 log_lines.push(format!("created target topic {name}"));
             }
@@ -149,7 +143,6 @@ impl TargetTopics<'_> {
         &self,
         topics: &[&CopiedTopic],
         described: &TopicDescriptions,
-        timeout: Duration,
         log_lines: &mut Vec<String>,
     ) -> Result<bool, Fault> {
         let undersized: Vec<(&str, u32)> = topics
@@ -166,7 +159,7 @@ impl TargetTopics<'_> {
             return Ok(false);
         }
         for ((_, partitions), (name, result)) in
-            undersized.iter().zip(self.target.add_partitions(&undersized, timeout)?)
+            undersized.iter().zip(self.target.add_partitions(&undersized, REQUEST_TIMEOUT)?)
         {
             match result {
                 Ok(()) => {

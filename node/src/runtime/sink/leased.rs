@@ -26,25 +26,15 @@ const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A non-transactional producer guarded by the node's lease.
 pub(crate) struct LeasedSink {
-    producer: PlainProducer,
-    task: TaskName,
-    node: NodeName,
-    meter: Meter,
-    lease: Lease,
-    kill: KillSwitch,
+    pub(crate) producer: PlainProducer,
+    pub(crate) task: TaskName,
+    pub(crate) node: NodeName,
+    pub(crate) meter: Meter,
+    pub(crate) lease: Lease,
+    pub(crate) kill: KillSwitch,
 }
 
 impl LeasedSink {
-    pub(crate) fn new(
-        producer: PlainProducer,
-        (task, node): (TaskName, NodeName),
-        meter: Meter,
-        lease: Lease,
-        kill: KillSwitch,
-    ) -> Self {
-        Self { producer, task, node, meter, lease, kill }
-    }
-
     pub(super) fn check_writable(&self) -> Result<(), Fault> {
         check_lease(&self.lease)
     }

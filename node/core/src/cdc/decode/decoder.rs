@@ -321,7 +321,7 @@ impl Decoder {
                 self.relations.types.announce(StreamType { oid, schema, name: name.to_owned() });
                 Ok(())
             }
-            Message::Origin { .. } | Message::Message { .. } => Ok(()),
+            Message::Ignored => Ok(()),
         }
     }
 
@@ -492,8 +492,8 @@ impl Decoder {
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
             Ok(Some((operation, images))) => push(operation, images, included, open, batch),
             Ok(None) => batch.end.filtered += 1,
-            Err(rows::RowError { reason: what, remedy }) => {
-                let error = DecodeError::malformed(at, what).with_table(&included.relation.name);
+            Err(rows::RowError { reason, remedy }) => {
+                let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);
                 return Err(match remedy {
                     Some(remedy) => error.remedy(remedy),
                     None => error,
@@ -547,10 +547,9 @@ fn push(
     }
     let relation = included.index_in(batch);
     let transaction = open.index_in(batch);
-    let Images { old_row, old, new, defect: flaw, .. } = images;
+    let Images { old_row, old, new, defect, .. } = images;
     let sequence = open.sequence;
-    let change =
-        Change { operation, old_row, relation, transaction, sequence, old, new, defect: flaw };
+    let change = Change { operation, old_row, relation, transaction, sequence, old, new, defect };
     batch.changes.push(change);
 }
 

@@ -34,13 +34,6 @@ pub enum Message<'a> {
         /// Commit time, microseconds since 1970 UTC.
         commit_time_us: i64,
     },
-    /// The replication origin of the transaction.
-    Origin {
-        /// Commit position at the origin.
-        commit_lsn: Lsn,
-        /// Name of the origin.
-        name: &'a str,
-    },
     /// A table definition, sent before the table's first row on this connection and after it is
     /// altered.
     Relation(RelationMessage<'a>),
@@ -76,17 +69,8 @@ pub enum Message<'a> {
     },
     /// Tables were truncated together.
     Truncate(Truncate<'a>),
-    /// A message of `pg_logical_emit_message`.
-    Message {
-        /// Whether the message was sent with its transaction instead of immediately.
-        transactional: bool,
-        /// The message's LSN.
-        lsn: Lsn,
-        /// The message's prefix.
-        prefix: &'a str,
-        /// The message's content.
-        content: &'a [u8],
-    },
+    /// A replication origin or a logical message, such as a heartbeat. Neither produces output.
+    Ignored,
 }
 
 /// A table definition sent by the server.
@@ -127,10 +111,6 @@ pub struct RelationMessageColumn<'a> {
 /// Tables truncated by one statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truncate<'a> {
-    /// CASCADE was given.
-    pub cascade: bool,
-    /// RESTART IDENTITY was given.
-    pub restart_identity: bool,
     oids: &'a [u8],
 }
 
@@ -244,16 +224,18 @@ pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
             xid: reader.u32()?,
         },
         b'C' => commit(&mut reader)?,
-        b'O' => Message::Origin { commit_lsn: reader.lsn()?, name: reader.name()? },
+        b'O' => {
+            let (_commit_lsn, _name) = (reader.lsn()?, reader.name()?);
+            Message::Ignored
+        }
         b'R' => Message::Relation(relation(&mut reader)?),
         b'Y' => Message::Type { oid: reader.u32()?, schema: reader.name()?, name: reader.name()? },
         b'T' => Message::Truncate(truncate(&mut reader)?),
-        b'M' => Message::Message {
-            transactional: reader.u8()? & 1 != 0,
-            lsn: reader.lsn()?,
-            prefix: reader.name()?,
-            content: reader.length_prefixed()?,
-        },
+        b'M' => {
+            let (_flags, _lsn, _prefix) = (reader.u8()?, reader.lsn()?, reader.name()?);
+            let _content = reader.length_prefixed()?;
+            Message::Ignored
+        }
         _ => return Err("unknown message type for pgoutput protocol version 1"),
     };
     reader.end()?;
@@ -294,10 +276,10 @@ fn relation<'a>(reader: &mut Reader<'a>) -> Result<RelationMessage<'a>, Malforme
 
 fn truncate<'a>(reader: &mut Reader<'a>) -> Result<Truncate<'a>, Malformed> {
     let count = reader.u32()? as usize;
-    let options = reader.u8()?;
+    let _options = reader.u8()?;
     let length = count.checked_mul(4).ok_or("truncate lists too many tables")?;
     let oids = reader.take(length)?;
-    Ok(Truncate { cascade: options & 1 != 0, restart_identity: options & 2 != 0, oids })
+    Ok(Truncate { oids })
 }
 
 /// A cursor over one message.

@@ -28,8 +28,7 @@ impl Successor for CdcSuccessor<'_> {
 
     /// Records do not name their database, so a renamed task is recognised by its predecessor's slot.
     fn follows(&self, earlier: &Earlier) -> bool {
-        let mut topics =
-            self.target.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref());
+        let mut topics = self.target.existing_topics();
         earlier.position.system_id == self.source.server.system_id
             && (earlier.task_name == self.spec.name.as_str() || self.has_slot_of(&earlier.shard))
             && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))

@@ -201,33 +201,15 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
             )
         }
         HeartbeatMode::Table => match heartbeat.target_table() {
-            Some(named) => heartbeat_table(spec, &named, &role, facts),
+            Some(named) => match check_writable(&named, &role, facts) {
+                Ok(found) => {
+                    unpublished(spec, &named, &role, facts).unwrap_or_else(|| Finding::pass(found))
+                }
+                Err(failure) => failure,
+            },
             None => Finding::pass("no table"),
         },
     }
-}
-
-/// The `found`, `message` and `remedy` fields of a failure.
-type Problem = (String, &'static str, String);
-
-fn heartbeat_table(
-    spec: &PostgresTask,
-    named: &TableName,
-    role: &str,
-    facts: &SourcePrecheck,
-) -> Finding {
-    let written = match check_writable(named, role, facts) {
-        Ok(written) => written,
-        Err(problem) => return failure(problem),
-    };
-    match unpublished(spec, named, role, facts) {
-        Some(problem) => failure(problem),
-        None => Finding::pass(written),
-    }
-}
-
-fn failure((found, message, remedy): Problem) -> Finding {
-    Finding::fail(found, message, remedy)
 }
 
 /// Checks that the role can write to or create the heartbeat table.
@@ -235,7 +217,7 @@ fn check_writable(
     named: &TableName,
     role: &str,
     facts: &SourcePrecheck,
-) -> Result<String, Problem> {
+) -> Result<String, Finding> {
     let (table, schema) = (qualified(named), identifier(&named.schema));
     let privileges = facts.environment.heartbeat;
     let (found, remedy) = match (privileges.table, privileges.schema) {
@@ -263,7 +245,7 @@ fn check_writable(
             format!("CREATE SCHEMA {schema} AUTHORIZATION {role};"),
         ),
     };
-    Err((found, "the task could not write its heartbeat", remedy))
+    Err(Finding::fail(found, "the task could not write its heartbeat", remedy))
 }
 
 /// Returns the reason why the heartbeat table would not be published, if any.
@@ -272,7 +254,7 @@ fn unpublished(
     named: &TableName,
     role: &str,
     facts: &SourcePrecheck,
-) -> Option<Problem> {
+) -> Option<Finding> {
     let (table, privileges) = (qualified(named), facts.environment.heartbeat);
     let holds = |there: &PublicationFacts| {
         there.all_tables || there.tables.iter().any(|held| held.name == *named)
@@ -300,7 +282,7 @@ fn unpublished(
             (format!("publication {publication} does not include {table}"), remedy)
         }
     };
-    Some((found, "heartbeats would be written but never replicated", remedy))
+    Some(Finding::fail(found, "heartbeats would be written but never replicated", remedy))
 }
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::WalRewindTarget;
-use tidewire_shared::spec::{Managed, PostgresTask};
+use tidewire_shared::spec::{Managed, Operations, PostgresTask};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, identifier, qualified, tables};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
+use crate::cdc::publish::operation_names;
 use crate::cdc::rewind::rewind_remedy;
 use crate::precheck::{Finding, counted, lines, listed};
 
@@ -95,7 +96,7 @@ fn reuses_task_slot(input: &SourceInput<'_>) -> bool {
 fn create_statement(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
     let tables: Vec<_> =
         tables::selected(input).map(|name| format!("ONLY {}", qualified(name))).collect();
-    let operations = operations(input.spec).join(", ");
+    let operations = operation_names(&operations(input.spec)).join(", ");
     let via_root = match facts.server.version_num {
         130_000.. => ", publish_via_partition_root = true",
         _ => "",
@@ -107,20 +108,9 @@ fn create_statement(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
     )
 }
 
-/// Returns the operations selected by at least one rule.
-fn operations(spec: &PostgresTask) -> Vec<&'static str> {
-    let any = |selected: fn(&tidewire_shared::spec::Operations) -> bool| {
-        spec.objects.iter().any(|rule| selected(&rule.operations))
-    };
-    [
-        ("insert", any(|of| of.insert)),
-        ("update", any(|of| of.update)),
-        ("delete", any(|of| of.delete)),
-        ("truncate", any(|of| of.truncate)),
-    ]
-    .into_iter()
-    .filter_map(|(operation, selected)| selected.then_some(operation))
-    .collect()
+/// Returns the operations that each rule selects.
+fn operations(spec: &PostgresTask) -> Vec<Operations> {
+    spec.objects.iter().map(|rule| rule.operations).collect()
 }
 
 /// Returns what the publication is missing and the ALTER PUBLICATION clauses that add it.
@@ -130,20 +120,13 @@ fn omissions(
     published: &PublicationFacts,
 ) -> (Vec<String>, Vec<String>) {
     let (mut problems, mut remedies) = (Vec::new(), Vec::new());
-    let of = |operation: &str| match operation {
-        "insert" => published.insert,
-        "update" => published.update,
-        "delete" => published.delete,
-        _ => published.truncate,
-    };
-    let selected = operations(input.spec);
-    let missing: Vec<_> = selected.iter().filter(|operation| !of(operation)).copied().collect();
+    let mut wanted = operations(input.spec);
+    let missing = published.missing(&wanted);
     if !missing.is_empty() {
         problems.push(format!("the publication does not publish {}", missing.join(", ")));
         // Other subscribers may depend on the operations that it already publishes.
-        let mut all = vec!["insert", "update", "delete", "truncate"];
-        all.retain(|operation| of(operation) || selected.contains(operation));
-        remedies.push(format!("SET (publish = '{}')", all.join(", ")));
+        wanted.push(published.operations());
+        remedies.push(format!("SET (publish = '{}')", operation_names(&wanted).join(", ")));
     }
     let mut partitioned = tables::present(input, facts).filter(|(table, _)| table.kind == 'p');
     if facts.server.version_num >= 130_000 && !published.via_root && partitioned.next().is_some() {

@@ -348,10 +348,7 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
 
 /// Returns the remedy for a previously started task whose slot no longer has the required WAL.
 fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
-    let source = &input.spec.source;
-    let managed = source.slot == Managed::Managed;
-    let expected = ExpectedSlot { name: input.slot, database: &source.database, managed };
-    confirmed_lsn(expected, facts.slot.as_ref(), None)
+    confirmed_lsn(ExpectedSlot::new(input.slot, &input.spec.source), facts.slot.as_ref(), None)
         .err()
         .map_or_else(String::new, |it| super::then_restart(&it.remedy))
 }

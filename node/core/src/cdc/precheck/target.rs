@@ -11,8 +11,9 @@ use super::{qualified, topics};
 use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
 use crate::cdc::objects::ResolvedTable;
 use crate::facts::{OtherTask, Release, TopicFacts};
-use crate::precheck::auth::login;
+use crate::precheck::auth::connection;
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
+use crate::precheck::topics::{Problem, alter_config_command};
 use crate::precheck::{Finding, counted, lines};
 
 /// Input to the target precheck.
@@ -36,26 +37,20 @@ pub struct TargetInput<'a> {
 /// connection failed, and after `target_auth` if authentication failed.
 #[must_use]
 pub fn check_target(input: &TargetInput<'_>) -> Vec<CheckItem> {
-    let TargetInput { spec, observed: seen, .. } = *input;
-    let brokers = match &seen.brokers {
-        Ok(brokers) => *brokers,
-        Err(fault) if matches!(fault.kind, FaultKind::TargetDenied | FaultKind::TargetLogin) => {
-            let connected = Finding::pass(&fault.object).item("target_connect");
-            return vec![connected, Finding::from_fault(fault).item("target_auth")];
-        }
-        Err(fault) => return vec![Finding::from_fault(fault).item("target_connect")],
-    };
-    vec![
-        Finding::pass(counted(brokers as usize, "broker")).item("target_connect"),
-        login("target", &spec.target.security).item("target_auth"),
-        version(spec, seen).item("target_version"),
+    let TargetInput { spec, observed, .. } = *input;
+    let brokers = observed.brokers.as_ref().map(|count| *count as usize);
+    let mut items = connection("target", brokers, &spec.target.security);
+    let Ok(brokers) = observed.brokers else { return items };
+    items.extend([
+        version(spec, observed).item("target_version"),
         exist(input).item("topics_exist"),
-        write_access(spec, seen).item("topic_rights"),
-        topics::partitions(spec, seen).item("topic_partitions"),
+        write_access(spec, observed).item("topic_rights"),
+        topics::partitions(spec, observed).item("topic_partitions"),
         policy(input, brokers).item("topic_policy"),
         topics::collision(input).item("topic_collision"),
         transactions(input).item("target_transactions"),
-    ]
+    ]);
+    items
 }
 
 fn transactions(input: &TargetInput<'_>) -> Finding {
@@ -75,7 +70,7 @@ fn transactions(input: &TargetInput<'_>) -> Finding {
 /// Infers the broker version from features, since brokers do not report it. Topic IDs imply 2.8 or
 /// later.
 fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
-    let of_topics = observed.topics.iter().filter_map(|(_, input)| input.as_ref().ok()?.as_ref());
+    let of_topics = observed.existing_topics();
     let of_positions = observed.positions_topic.as_ref().ok().and_then(Option::as_ref);
     let ids: Vec<_> = of_topics.chain(of_positions).map(|topic| topic.id).collect();
     if ids.is_empty() && observed.release.is_none() {
@@ -110,7 +105,7 @@ fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
 }
 
 fn are_before_0_11(observed: &TargetPrecheck) -> bool {
-    let mut topics = observed.topics.iter().filter_map(|(_, input)| input.as_ref().ok()?.as_ref());
+    let mut topics = observed.existing_topics();
     observed.release == Some(Release::V0_10) || topics.any(TopicFacts::is_on_legacy_brokers)
 }
 
@@ -124,9 +119,9 @@ fn required_topics<'a>(input: &TargetInput<'a>) -> BTreeSet<&'a str> {
 }
 
 fn exist(input: &TargetInput<'_>) -> Finding {
-    let TargetInput { spec, observed: seen, .. } = *input;
+    let TargetInput { spec, observed, .. } = *input;
     let by_name: BTreeMap<_, _> =
-        seen.topics.iter().map(|(topic, result)| (topic.as_str(), result)).collect();
+        observed.topics.iter().map(|(topic, result)| (topic.as_str(), result)).collect();
     let (mut failures, mut remedies) = (Vec::new(), Vec::new());
     let required_topics = required_topics(input);
     for name in &required_topics {
@@ -148,7 +143,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
     }
     let absent = |name: &&&str| !matches!(by_name.get(**name), Some(Ok(Some(_))));
     if let (Some(options), Ok(brokers), Some(first)) =
-        (spec.target.create_topics, &seen.brokers, required_topics.iter().find(absent))
+        (spec.target.create_topics, &observed.brokers, required_topics.iter().find(absent))
         && u32::from(options.replication_factor) > *brokers
     {
         return Finding::fail(
@@ -202,55 +197,20 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
 }
 
-/// A problem with a topic setting, and its remedy.
-enum Problem {
-    Fail(String, String),
-    /// The spec permits records that would stop the task, but they may never occur.
-    Overridable(String, String),
-    Warn(String, String),
-}
-
 fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
-    let topics =
-        input.observed.topics.iter().filter_map(|(_, input)| input.as_ref().ok()?.as_ref());
+    let topics = input.observed.existing_topics();
     let unreported: BTreeSet<_> =
         topics.clone().flat_map(TopicFacts::unreported_settings).collect();
     let problems: Vec<_> = topics.flat_map(|topic| topic_problems(input, topic, brokers)).collect();
-    let (mut found, mut remedies) = (Vec::new(), Vec::new());
-    let (mut fails, mut can_override) = (false, true);
-    for problem in problems {
-        let (what, remedy) = match problem {
-            Problem::Fail(what, remedy) => {
-                (fails, can_override) = (true, false);
-                (what, remedy)
-            }
-            Problem::Overridable(what, remedy) => {
-                fails = true;
-                (what, remedy)
-            }
-            Problem::Warn(what, remedy) => (what, remedy),
-        };
-        found.push(what);
-        remedies.push(remedy);
-    }
-    if found.is_empty() && !unreported.is_empty() {
+    if problems.is_empty() && !unreported.is_empty() {
         let names = Vec::from_iter(unreported).join(", ");
         return Finding::pass(format!("no conflict found; the brokers do not report {names}"));
     }
-    if found.is_empty() {
+    if problems.is_empty() {
         return Finding::pass("no conflicting topic settings");
     }
-    let (found, remedy) = (lines(&found), lines(&remedies));
-    if fails {
-        let failed = Finding::fail(found, "records would be refused or removed", remedy);
-        if can_override { failed.overridable() } else { failed }
-    } else {
-        Finding::warn(
-            found,
-            "acknowledged records may be lost in a broker failure or removed by compaction",
-            remedy,
-        )
-    }
+    let warning = "acknowledged records may be lost in a broker failure or removed by compaction";
+    Problem::finding(problems, "records would be refused or removed", warning)
 }
 
 /// Explains why `topic` may receive records without a key, which a compacted topic rejects. The
@@ -282,20 +242,14 @@ const OLD_MESSAGE_BYTES: u64 = 1_000_012;
 
 fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> Vec<Problem> {
     let (spec, name) = (input.spec, &topic.name);
-    let set = |setting: &str| {
-        format!(
-            "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {name} \
-             --add-config {setting}",
-            spec.target.brokers.join(",")
-        )
-    };
+    let set = |setting: &str| alter_config_command(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
     if topic.cleanup_policy.split(',').any(|policy| policy.trim() == "compact") {
         problems.push(compaction_problem(input, topic, set("cleanup.policy=delete")));
     }
     let largest = spec.limits.record_bytes.0;
     if topic.is_on_legacy_brokers() && largest > OLD_MESSAGE_BYTES {
-        problems.push(Problem::Warn(
+        problems.push(Problem::warn(
             format!(
                 "{name}: the brokers do not report max.message.bytes (default \
                  {OLD_MESSAGE_BYTES}); limits.recordBytes is {largest}"
@@ -307,7 +261,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
         ));
     }
     if topic.max_message_bytes < largest {
-        problems.push(Problem::Overridable(
+        problems.push(Problem::overridable(
             format!(
                 "{name} accepts up to {} bytes (max.message.bytes), but limits.recordBytes is \
                  {largest}",
@@ -317,7 +271,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
         ));
     }
     if topic.min_insync_replicas > topic.replication_factor {
-        problems.push(Problem::Fail(
+        problems.push(Problem::fail(
             format!(
                 "{name} has min.insync.replicas {} but replication factor {}",
                 topic.min_insync_replicas, topic.replication_factor
@@ -325,7 +279,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
             set(&format!("min.insync.replicas={}", topic.replication_factor)),
         ));
     } else if brokers >= 3 && topic.min_insync_replicas == 1 {
-        problems.push(Problem::Warn(
+        problems.push(Problem::warn(
             format!(
                 "{name} can acknowledge writes stored on only one replica (min.insync.replicas 1)"
             ),
@@ -333,7 +287,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
         ));
     }
     if topic.unclean_elections && topic.replication_factor > 1 {
-        problems.push(Problem::Warn(
+        problems.push(Problem::warn(
             format!(
                 "{name} allows an out-of-sync replica to become leader \
                  (unclean.leader.election.enable)"
@@ -348,8 +302,8 @@ fn compaction_problem(input: &TargetInput<'_>, topic: &TopicFacts, remedy: Strin
     let what = format!("{} is compacted (cleanup.policy {})", topic.name, topic.cleanup_policy);
     let Some((why, certain)) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the row.
-        return Problem::Warn(format!("{what}, so earlier changes of a key are removed"), remedy);
+        return Problem::warn(format!("{what}, so earlier changes of a key are removed"), remedy);
     };
     let what = format!("{what} and refuses records without a key: {why}");
-    if certain { Problem::Fail(what, remedy) } else { Problem::Overridable(what, remedy) }
+    if certain { Problem::fail(what, remedy) } else { Problem::overridable(what, remedy) }
 }

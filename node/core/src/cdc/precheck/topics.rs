@@ -40,7 +40,7 @@ fn template_collisions(input: &TargetInput<'_>) -> Vec<String> {
 /// Checks that every partition is writable and that partition counts match `createTopics`.
 pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding {
     let (mut problems, mut counts) = (Vec::new(), Vec::new());
-    for topic in facts.topics.iter().filter_map(|(_, input)| input.as_ref().ok()?.as_ref()) {
+    for topic in facts.existing_topics() {
         counts.push(format!("{} {}", topic.name, topic.partitions));
         let health = facts.health.iter().find(|health| health.topic == topic.name);
         let least = (topic.min_insync_replicas, topic.replication_factor);
@@ -63,7 +63,7 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding
 /// Describes existing topics whose partition count differs from `createTopics`.
 fn partition_mismatches(spec: &PostgresTask, facts: &TargetPrecheck) -> Vec<String> {
     let Some(wanted) = spec.target.create_topics else { return Vec::new() };
-    let topics = facts.topics.iter().filter_map(|(_, input)| input.as_ref().ok()?.as_ref());
+    let topics = facts.existing_topics();
     topics
         .filter(|topic| topic.partitions != wanted.partitions)
         .map(|topic| {

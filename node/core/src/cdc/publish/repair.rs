@@ -24,13 +24,7 @@ pub fn repair(
     let note =
         previous.map_or_else(|| super::format_comment(&plan.tables), |it| it.next(&plan.tables));
     let mut result = PublicationDiff {
-        publish: (actual.insert, actual.update, actual.delete, actual.truncate)
-            != (
-                plan.publish.insert,
-                plan.publish.update,
-                plan.publish.delete,
-                plan.publish.truncate,
-            ),
+        publish: actual.operations() != plan.publish,
         comment: note,
         drop: removed_tables(plan, actual, &lines),
         ..PublicationDiff::default()

@@ -13,7 +13,6 @@ struct Fixture {
     slot: Option<SlotFacts>,
     publication: Option<PublicationFacts>,
     fingerprint: u64,
-    oid: Option<u32>,
 }
 
 const SLOT: ExpectedSlot<'static> =
@@ -80,7 +79,6 @@ fn healthy() -> Fixture {
             }],
         }),
         fingerprint: 5 << 40 | 6,
-        oid: Some(16_400),
     }
 }
 
@@ -97,7 +95,6 @@ impl Fixture {
             slot: self.slot.as_ref(),
             publications: &[ExpectedPublication {
                 name: "tidewire_k",
-                oid: self.oid,
                 managed: true,
                 plan: &plan,
                 actual: self.publication.as_ref(),
@@ -223,8 +220,7 @@ fn every_remedy_includes_the_rewind_command() {
     named("now", Fixture::fault(|fixture| (fixture.server.system_id, fixture.slot) = (8, None)));
     named("slot", Fixture::fault(|fixture| fixture.position.slot_restart = Lsn(0x81)));
     named("now", Fixture::fault(|fixture| fixture.publication = None));
-    named("now", Fixture::publication_fault(|publication| publication.oid = 1));
-    named("now", Fixture::fault(|fixture| (fixture.oid, fixture.fingerprint) = (None, 9 << 40)));
+    named("now", Fixture::fault(|fixture| fixture.fingerprint = 9 << 40));
     named("0/100", Fixture::publication_fault(|publication| publication.tables.clear()));
 }
 
@@ -391,7 +387,6 @@ fn invalidated_slot_reports_reason_and_remedy() {
 fn a_publication_that_changed_is_refused() {
     let faults = [
         Fixture::fault(|fixture| fixture.publication = None),
-        Fixture::publication_fault(|publication| publication.oid = 1),
         Fixture::publication_fault(|publication| publication.delete = false),
         Fixture::publication_fault(|publication| publication.tables.clear()),
         Fixture::publication_fault(|publication| {
@@ -399,7 +394,6 @@ fn a_publication_that_changed_is_refused() {
         }),
         Fixture::publication_fault(|publication| publication.tables[0].columns = Some(Vec::new())),
         Fixture::fault(|fixture| {
-            fixture.oid = None;
             fixture.fingerprint = 9 << 40 | 6;
         }),
     ];
@@ -454,13 +448,8 @@ fn table_missing_from_unmanaged_publication_may_be_renamed() {
     let mut fixture = healthy().publication.expect("publication");
     fixture.tables[0].name.table = "renamed".into();
     let of = |managed| {
-        let expected = ExpectedPublication {
-            name: "p",
-            oid: None,
-            managed,
-            plan: &plan,
-            actual: Some(&fixture),
-        };
+        let expected =
+            ExpectedPublication { name: "p", managed, plan: &plan, actual: Some(&fixture) };
         expected.verify(None).expect_err("not there")
     };
     assert!(of(false).remedy.contains("rename it back"), "{}", of(false).remedy);

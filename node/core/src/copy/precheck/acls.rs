@@ -3,9 +3,10 @@
 use tidewire_shared::Fault;
 
 use super::permissions::grant;
-use super::{CopyContext, Finding, count, listed, principal};
+use super::{CopyContext, Finding, listed, principal};
 use crate::copy::facts::AclFacts;
 use crate::copy::missing_acls;
+use crate::precheck::counted;
 
 /// Checks that both clusters list their ACLs and that a target topic's first ACL will not lock the
 /// task out.
@@ -44,6 +45,6 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
     }
     Finding::pass(match plan.rules.len() {
         0 => "target topic ACLs match the source".to_owned(),
-        missing => format!("{} will be created on the target", count(missing, "ACL", "ACLs")),
+        missing => format!("{} will be created on the target", counted(missing, "ACL")),
     })
 }

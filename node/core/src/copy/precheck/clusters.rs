@@ -1,41 +1,11 @@
 //! Checks connectivity, authentication and broker versions of the source and target clusters.
 
-use tidewire_shared::FaultKind;
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{Delivery, KafkaSecurity};
+use tidewire_shared::spec::Delivery;
 
-use super::{CopyContext, ExactlyOnceFacts, Finding, count};
+use super::{CopyContext, ExactlyOnceFacts, Finding};
 use crate::copy::facts::{CopyTopicFacts, EndpointFacts};
 use crate::facts::Release;
-use crate::precheck::auth;
 use crate::precheck::exactly_once::NO_TRANSACTIONS;
-
-/// Checks connectivity and authentication for one cluster. Omits the authentication item if the
-/// connection failed.
-pub(super) fn connection(
-    side: &str,
-    facts: &EndpointFacts,
-    security: &KafkaSecurity,
-) -> Vec<CheckItem> {
-    use FaultKind::{SourceDenied, SourceLogin, TargetDenied, TargetLogin};
-    let (connect, auth) = (format!("{side}_connect"), format!("{side}_auth"));
-    match &facts.cluster {
-        Ok(cluster) => {
-            let brokers = count(cluster.addresses.len(), "broker", "brokers");
-            let login = auth::login(side, security);
-            vec![Finding::pass(brokers).item(&connect), login.item(&auth)]
-        }
-        Err(fault)
-            if matches!(fault.kind, SourceDenied | SourceLogin | TargetDenied | TargetLogin) =>
-        {
-            vec![
-                Finding::pass(&fault.object).item(&connect),
-                Finding::from_fault(fault).item(&auth),
-            ]
-        }
-        Err(fault) => vec![Finding::from_fault(fault).item(&connect)],
-    }
-}
 
 const UPGRADE: &str = "upgrade the brokers to 2.8 or later";
 

@@ -4,21 +4,13 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::spec::SyncConfigs;
 
-use super::{CopyContext, Finding, count, lines};
+use super::{CopyContext, Finding, count};
 use crate::copy::facts::{CopyTopicFacts, Setting};
 use crate::copy::{CopiedTopic, is_synced_config};
+use crate::precheck::topics::Problem;
 
 /// Kafka's default retention: records are deleted after one week.
 const DEFAULTS: [(&str, &str); 2] = [("cleanup.policy", "delete"), ("retention.ms", "604800000")];
-
-/// A configuration problem and its remedy.
-struct Problem {
-    fails: bool,
-    /// Whether the user may override the problem.
-    overridable: bool,
-    what: String,
-    remedy: String,
-}
 
 /// Checks that existing and planned target topics preserve the copied records.
 pub(super) fn check(context: &CopyContext<'_>) -> Finding {
@@ -44,18 +36,9 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         };
         return Finding::pass(format!("{found}; {NOT_PRESERVED}"));
     }
-    let fails = problems.iter().any(|it| it.fails);
-    let overridable = problems.iter().all(|it| it.overridable || !it.fails);
     // List failures first, because long lists are truncated.
     problems.sort_by_key(|it| !it.fails);
-    let found: Vec<String> = problems.iter().map(|it| it.what.clone()).collect();
-    let remedies: Vec<String> = problems.iter().map(|it| it.remedy.clone()).collect();
-    let (found, remedy) = (lines(&found), lines(&remedies));
-    match (fails, overridable) {
-        (true, true) => Finding::fail(found, FAILS, remedy).overridable(),
-        (true, false) => Finding::fail(found, FAILS, remedy),
-        (false, _) => Finding::warn(found, DIFFER, remedy),
-    }
+    Problem::finding(problems, FAILS, DIFFER)
 }
 
 /// Differences between source and target that no setting can prevent.
@@ -147,16 +130,13 @@ fn policy(
     // kafka-configs.sh requires brackets around comma-separated values.
     let remedy = context.alter_config_command(name, &format!("cleanup.policy=[{}]", source.value));
     match (compacts(source), compacts(target)) {
-        (false, true) => Some(Problem {
-            overridable: true,
-            ..Problem::fail(
-                format!(
-                    "{what}: the target rejects records without a key and keeps only the latest \
+        (false, true) => Some(Problem::overridable(
+            format!(
+                "{what}: the target rejects records without a key and keeps only the latest \
                      record per key"
-                ),
-                remedy,
-            )
-        }),
+            ),
+            remedy,
+        )),
         (true, false) => Some(Problem::warn(
             format!("{what}: the latest record for each key eventually expires"),
             remedy,
@@ -346,14 +326,4 @@ fn check_planned(
         },
     ));
     problems
-}
-
-impl Problem {
-    fn warn(what: String, remedy: String) -> Self {
-        Self { fails: false, overridable: true, what, remedy }
-    }
-
-    fn fail(what: String, remedy: String) -> Self {
-        Self { fails: true, overridable: false, what, remedy }
-    }
 }

@@ -3,10 +3,11 @@
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::ExistingData;
 
-use super::{CopyContext, Finding, count, listed, loops};
+use super::{CopyContext, Finding, listed, loops};
 use crate::copy::CopiedTopic;
 use crate::copy::facts::CopyTopicFacts;
 use crate::facts::Release;
+use crate::precheck::counted;
 
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {
@@ -103,9 +104,9 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
             "existingData: rewrite cannot delete records from topics that are only compacted \
              (cleanup.policy compact)",
             format!(
-                "delete the topics so that the task recreates them: kafka-topics.sh {} --delete \
-                 --topic {first}; or set existingData: append",
-                context.target_bootstrap_arg()
+                "delete the topics so that the task recreates them: kafka-topics.sh \
+                 --bootstrap-server {} --delete --topic {first}; or set existingData: append",
+                context.task.target.brokers.join(",")
             ),
         );
     }
@@ -114,7 +115,7 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
         found,
         format!(
             "the first start deletes up to {all} records from {}",
-            count(non_empty.len(), "topic", "topics")
+            counted(non_empty.len(), "topic")
         ),
         "if this is not intended, set existingData: append to keep the records",
     )

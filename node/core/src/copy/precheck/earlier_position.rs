@@ -8,8 +8,9 @@ use tidewire_shared::{KafkaPosition, TopicPosition};
 
 use crate::copy::facts::CopyPrecheck;
 use crate::copy::{CopiedTopic, selected_topics};
+use crate::facts::topic_ids_differ;
 use crate::precheck::earlier_position::{
-    EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, same_topic,
+    EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor,
 };
 use crate::precheck::{Finding, counted, listed};
 
@@ -42,7 +43,7 @@ impl<'a> CopySuccessor<'a> {
     ) -> Option<&'e TopicPosition> {
         let position = earlier.position.topics.get(&topic.source.name)?;
         let target = self.facts.target.topic(&topic.target)?;
-        let matches = same_topic(position.id, topic.source.id)
+        let matches = !topic_ids_differ(position.id, topic.source.id)
             && position.target.as_ref().is_none_or(|name| *name == topic.target)
             && earlier.wrote_to(&topic.target, target.id);
         matches.then_some(position)

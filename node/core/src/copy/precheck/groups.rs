@@ -3,8 +3,9 @@
 use tidewire_shared::spec::NamePattern;
 
 use super::permissions::grant;
-use super::{CopyContext, Finding, count, listed};
+use super::{CopyContext, Finding, listed};
 use crate::copy::facts::GroupSyncFacts;
+use crate::precheck::counted;
 
 /// Checks that the groups exist and can be described on both clusters. Only warns, because copying
 /// records does not depend on it.
@@ -47,8 +48,5 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
         );
     }
     let selected = known.iter().filter(|group| sync.selects(group)).count();
-    Finding::pass(format!(
-        "{} can be synchronized",
-        count(selected, "consumer group", "consumer groups")
-    ))
+    Finding::pass(format!("{} can be synchronized", counted(selected, "consumer group")))
 }

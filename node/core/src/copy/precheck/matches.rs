@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use tidewire_shared::FaultKind;
 use tidewire_shared::spec::{NamePattern, is_internal};
 
-use super::{CopyContext, Finding, count, listed};
+use super::{CopyContext, Finding, listed};
 use crate::copy::CopiedTopic;
+use crate::precheck::counted;
 
 /// Kafka's limit on the length of a topic name.
 const MAX_NAME_LENGTH: usize = 249;
@@ -47,8 +48,8 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
     let partitions: u32 = copies.iter().map(|it| it.source.partitions).sum();
     Finding::pass(format!(
         "{}, {}",
-        count(copies.len(), "topic", "topics"),
-        count(partitions as usize, "partition", "partitions")
+        counted(copies.len(), "topic"),
+        counted(partitions as usize, "partition")
     ))
 }
 
@@ -58,7 +59,7 @@ fn no_topics_selected(context: &CopyContext<'_>) -> Finding {
     let (absent, idle) = unmatched(context);
     let requested = [absent, idle].concat();
     let separator = if requested.is_empty() { "" } else { " by " };
-    let visible = count(visible, "topic", "topics");
+    let visible = counted(visible, "topic");
     Finding::fail(
         format!("{visible} visible, none selected{separator}{}", listed(&requested, ", ")),
         "there is nothing to copy",

@@ -3,6 +3,7 @@
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{CopyContext, Finding, count, data, lines, listed, topics};
+use crate::precheck::counted;
 
 /// Topics that the principal is not authorized to create or add partitions to.
 pub(super) struct DeniedTopics {
@@ -54,24 +55,21 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
         return Finding::pass(there);
     }
     let to_create: Vec<String> = context.missing().map(|(it, _)| it.target.clone()).collect();
+    let found = format!("{there}, {missing} will be created: {}", listed(&to_create, ", "));
     let brokers = context.target_brokers();
     let fewer = context.missing().filter(|(it, _)| it.source.replicas as usize > brokers).count();
     if brokers > 0 && fewer > 0 {
         return Finding::warn(
-            format!("{there}, {} will be created: {}", to_create.len(), listed(&to_create, ", ")),
+            found,
             format!(
                 "{} with fewer replicas than at the source: the target has {}",
                 count(fewer, "topic will be created", "topics will be created"),
-                count(brokers, "broker", "brokers")
+                counted(brokers, "broker")
             ),
             "add brokers to the target, or create the target topics manually",
         );
     }
-    Finding::pass(format!(
-        "{there}, {} will be created: {}",
-        to_create.len(),
-        listed(&to_create, ", ")
-    ))
+    Finding::pass(found)
 }
 
 /// Checks that every target topic is writable and has as many partitions as its source.
@@ -94,7 +92,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
     let (mut too_few, mut too_many) = (Vec::new(), Vec::new());
     for (copied, _, copy) in context.pairs() {
         let (has, wanted) = (copy.partitions(), copied.source.partitions);
-        let (here, there) = (count(has as usize, "partition", "partitions"), &copied.source.name);
+        let (here, there) = (counted(has as usize, "partition"), &copied.source.name);
         let found = format!("{} has {here}, {there} has {wanted}", copied.target);
         match has.cmp(&wanted) {
             std::cmp::Ordering::Less => too_few.push((copied.target.clone(), found)),
@@ -125,5 +123,5 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
         return Finding::pass(format!("{}: partitions will be added", listed(&found, "; ")));
     }
     let partitions: u32 = context.copies.iter().map(|copied| copied.source.partitions).sum();
-    Finding::pass(count(partitions as usize, "partition", "partitions"))
+    Finding::pass(counted(partitions as usize, "partition"))
 }

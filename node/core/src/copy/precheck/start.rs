@@ -7,6 +7,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::{CopyContext, Finding, count, lines, listed};
 use crate::copy::PartitionFacts;
+use crate::precheck::counted;
 
 /// Checks that the configured start position exists in every partition.
 pub(super) fn position(context: &CopyContext<'_>) -> Finding {
@@ -82,7 +83,7 @@ fn offsets(
             match ranges.get(&(topic.as_str(), *partition)) {
                 None => {
                     let has = copied.source.partitions;
-                    let has = count(has as usize, "partition", "partitions");
+                    let has = counted(has as usize, "partition");
                     Some(format!("{topic} has {has}; partition {partition} does not exist"))
                 }
                 Some(ranges) if (ranges.low..=ranges.end).contains(offset) => None,
@@ -114,7 +115,7 @@ fn offsets(
             "if this is not intended, add the partitions to start.offsets or exclude their topics",
         );
     }
-    Finding::pass(format!("{} specified, all in range", count(starts.len(), "offset", "offsets")))
+    Finding::pass(format!("{} specified, all in range", counted(starts.len(), "offset")))
 }
 
 /// Warns if no partition has a record at or after the start timestamp.
@@ -135,7 +136,7 @@ fn timestamp(context: &CopyContext<'_>) -> Finding {
         return Finding::warn(
             format!(
                 "no records since start.timestamp in {}",
-                count(without_records.len(), "partition", "partitions")
+                counted(without_records.len(), "partition")
             ),
             "only records written after the first start will be copied",
             "to copy existing records, correct start.timestamp (UTC, for example \

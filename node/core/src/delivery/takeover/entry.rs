@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use tidewire_shared::Epoch;
+use tidewire_shared::{Epoch, Fault, FaultKind};
 
 use super::pins::TopicPin;
 
@@ -29,15 +29,14 @@ pub struct PositionEntry<P> {
     pub topics: Vec<TopicPin>,
 }
 
-/// Location of the latest position record known to the coordinators. Newer records may exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct PositionHint {
-    /// Kafka topic ID of the positions topic, as two halves.
-    pub topic_id: (i64, i64),
-    /// Partition of the positions topic.
-    pub partition: u32,
-    /// Offset of the record.
-    pub offset: i64,
-    /// Serial of the record.
-    pub serial: u64,
+impl<P> PositionEntry<P> {
+    /// Fails if an owner later than `epoch` wrote this record, because the task is then running.
+    pub(crate) fn check_rewindable(&self, epoch: Epoch) -> Result<(), Fault> {
+        if self.epoch <= epoch {
+            return Ok(());
+        }
+        let text = format!("was claimed by a newer owner ({})", self.epoch);
+        Err(Fault::new(FaultKind::Fenced, "shard", text)
+            .remedy("pause the task and wait until it is Paused"))
+    }
 }

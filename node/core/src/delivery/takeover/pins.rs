@@ -8,7 +8,7 @@ use std::fmt;
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::facts::TopicFacts;
+use crate::facts::{TopicFacts, topic_ids_differ};
 
 /// The identity of a target topic, recorded when the shard first wrote to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +62,7 @@ impl TopicDifference {
     pub fn between(pinned: TopicIdentity, current: TopicIdentity) -> Option<Self> {
         let ((old, from), (new, to)) = (pinned, current);
         match to.cmp(&from) {
-            _ if old != NO_ID && new != NO_ID && old != new => Some(Self::Recreated),
+            _ if topic_ids_differ(old, new) => Some(Self::Recreated),
             Ordering::Greater => Some(Self::Grew { from, to }),
             Ordering::Less => Some(Self::Shrank { from, to }),
             Ordering::Equal => None,

@@ -60,7 +60,7 @@ fn first_start_claims_the_new_slots_position() {
     let verdict = Verdict::Stream(PARAMS);
     let start = Start { claim, params: PARAMS };
     assert_eq!(takeover.step(Fact::SourceVerified(verdict)), Step::Stream(start));
-    assert!(takeover.is_streaming());
+    assert_eq!(takeover.state, State::Streaming);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the `canal_json` format.
 
 use super::*;
+use crate::stream::with_truncate;
 
 fn canal(batch: &ChangeBatch) -> Vec<Value> {
     json_of(&encode(config(FormatKind::CanalJson), batch))
@@ -82,11 +83,7 @@ fn truncate_is_ddl_and_non_public_tables_are_qualified() {
     let special_name = ("a.b", "c\"d");
     stream.begin(LSN, COMMIT_US, 741).relation(OID, special_name, 'd', &columns());
     stream.insert(OID, &row("1", "n", "1")).truncate(&[OID]).commit(LSN, LSN + 8);
-    let mut tables =
-        TaskTables::new(&rules(&[(special_name.0, special_name.1, "orders")])).expect("rules");
-    tables.set_operations(&name(special_name.0, special_name.1), |operations| {
-        operations.truncate = true
-    });
+    let tables = with_truncate(&[(special_name.0, special_name.1, "orders")]);
     let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders()));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);

@@ -1,6 +1,6 @@
 //! Record, header and timestamp types shared by the producers and the consumer.
 
-pub use crate::ffi::HeaderList;
+use super::HeaderList;
 
 /// A record to produce. The producer copies all of its data.
 #[derive(Clone, Copy, Debug, Default)]

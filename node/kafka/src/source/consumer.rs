@@ -1,8 +1,9 @@
-//! Distributes partitions between a main consumer and an optional second one for busy partitions.
+//! The source consumer, which reads through a main client and a second one for busy partitions.
 //!
-//! This is only a throughput optimization. A partition moves once the second consumer has connected
-//! to its leader; on any failure, it stays with its current consumer.
+//! The second client is only a throughput optimization. A partition moves once that client has
+//! connected to its leader; on any failure, it stays where it is.
 
+use std::ops::Range;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -18,9 +19,12 @@ const BUSY_PERIOD: Duration = Duration::from_secs(1);
 /// Maximum time to block on one client while the other may have records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// The clients of one consumer.
+/// A blocking consumer for partitions of one cluster, used by one thread at a time.
 #[derive(Debug)]
-pub(super) struct FetcherPool {
+pub struct Consumer {
+    /// The next unused slot number.
+    next_slot: usize,
+    error: Option<Fault>,
     settings: Settings,
     limits: SourceLimits,
     quiet: Fetcher,
@@ -42,9 +46,16 @@ struct Promotion {
     prepared: JoinHandle<Result<(), Fault>>,
 }
 
-impl FetcherPool {
-    pub(super) fn open(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
+impl Consumer {
+    /// Creates the consumer, which connects in the background.
+    ///
+    /// # Errors
+    ///
+    /// `Configuration`, naming the property that librdkafka rejects.
+    pub fn open(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
         Ok(Self {
+            next_slot: 0,
+            error: None,
             settings: settings.clone(),
             limits,
             quiet: Fetcher::open(settings, limits)?,
@@ -56,25 +67,49 @@ impl FetcherPool {
         })
     }
 
-    /// Assigns partitions to the main fetcher under the given slot numbers, replacing any earlier
-    /// assignment of them.
-    pub(super) fn assign(
+    /// Adds partitions to the assignment and returns their slots: consecutive indexes that are
+    /// never reused. Reassigning a partition replaces its previous slot.
+    ///
+    /// # Errors
+    ///
+    /// `SourceBusy` for an unknown topic or partition, `SourceDenied` if the user is not
+    /// authorized, and `SourceUnreachable` or `SourceLogin` if no broker responds in time.
+    pub fn assign(
         &mut self,
         partitions: &[SourcePartition],
-        numbers: &[usize],
         timeout: Duration,
-    ) -> Result<(), Fault> {
-        self.quiet.assign(partitions, numbers, timeout)?;
+    ) -> Result<Range<usize>, Fault> {
+        let slots = self.next_slot..self.next_slot + partitions.len();
+        self.quiet.assign(partitions, &Vec::from_iter(slots.clone()), timeout)?;
         self.busy.iter_mut().for_each(|fetcher| fetcher.unassign(partitions));
-        Ok(())
+        self.next_slot = slots.end;
+        Ok(slots)
     }
 
-    pub(super) fn remove(&mut self, slots: &[usize]) {
+    /// Stops consuming the given slots. [`Self::next`] returns no more items for them.
+    pub fn remove(&mut self, slots: &[usize]) {
         self.busy.iter_mut().chain([&mut self.quiet]).for_each(|fetcher| fetcher.remove(slots));
     }
 
+    /// Returns the next batch, or `None` if nothing arrives within `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// `SourceHistory` for a deleted offset or a truncated log, `SourceState` for a deleted topic,
+    /// `SourceDenied` or `SourceLogin` for revoked access, and `Decode` for a corrupt batch. An
+    /// error ends the consumer: the partition's earlier records are returned before it, and no
+    /// records after it.
+    pub fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+        if let Some(fault) = &self.error {
+            return Err(fault.clone());
+        }
+        let next = self.poll(timeout);
+        self.error = next.as_ref().err().cloned();
+        next
+    }
+
     /// Returns the next batch from either fetcher.
-    pub(super) fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+    fn poll(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
         if let Some(policy) = self.limits.busy_policy {
             self.demote_quiet(policy);
             self.promote_busy(policy);
@@ -96,31 +131,49 @@ impl FetcherPool {
         busy.next(timeout.min(POLL_TIMEOUT))
     }
 
-    pub(super) fn unreachable(&self) -> Option<Unreachable> {
+    /// Returns since when and why the source has been unreachable. librdkafka retries indefinitely,
+    /// so the caller decides when to give up.
+    #[must_use]
+    pub fn unreachable(&self) -> Option<Unreachable> {
         longest(self.active().filter_map(Fetcher::unreachable))
     }
 
-    pub(super) fn unresponsive(&self) -> Option<Unreachable> {
+    /// Returns since when any one broker has had an overdue response. Disconnects are ignored: with
+    /// a full queue, the consumer may send no request that would show a recovery.
+    #[must_use]
+    pub fn unresponsive(&self) -> Option<Unreachable> {
         longest(self.active().filter_map(Fetcher::unresponsive))
     }
 
-    pub(super) fn is_responsive(&self) -> bool {
+    /// Returns whether the brokers respond promptly. If not, an empty queue does not prove that the
+    /// consumer has caught up. Like [`Self::unreachable`], call it when no records arrive.
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
         self.active().all(Fetcher::is_responsive)
     }
 
-    /// Returns the highest watermarks among the fetchers, because a partition's previous fetcher
-    /// has stale values.
-    pub(super) fn watermarks(&self, slot: usize) -> Option<(i64, i64)> {
+    /// Returns a partition's log start offset and high watermark from the latest fetch response.
+    #[must_use]
+    pub fn watermarks(&self, slot: usize) -> Option<(i64, i64)> {
         let reported = self.fetchers().filter_map(|fetcher| fetcher.watermarks(slot));
         reported.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
     }
 
-    pub(super) fn metadata_requests(&self) -> u64 {
+    /// Returns the total number of Metadata requests sent.
+    ///
+    /// librdkafka learns of a recreated topic only from metadata, and then silently reads the new
+    /// topic from the old offset. Until then, Kafka 3.1 and later reject fetches for the old topic
+    /// ID. So if this count has not changed since the topic IDs were checked, all records read
+    /// since belong to those IDs.
+    #[must_use]
+    pub fn metadata_requests(&self) -> u64 {
         self.requests_before + self.fetchers().map(Fetcher::metadata_requests).sum::<u64>()
     }
 
-    /// Returns the number of active fetchers.
-    pub(super) fn count(&self) -> usize {
+    /// Returns the number of active librdkafka clients: two while busy partitions have a dedicated
+    /// one, otherwise one.
+    #[must_use]
+    pub fn clients(&self) -> usize {
         self.active().count()
     }
 

@@ -1,0 +1,98 @@
+//! Memory and batch limits of the source consumer.
+
+use std::time::Duration;
+
+/// Prefetch and batch size limits.
+///
+/// One client uses about `queue_bytes` plus a decompressed `fetch_bytes` per broker, excluding the
+/// [`Fetched`] batches that the caller holds. `busy_policy` can add a second client, which doubles
+/// the memory, connections, logins and librdkafka threads (one per broker, plus a few).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceLimits {
+    /// Maximum bytes prefetched.
+    pub queue_bytes: u64,
+    /// Maximum records prefetched. Each has about 300 bytes of librdkafka overhead.
+    pub queue_records: u32,
+    /// Maximum compressed size of one fetch response.
+    pub fetch_bytes: u64,
+    /// Maximum bytes per partition in one fetch response.
+    pub partition_bytes: u64,
+    /// Maximum records in one [`Fetched`].
+    pub batch_records: usize,
+    /// Target size of the keys and values in one [`Fetched`].
+    pub batch_bytes: usize,
+    /// How long a broker waits for new records before responding to a fetch. This is the delay of
+    /// [`Item::EndOfPartition`] after the last record, and the request interval of an idle
+    /// consumer.
+    pub fetch_wait: Duration,
+    /// Moves busy partitions to a dedicated client; `None` uses a single client. A fetch covers all
+    /// partitions of its client. If it omits a busy partition because the queue was briefly full,
+    /// that partition stalls for the whole `fetch_wait`.
+    pub busy_policy: Option<BusyPartitionPolicy>,
+}
+
+/// Determines which partitions get a dedicated client. If that client cannot connect, the main one
+/// reads all partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BusyPartitionPolicy {
+    /// Bytes per second at which a partition counts as busy, including librdkafka's per-record
+    /// overhead.
+    pub busy_bytes: u64,
+    /// A partition moves back after delivering less than `busy_bytes` in this period. Also the
+    /// retry interval after the dedicated client fails.
+    pub quiet_period: Duration,
+}
+
+impl Default for BusyPartitionPolicy {
+    /// The threshold is a quarter of the default prefetch queue.
+    fn default() -> Self {
+        Self { busy_bytes: 4 << 20, quiet_period: Duration::from_secs(60) }
+    }
+}
+
+impl Default for SourceLimits {
+    fn default() -> Self {
+        Self {
+            queue_bytes: 16 << 20,
+            queue_records: 50_000,
+            fetch_bytes: 4 << 20,
+            partition_bytes: 1 << 20,
+            batch_records: 2_000,
+            batch_bytes: 1 << 20,
+            fetch_wait: Duration::from_millis(500),
+            busy_policy: None,
+        }
+    }
+}
+
+impl SourceLimits {
+    /// Returns suitable limits for `count` partitions.
+    #[must_use]
+    pub fn for_partitions(count: usize) -> Self {
+        match count {
+            0..=256 => Self::default(),
+            _ => Self::for_many(),
+        }
+    }
+
+    /// Returns limits for a consumer of many partitions.
+    ///
+    /// librdkafka lists every partition in each fetch, and brokers respond for each one even if it
+    /// is idle. With thousands of partitions, fewer and larger fetches are cheaper.
+    #[must_use]
+    pub fn for_many() -> Self {
+        let few = Self::default();
+        Self {
+            partition_bytes: few.fetch_bytes,
+            fetch_wait: Duration::from_secs(4),
+            busy_policy: Some(BusyPartitionPolicy::default()),
+            ..few
+        }
+    }
+
+    /// Returns the limits for the dedicated client of busy partitions.
+    pub(crate) fn for_busy(self) -> Self {
+        let Self { partition_bytes, fetch_wait, busy_policy, .. } = Self::default();
+        Self { partition_bytes, fetch_wait, busy_policy, ..self }
+    }
+}
