@@ -20,21 +20,23 @@ pub struct InvalidQuantity {
     pub example: &'static str,
 }
 
+/// Reads the formatted form over the whole range of `u64`, which the libraries do not cover.
+fn parse_exact(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let scaled =
+        |(unit, scale): &(&str, u64)| scale.checked_mul(text.strip_suffix(unit)?.parse().ok()?);
+    if text == "0" { Some(0) } else { units.iter().find_map(scaled) }
+}
+
 fn parse_bytes(text: &str) -> Option<u64> {
     let bytes = text.parse::<bytesize::ByteSize>().ok()?.as_u64();
     // `bytesize` saturates on overflow.
-    (bytes < u64::MAX || text == ByteSize(bytes).to_string()).then_some(bytes)
+    (bytes < u64::MAX).then_some(bytes)
 }
 
 fn parse_millis(text: &str) -> Option<u64> {
-    // `humantime` counts `ms` in nanoseconds, which a stored value can overflow.
-    if let Some(Ok(millis)) = text.strip_suffix("ms").map(str::parse) {
-        return Some(millis);
-    }
-    // In lower case, `5M` is five minutes rather than five months.
-    let duration = humantime::parse_duration(&text.to_ascii_lowercase()).ok()?;
-    let millis = u64::try_from(duration.as_millis()).ok()?;
-    (Duration::from_millis(millis) == duration).then_some(millis)
+    let span: jiff::Span = text.to_ascii_lowercase().parse().ok()?;
+    let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
+    u64::try_from(duration.as_millis()).ok().filter(|_| duration.subsec_nanos() % 1_000_000 == 0)
 }
 
 macro_rules! quantity {
@@ -47,7 +49,8 @@ macro_rules! quantity {
             type Err = InvalidQuantity;
 
             fn from_str(text: &str) -> Result<Self, Self::Err> {
-                $parse(text).map(Self).ok_or_else(|| InvalidQuantity {
+                let number = parse_exact(text, Self::UNITS).or_else(|| $parse(text));
+                number.map(Self).ok_or_else(|| InvalidQuantity {
                     text: text.to_owned(),
                     what: $what,
                     example: $example,
