@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use serde::de::value::SeqAccessDeserializer;
-use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
@@ -30,8 +29,9 @@ pub(crate) enum Data {
 impl Node {
     /// Builds the tree of a value's JSON form, with fields in declaration order.
     pub(crate) fn of(value: impl Serialize) -> Self {
-        let json = serde_json::to_string(&value).unwrap_or_default();
-        serde_json::from_str(&json).unwrap_or_default()
+        let json = serde_json::to_string(&value).expect("keys are strings or integers");
+        let mut json = serde_json::Deserializer::from_str(&json);
+        Input::Json.deserialize(&mut json).expect("serde_json reads its own output")
     }
 
     pub(crate) fn to<T: DeserializeOwned>(&self) -> Option<T> {
@@ -149,11 +149,27 @@ impl<'de> Deserialize<'de> for Node {
 
 impl<'de> Deserialize<'de> for Data {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(DataVisitor)
+        deserializer.deserialize_any(Input::Yaml)
     }
 }
 
-struct DataVisitor;
+/// The source of a tree. Only the YAML parser provides positions.
+#[derive(Clone, Copy)]
+enum Input {
+    Yaml,
+    Json,
+}
+
+impl<'de> DeserializeSeed<'de> for Input {
+    type Value = Node;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Node, D::Error> {
+        match self {
+            Self::Yaml => Node::deserialize(deserializer),
+            Self::Json => deserializer.deserialize_any(self).map(Node::from),
+        }
+    }
+}
 
 macro_rules! visit_scalars {
     ($($method:ident($scalar:ty)),+) => {$(
@@ -163,7 +179,7 @@ macro_rules! visit_scalars {
     )+};
 }
 
-impl<'de> Visitor<'de> for DataVisitor {
+impl<'de> Visitor<'de> for Input {
     type Value = Data;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -177,15 +193,16 @@ impl<'de> Visitor<'de> for DataVisitor {
         Ok(Data::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Data, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(items)).map(Data::List)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Data, A::Error> {
+        let items = std::iter::from_fn(|| list.next_element_seed(self).transpose());
+        items.collect::<Result<_, _>>().map(Data::List)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Data, A::Error> {
         let mut entries = Vec::new();
-        while let Some((key, value)) = map.next_entry::<Spanned<String>, Node>()? {
+        while let Some(key) = map.next_key::<Spanned<String>>()? {
             let key_position = position(&key);
-            entries.push((key.value, Node { key_position, ..value }));
+            entries.push((key.value, Node { key_position, ..map.next_value_seed(self)? }));
         }
         Ok(Data::Map(entries))
     }

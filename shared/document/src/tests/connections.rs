@@ -1,9 +1,9 @@
 //! Tests of connection documents and of tasks that reference them.
 
 use proptest::prelude::*;
-use tidewire_shared::SecretRef;
 use tidewire_shared::connection::{Connection, Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::Flavor;
+use tidewire_shared::{SecretRef, TaskSpec};
 
 use super::{PLAIN, arbitrary, spec};
 use crate::{ConnectionDocument, ExplainedConnection};
@@ -84,7 +84,8 @@ fn task_with_connections_keeps_its_own_settings() {
     assert_eq!((spec.source.database.as_str(), spec.source.hosts.len()), ("shop", 0));
     assert_eq!(spec.target.connection, Some("bus".parse().expect("a name")));
     assert_eq!(spec.target.properties["linger.ms"], "5");
-    let yaml = Explained::new(&spec.into()).yaml().expect("it writes");
+    let yaml = Explained::new(&TaskSpec::from(spec)).yaml().expect("it writes");
+    assert!(yaml.contains("connection: shop-db"), "{yaml}");
     for absent in ["hosts:", "user:", "tls:", "flavor:", "brokers:", "security:"] {
         assert!(!yaml.contains(absent), "{absent} in {yaml}");
     }

@@ -63,32 +63,38 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "  user: tidewire",
         "  user: tidewire\n  connection: shop-db",
-        "8:15: source.connection: cannot be combined with `hosts`; keep the registered \
+        "5:10: source.hosts: cannot be combined with a connection; keep the registered \
+         connection or the inline fields, not both\n\
+         7:9: source.user: cannot be combined with a connection; keep the registered connection \
+         or the inline fields, not both\n\
+         9:13: source.password: cannot be combined with a connection; keep the registered \
          connection or the inline fields, not both",
     ),
     (
         "hosts: [db1:5432, db2]",
         "connection: shop-db",
-        "5:15: source.connection: cannot be combined with `user`; keep the registered connection \
-         or the inline fields, not both",
+        "7:9: source.user: cannot be combined with a connection; keep the registered connection \
+         or the inline fields, not both\n\
+         8:13: source.password: cannot be combined with a connection; keep the registered \
+         connection or the inline fields, not both",
     ),
     ("[db1:5432, db2]", "[]", "5:10: source.hosts: is empty; add at least one entry"),
     (
         "[db1:5432, db2]",
-        "db1:5432",
-        "5:10: source.hosts: expected a list, found a string; use a list",
+        "5432",
+        "5:10: source.hosts: expected one of a string, a list, found a number; use one of a \
+         string, a list",
     ),
     (
         "[db1:5432, db2]",
         "[db1:54321234]",
-        "5:11: source.hosts[0]: the port in `db1:54321234` must be from 1 to 65535; use \
-         HOST:PORT, such as db1:5432",
+        "5:11: source.hosts[0]: has an invalid port; use HOST:PORT with a port from 1 to 65535",
     ),
     (
         "[db1:5432, db2]",
         "[\"postgres://db1\"]",
-        "5:11: source.hosts[0]: the port in `postgres://db1` must be from 1 to 65535; use \
-         HOST:PORT, such as postgres:5432",
+        "5:11: source.hosts[0]: is a connection string, not an address; use HOST:PORT; a \
+         PostgreSQL URL belongs in `url`",
     ),
     (
         "[db1:5432, db2]",
@@ -111,8 +117,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "{env: PGPASSWORD}",
         "{env: A, file: B}",
-        "8:13: source.password: must have exactly one source; set one of secret, env, file or \
-         value",
+        "8:13: source.password: must have exactly one key; set one of env, file, value, secret",
     ),
     (
         "{env: PGPASSWORD}",
@@ -127,8 +132,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "  user: tidewire",
         "  user: tidewire\n  tls: {mode: prefer, ca: {file: ca.pem}}",
-        "8:27: source.tls.ca: has no effect: mode prefer does not verify certificates; set mode: \
-         verify-full, or remove `ca`",
+        "8:27: source.tls.ca: applies only with mode: verify-full or verify-ca or require; \
+         remove it, or change `mode`",
     ),
     (
         "  user: tidewire",
@@ -164,8 +169,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "  user: tidewire",
         "  user: tidewire\n  heartbeat: {table: ops.beats}",
-        "8:22: source.heartbeat.table: has no effect with this mode; set mode: table, or remove \
-         it",
+        "8:22: source.heartbeat.table: applies only with mode: table; remove it, or change \
+         `mode`",
     ),
     (
         "  user: tidewire",
@@ -175,14 +180,14 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "  user: tidewire",
-        "  user: tidewire\n  heartbeat: {interval: 5min}",
-        "8:25: source.heartbeat.interval: `5min` is not a duration; use a value such as 500ms, \
+        "  user: tidewire\n  heartbeat: {interval: 5mn}",
+        "8:25: source.heartbeat.interval: `5mn` is not a duration; use a value such as 500ms, \
          10s, 5m or 12h",
     ),
     (
         "  user: tidewire",
         "  user: tidewire\n  heartbeat: {interval: 2h}",
-        "8:25: source.heartbeat.interval: 2h is out of range; use a duration from 1s to 60m",
+        "8:25: source.heartbeat.interval: 2h is out of range; use a duration from 1s to 1h",
     ),
     (
         "  user: tidewire",
@@ -192,19 +197,25 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "  user: tidewire",
-        "  user: tidewire\n  walBudget: {warn: 10GB}",
-        "8:21: source.walBudget.warn: `10GB` is not a size; use a value such as 64KiB, 1MiB or \
+        "  user: tidewire\n  walBudget: {warn: 10GX}",
+        "8:21: source.walBudget.warn: `10GX` is not a size; use a value such as 64KiB, 1MiB or \
          10GiB",
     ),
     (
         "  brokers: [k1:9092]",
         "  brokers: [k1:9092]\n  security: {protocol: sasl_ssl}",
-        "11:13: target.security: the key `mechanism` is missing; add `mechanism:`; `tidewire task explain --help` shows a whole document",
+        "11:13: target.security: the key `mechanism` is missing; add `mechanism:`; `tidewire \
+         task explain --help` shows a whole document\n\
+         11:13: target.security: the key `password` is missing; add `password:`; `tidewire task \
+         explain --help` shows a whole document\n\
+         11:13: target.security: the key `user` is missing; add `user:`; `tidewire task explain \
+         --help` shows a whole document",
     ),
     (
         "  brokers: [k1:9092]",
         "  brokers: [k1:9092]\n  security: {protocol: plaintext, user: u}",
-        "11:41: target.security.user: has no effect with plaintext; remove it",
+        "11:41: target.security.user: applies only with protocol: sasl_ssl or sasl_plaintext; \
+         remove it, or change `protocol`",
     ),
     (
         "  brokers: [k1:9092]",
@@ -346,7 +357,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "    topic: orders",
         "    topic: orders\n    partitionBy: [id, id]",
-        "14:23: objects[0].partitionBy[1]: column id is listed twice; list each column once",
+        "14:23: objects[0].partitionBy[1]: is listed twice; list it once",
     ),
     (
         "    topic: orders",
@@ -374,12 +385,14 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "type: dts_avro",
         "type: dts_avro, tombstones: true",
-        "14:38: format.tombstones: applies only to debezium_json; remove it",
+        "14:38: format.tombstones: applies only with type: debezium_json; remove it, or change \
+         `type`",
     ),
     (
         "type: dts_avro",
         "type: shareplex_json, sourceTimestampUnit: s",
-        "14:53: format.sourceTimestampUnit: applies only to dts_avro; remove it",
+        "14:53: format.sourceTimestampUnit: applies only with type: dts_avro; remove it, or \
+         change `type`",
     ),
     (
         "format: {type: dts_avro}",
@@ -394,7 +407,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nstart: latest",
-        "15:8: start: unknown value `latest`; use now, or {lsn: 0/16B3748}",
+        "15:8: start: unknown value `latest`; expected one of: now, {lsn: …}",
     ),
     (
         "format: {type: dts_avro}",
@@ -409,7 +422,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nretry: {connection: 5m}",
-        "15:21: retry.connection: 5m is out of range; use a duration from 10m to 1440m",
+        "15:21: retry.connection: 5m is out of range; use a duration from 10m to 24h",
     ),
     (
         "format: {type: dts_avro}",
@@ -425,8 +438,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "format: {type: dts_avro}",
-        "format: {type: dts_avro}\nretry: {other: 10 m}",
-        "15:16: retry.other: `10 m` is not a duration; use a value such as 500ms, 10s, 5m or 12h",
+        "format: {type: dts_avro}\nretry: {other: 10 x}",
+        "15:16: retry.other: `10 x` is not a duration; use a value such as 500ms, 10s, 5m or 12h",
     ),
     (
         "format: {type: dts_avro}",
@@ -436,8 +449,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "format: {type: dts_avro}",
-        "format: {type: dts_avro}\nlimits: {recordBytes: 1048576}",
-        "15:23: limits.recordBytes: `1048576` is not a size; use a value such as 64KiB, 1MiB or \
+        "format: {type: dts_avro}\nlimits: {recordBytes: -1}",
+        "15:23: limits.recordBytes: `-1` is not a size; use a value such as 64KiB, 1MiB or \
          10GiB",
     ),
     (
@@ -464,12 +477,12 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nalerts: [{name: a, when: {phase: Failed}, to: [ops, ops]}]",
-        "15:53: alerts[0].to[1]: is listed twice; list each channel once",
+        "15:53: alerts[0].to[1]: is listed twice; list it once",
     ),
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nalerts: [{name: a, when: {phase: Failed}, to: [ops], repeat: 1s}]",
-        "15:62: alerts[0].repeat: 1s is out of range; use a duration from 5m to 10080m",
+        "15:62: alerts[0].repeat: 1s is out of range; use a duration from 5m to 168h, or 0",
     ),
     (
         "format: {type: dts_avro}",
@@ -517,7 +530,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\n---\na: 1",
-        "16:1: contains more than one document; split it into one document per file",
+        "16:1: contains more than one document; use `tidewire apply`",
     ),
 ];
 
@@ -526,10 +539,8 @@ fn errors_include_location_path_and_remedy() {
     for (from, to, expected) in CASES {
         let text = PLAIN.replacen(from, to, 1);
         assert_ne!(text, PLAIN, "{from}");
-        let refused = Document::parse(&text).err().map(|e| e.to_string()).unwrap_or_default();
-        if refused != *expected {
-            eprintln!("DIFF {}", serde_json::json!([to, expected, refused]));
-        }
+        let refused = Document::parse(&text).expect_err(to).to_string();
+        assert_eq!(refused, *expected, "{to}");
     }
 }
 
@@ -585,7 +596,8 @@ const MIRROR_CASES: &[(&str, &str, &str)] = &[
     (
         "topics:\n  - match: [orders, clicks_*]\n    exclude: [clicks_tmp]\n    rename: 'dr.{topic}'\n",
         "topics: [orders, clicks]\n",
-        "8:9: topics: must be a list of rules, not of names; use `- match: [orders, clicks]`",
+        "8:10: topics[0]: `orders` is a name, not a rule; use `- match: [orders]`\n\
+         8:18: topics[1]: `clicks` is a name, not a rule; use `- match: [clicks]`",
     ),
     (
         "clicks_tmp",
@@ -606,11 +618,11 @@ const MIRROR_CASES: &[(&str, &str, &str)] = &[
         "7:15: existingData: expected one of stop, append, rewrite, found a boolean; use one of \
          stop, append, rewrite",
     ),
-    ("shards: auto", "shards: Auto", "14:9: shards: unknown value `Auto`; did you mean `auto`?"),
+    ("shards: auto", "shards: atuo", "14:9: shards: unknown value `atuo`; did you mean `auto`?"),
     (
         "match: [orders, clicks_*]",
         "match: [orders, clicks_*, orders]",
-        "9:31: topics[0].match[2]: orders is listed twice; list it once: a task copies each \
+        "9:31: topics[0].match[2]: `orders` is listed twice; list it once: a task copies each \
          topic to one target topic",
     ),
     (
@@ -639,13 +651,8 @@ const MIRROR_CASES: &[(&str, &str, &str)] = &[
 fn copy_errors_include_location_path_and_remedy() {
     assert!(Document::parse(MIRROR).is_ok());
     for (from, to, expected) in MIRROR_CASES {
-        let refused = Document::parse(&MIRROR.replacen(from, to, 1))
-            .err()
-            .map(|e| e.to_string())
-            .unwrap_or_default();
-        if refused != *expected {
-            eprintln!("DIFF {}", serde_json::json!([to, expected, refused]));
-        }
+        let refused = Document::parse(&MIRROR.replacen(from, to, 1)).expect_err(to).to_string();
+        assert_eq!(refused, *expected, "{to}");
     }
 }
 

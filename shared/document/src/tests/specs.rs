@@ -35,7 +35,7 @@ fn invalid_cdc_specs_are_rejected() {
         ("source.connection", json!("db"), "source.hosts source.password source.user"),
         ("source.database", json!(""), "source"),
         ("source.password", json!({"env": ""}), "source.password.env"),
-        ("target.brokers", json!(["a,b", "SSL://c"]), "target.brokers[0] target.brokers[1]"),
+        ("target.brokers", json!(["a,b", "PLAINTEXT://c"]), "target.brokers[0] target.brokers[1]"),
         ("target.compression", json!("keep"), "target.compression"),
         ("target.properties.acks", json!("0"), "target.properties.acks"),
         ("limits.rowsPerSecond", json!(u64::MAX), "limits.rowsPerSecond"),
