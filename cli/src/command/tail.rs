@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewire_proto::tail::v1::TailTaskRequest;
 
-use crate::args::TailArgs;
+use crate::args::tail::TailArgs;
 use crate::client::{Admin, Client};
 use crate::failure::Failure;
 use crate::output::{Format, note, tail, try_write, warn};

@@ -15,8 +15,7 @@ fn row(columns: &[(&str, Option<&str>)]) -> Row {
 }
 
 fn every_operation() -> ChangeBatch {
-    let mut tables = TaskTables::new(&rules(&[("public", "orders", "orders")])).expect("rules");
-    tables.set_operations(&name("public", "orders"), |operations| operations.truncate = true);
+    let tables = with_truncate(&[("public", "orders", "orders")]);
     batch_of(Options { hold: true, ..Options::new(tables, Lsn::ZERO) }, 'd', |stream| {
         stream
             .insert(OID, &[text("1"), text("a"), Cell::Null])
