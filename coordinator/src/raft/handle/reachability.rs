@@ -38,7 +38,7 @@ impl fmt::Display for Reachability {
         if !self.down.is_empty() {
             write!(f, "; down: {}", self.down.join(", "))?;
         }
-        Ok(found.supported_version.max(version::OLDEST))
+        Ok(())
     }
 }
 
