@@ -6,7 +6,6 @@
 //! that the next start, on any node, can compare against the last run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
