@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Positions, Settings, TopicIdentity, positions, precheck};
+use tidewire_kafka::{Positions, Settings, positions, precheck};
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::{
     Compression, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SecurityProtocol,
@@ -71,8 +71,8 @@ fn exercise_clients(secured: &SecuredKafka, settings: &Settings) -> String {
     producer.send(&handle, 0, None, b"carried", &[]).expect("queued");
     let end = producer.commit(REQUEST_TIMEOUT);
     assert!(end.clean, "{end:?}");
-    let pins = TopicIdentity::new(settings).expect("identity").pin(&[&topic], REQUEST_TIMEOUT);
-    assert_eq!(pins.expect("pins").len(), 1);
+    let pins = crate::target::pins(settings, &[&topic]);
+    assert_eq!(pins.len(), 1);
     let positions = Positions::ensure(settings, 2, REQUEST_TIMEOUT).expect("positions topic");
     assert_eq!(positions.read("c/t/0", 0, None, REQUEST_TIMEOUT).expect("read").record, None);
     assert_eq!(positions::show(settings, None, REQUEST_TIMEOUT).expect("shown"), []);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::{
     VERSIONS, contents, owner, plan, read_commits, server, source, spec, sql, table, text,
 };
-use tidewire_postgres::{Feedback, Source, StreamReader, publication, slot};
+use tidewire_postgres::{Feedback, Source, StreamReader, slot};
 use tidewire_shared::{Fault, FaultKind, Lsn, SecretRef};
 use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::postgres::Postgres;
@@ -20,7 +20,9 @@ async fn prepared(server: &Postgres) -> Lsn {
     sql(server, "CREATE TABLE t (id int PRIMARY KEY, v text)").await;
     let source = source(server, 1);
     let connection = source.connect().await.expect("connection");
-    publication::create(&connection, SLOT, &plan(&[table("t")], false)).await.expect("publication");
+    crate::support::create_publication(&connection, SLOT, &plan(&[table("t")], false))
+        .await
+        .expect("publication");
     slot::create(&source, SLOT, false, CREATE_TIMEOUT, |_| false).await.expect("slot")
 }
 
@@ -34,7 +36,7 @@ async fn confirmed(server: &Postgres) -> Lsn {
     text(server, query).await.parse().expect("lsn")
 }
 
-async fn until(limit: Duration, mut met: impl AsyncFnMut() -> bool) -> bool {
+pub(crate) async fn until(limit: Duration, mut met: impl AsyncFnMut() -> bool) -> bool {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
         if met().await {
@@ -129,7 +131,7 @@ async fn inserts_arrive_as_whole_frames_and_feedback_moves_the_slot() {
         feedback.report(end);
         let moved = until(Duration::from_secs(5), async || confirmed(&server).await == end).await;
         assert!(moved, "{version}: {} is not {end}", confirmed(&server).await);
-        reader.stop().await.expect("graceful shutdown");
+        drop(reader);
         let connection = source(&server, 1).connect().await.expect("connection");
         let freed = async || {
             let slot = slot::fetch(&connection, SLOT).await.expect("fetch").expect("slot");
