@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::str::FromStr;
 
+use tidewire_shared::id::InvalidName;
+
 use super::ConvertError;
 
 /// Further errors are discarded, which bounds the memory that one message can take.
@@ -58,11 +60,12 @@ impl Decoder {
     }
 
     /// Parses a name. Placeholders differ, so that validation does not report them as duplicates.
-    pub(super) fn name<T: FromStr<Err: Display>>(&mut self, text: &str) -> Option<T> {
-        let name = match text {
-            "" => self.check(Err("is missing")),
-            _ => self.check(text.parse()),
-        };
+    pub(super) fn name<T: FromStr<Err = InvalidName>>(&mut self, text: &str) -> Option<T> {
+        let name = self.check(text.parse().map_err(|InvalidName { what, rule, .. }| match text {
+            "" => "is missing".to_owned(),
+            // The text is not quoted, because it may be a misplaced password or connection string.
+            _ => format!("is not a valid {what}: {rule}"),
+        }));
         name.or_else(|| format!("invalid-{}", self.errors.len()).parse().ok())
     }
 }
