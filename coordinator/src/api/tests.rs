@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_document::Document;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::{Period, TaskSpec};
+use tidewire_shared::{Period, TaskSpec, version};
 use tonic::Code;
 
 use super::{context, task};
@@ -21,7 +21,8 @@ async fn sole_leader(directory: &Path) -> Leader {
     let identity = Identity { id: FIRST_ID, name: "c1".into(), cluster: "c1".parse().expect("ID") };
     let timing = TimingConfig::default();
     let stores = Stores::open(directory).expect("opened");
-    let handle = stores.start(identity.clone(), "127.0.0.1:0", &timing).await.expect("started");
+    let handle = stores.start(identity, "127.0.0.1:0", &timing).await.expect("started");
+    tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), version::OLDEST));
     let leader = Leader::new(handle, timing.timing(), Vault::default());
     tokio::spawn(leader.clone().run());
     let elected = async {
@@ -30,7 +31,6 @@ async fn sole_leader(directory: &Path) -> Leader {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), elected).await.expect("elected");
-    commit(&leader, CommandKind::Bootstrap { cluster: identity.cluster }).await;
     leader
 }
 

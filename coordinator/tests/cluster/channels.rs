@@ -29,6 +29,7 @@ pub(crate) fn webhook(url: &str, shape: pb::Shape, sign: Option<&str>) -> pb::Ch
 fn trusting(mut channel: pb::Channel, authority: &Authority) -> pb::Channel {
     match channel.way.as_mut() {
         Some(pb::channel::Way::Webhook(hook)) => hook.ca = value(&authority.pem()),
+        Some(pb::channel::Way::Mail(mail)) if mail.security() == pb::MailSecurity::None => {}
         Some(pb::channel::Way::Mail(mail)) => mail.ca = value(&authority.pem()),
         None => {}
     }
