@@ -17,7 +17,6 @@ pub(crate) mod tail;
 pub(crate) mod task;
 
 use std::io::{ErrorKind, Write};
-use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::ValueEnum;
@@ -117,7 +116,8 @@ fn size(bytes: u64) -> String {
 
 /// Formats a duration as one word, in its two largest units.
 fn duration(ms: u64) -> String {
-    humantime::format_duration(Duration::from_millis(ms)).to_string().split(' ').take(2).collect()
+    let duration = jiff::SignedDuration::from_millis(ms.try_into().unwrap_or(i64::MAX));
+    format!("{duration:#}").split(' ').take(2).collect()
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
