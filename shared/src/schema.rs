@@ -87,6 +87,10 @@ named!(["string", "integer"]: AlertName, ChannelName, ConnectionName, SecretName
 named!(["string", "integer"]: ByteSize, Lsn, Period);
 named!("string": Managed, NamePattern, Operations, Shards, TableName, TablePattern);
 
+/// A `where` condition. It is free text, so that it can span lines.
+#[derive(Debug, JsonSchema)]
+pub struct RowFilter(#[schemars(length(min = 0))] pub String);
+
 macro_rules! syntaxes {
     ($($(#[$doc:meta])* $name:ident,)+) => {$(
         $(#[$doc])*
@@ -119,8 +123,6 @@ syntaxes! {
     Phases,
     /// The value of a librdkafka property.
     Property,
-    /// A `where` condition.
-    RowFilter,
     /// The `slot` section.
     Slot,
     /// A topic name that may contain `{database}`, `{schema}` and `{table}`.

@@ -196,7 +196,9 @@ fn map(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     let allowed = strings(&schema["propertyNames"]["enum"]);
     let remedy = format!("allowed properties: {}", allowed.join(", "));
     all(at.entries().map(|(name, value)| {
-        if !allowed.is_empty() && !allowed.contains(&name) {
+        if name.is_empty() {
+            at.error("has an empty key", "provide a name");
+        } else if !allowed.is_empty() && !allowed.contains(&name) {
             value.error("may not be set", &remedy);
         }
         Some((name, read(&value, &schema["additionalProperties"])?))

@@ -136,6 +136,7 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
         }
     }
     starts.sort();
+    check_distinct(at, &starts);
     Some(starts)
 }
 
@@ -145,10 +146,14 @@ pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
     if task.sync_groups.is_off() && !task.sync_groups.exclude.is_empty() {
         at.key("syncGroups").missing("match");
     }
+    if let KafkaStart::Offsets(starts) = &task.start {
+        check_distinct(&at.key("start").key("offsets"), starts);
+    }
+}
+
+fn check_distinct(at: &Cursor<'_>, starts: &[StartOffset]) {
     let mut seen = BTreeSet::new();
-    if let KafkaStart::Offsets(starts) = &task.start
-        && !starts.iter().all(|start| seen.insert((&start.topic, start.partition)))
-    {
-        at.key("start").key("offsets").error("lists a partition twice", "list it once");
+    if !starts.iter().all(|start| seen.insert((&start.topic, start.partition))) {
+        at.error("lists a partition twice", "list it once");
     }
 }

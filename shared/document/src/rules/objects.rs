@@ -38,6 +38,9 @@ pub(super) fn register(types: &mut Registry) {
         .check(columns);
     // The precheck verifies that the columns exist.
     types.of::<RowFilter>().syntax(|text| {
+        if text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace()) {
+            return Err(Problem::new("contains control characters", "remove them"));
+        }
         Expression::parse(text).map(drop).map_err(|why| Problem::new(why, SUPPORTED_SYNTAX))
     });
     types

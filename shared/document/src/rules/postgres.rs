@@ -100,6 +100,11 @@ fn slot(at: &Cursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
 }
 
 fn wal_budget(at: &Cursor<'_>, WalBudget { warn, limit, .. }: &mut WalBudget) {
+    // A forgotten unit would drop the slot at the first lag.
+    let written = at.key("limit");
+    if (1..1 << 20).contains(&limit.0) && !written.text().contains(char::is_alphabetic) {
+        written.error("has no unit", format!("add one, such as {}GiB", limit.0));
+    }
     if !at.has("warn") {
         *warn = WalBudget::default_warn(*limit);
     }

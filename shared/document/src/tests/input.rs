@@ -1,5 +1,6 @@
 //! Tests of shorthands, texts with several documents or problems, and the limits on input.
 
+use super::refusals::MIRROR;
 use super::{PLAIN, spec};
 use crate::{ConnectionDocument, Document, MAX_BYTES, parse_all};
 
@@ -163,4 +164,30 @@ fn work_and_output_are_bounded() {
     assert_eq!(problems.len(), 51);
     assert_eq!(problems[50].problem, "has more than 50 problems");
     assert!(problems.to_string().len() < 10_000);
+}
+
+#[test]
+fn small_wal_limit_needs_a_unit() {
+    let limit = |size| edited("target:", &format!("  walBudget: {{limit: {size}}}\ntarget:"));
+    assert_refused(&limit("50"), "has no unit");
+    assert_refused(&limit("'50'"), "has no unit");
+    for (size, bytes) in [("50B", 50), ("0", 0), ("1048576", 1 << 20)] {
+        assert_eq!(spec(&limit(size)).source.wal_budget.limit.0, bytes);
+    }
+}
+
+#[test]
+fn row_filter_can_span_lines() {
+    let filter = |text| edited("topic: orders", &format!("where: {text}"));
+    let lines = filter("|\n      a = 1\n      AND b = 2");
+    assert_eq!(spec(&lines).objects[0].filter, "a = 1\nAND b = 2\n");
+    assert_refused(&filter("\"a = '\\e'\""), "control characters");
+    assert_refused(&filter("''"), "where");
+}
+
+#[test]
+fn keys_chosen_by_the_user_must_be_distinct_and_not_empty() {
+    assert_refused(&edited("topic: orders", "rename: {columns: {'': b}}"), "has an empty key");
+    assert_refused(&MIRROR.replace("{orders: {", "{'': {"), "has an empty key");
+    assert_refused(&MIRROR.replace("1: 17", "'00': 17"), "lists a partition twice");
 }
