@@ -440,7 +440,9 @@ fn newest_feature(work: &Work) -> Option<Feature> {
     let (feature, spec) = match work {
         Work::Precheck(order) => (None, &order.spec),
         Work::CleanUp(order) => (None, &order.spec),
-        Work::WeighWal(order) => (None, &order.spec),
+        // This order never contacts Kafka, and the WAL budget must hold while a task waits for an
+        // upgraded node.
+        Work::WeighWal(_) => return None,
         Work::RewindLog(order) => (None, &order.spec),
         Work::RewindCopy(order) => (None, &order.spec),
         Work::ReadSourceEnd(order) => (Some(Feature::READ_SOURCE_END), &order.spec),
@@ -505,5 +507,33 @@ fn fail(term: &mut Term, purpose: Purpose, fault: Fault) {
         }
         // The caller may have stopped waiting.
         Purpose::Call(response) => drop(response.send(Err(fault))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_document::Document;
+    use tidewire_proto::node::v1::{Tail, WeighWal};
+
+    use super::*;
+
+    const TASK: &str = "
+apiVersion: tidewire/v1
+kind: postgres_to_kafka
+name: orders
+source: {hosts: ['db:5432'], database: shop, user: app}
+target:
+  brokers: ['kafka:9092']
+  security: {protocol: ssl, ca: {file: /ca.pem}, skipHostnameVerification: true}
+objects: [{tables: [public.orders], topic: orders}]
+";
+
+    #[test]
+    fn orders_require_only_the_features_that_they_use() {
+        let spec = Some(wire::TaskSpec::from(Document::parse(TASK).unwrap().spec));
+        let precheck = Work::Precheck(Precheck { spec: spec.clone(), ..Precheck::default() });
+        assert_eq!(newest_feature(&precheck), Some(Feature::SKIP_HOSTNAME_VERIFICATION));
+        assert_eq!(newest_feature(&Work::WeighWal(WeighWal { spec, ..WeighWal::default() })), None);
+        assert_eq!(newest_feature(&Work::Tail(Tail::default())), Some(Feature::TAIL));
     }
 }
