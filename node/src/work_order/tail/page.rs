@@ -93,7 +93,7 @@ impl<'a> PageReader<'a> {
         let mut warnings = Vec::new();
         for (key @ (topic, partition), range) in self.partitions.iter().zip(&mut unread) {
             let Some(&offset) = next.get(key) else { continue };
-            range.start = offset.min(range.end).max(range.start);
+            range.start = resume_offset(offset, range);
             if range.start != offset {
                 warnings.push(format!(
                     "topic {topic}, partition {partition} no longer has offset {offset}; \
@@ -183,6 +183,12 @@ impl<'a> PageReader<'a> {
     }
 }
 
+/// Returns the offset at which a cursor continues. A cursor beyond the end means that the topic was
+/// recreated or truncated, so any of its records may be new.
+fn resume_offset(cursor: i64, retained: &Range<i64>) -> i64 {
+    if cursor > retained.end { retained.start } else { cursor.max(retained.start) }
+}
+
 fn response(
     mut merge: RecordMerge<pb::Record>,
     next: BTreeMap<(&str, u32), i64>,
@@ -198,5 +204,15 @@ fn response(
         cursor: Some(pb::Cursor { partitions: partitions.collect() }),
         more: false,
         warnings,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_outside_the_partition_resumes_at_its_start() {
+        assert_eq!([2, 7, 9, 10].map(|cursor| resume_offset(cursor, &(5..9))), [5, 7, 9, 5]);
     }
 }
