@@ -79,7 +79,7 @@ fn merges_the_topics_of_a_copy_within_the_size_limits() {
         ("tailed-a", ProducerRecord::value([0xff])),
     ];
     kafka().create_topic("tailed-a", 2, &[]).unwrap();
-    kafka().create_topic("tailed-b", 1, &[("max.message.bytes", "9000000")]).unwrap();
+    kafka().create_topic("tailed-b", 1, &[("max.message.bytes", "8000000")]).unwrap();
     for (at, (topic, record)) in (jiff::Timestamp::now().as_millisecond()..).zip(records) {
         writer.send(topic, &[ProducerRecord { timestamp: Some(at), ..record }]).unwrap();
     }
