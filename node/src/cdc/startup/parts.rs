@@ -61,10 +61,8 @@ impl PipelineBuilder<'_> {
             target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, &kill))?;
         let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
             .with_publications(objects.marks());
-        let persisted = match task.delivery {
-            Delivery::ExactlyOnce => progress.confirmable(),
-            Delivery::AtLeastOnce => confirmed,
-        };
+        let exactly_once = task.delivery == Delivery::ExactlyOnce;
+        let persisted = if exactly_once { progress.confirmable() } else { confirmed };
         let heartbeats = HeartbeatSetup {
             slot: &slot,
             table: heartbeat.as_ref(),
