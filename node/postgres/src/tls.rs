@@ -114,6 +114,9 @@ fn roots(trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, Fault> {
     Ok(roots)
 }
 
+/// Replaces the PEM parser's errors, which quote lines that may hold a private key.
+const INVALID_PEM: &str = "is not valid PEM; check its line breaks";
+
 fn certificates(
     reference: &SecretRef,
     object: &str,
@@ -121,7 +124,7 @@ fn certificates(
     let pem = resolve(reference)?;
     let found = CertificateDer::pem_slice_iter(pem.expose().as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| certificate_error(object, error))?;
+        .map_err(|_| certificate_error(object, INVALID_PEM))?;
     if found.is_empty() {
         Err(certificate_error(object, "contains no certificate"))
     } else {
@@ -134,7 +137,7 @@ fn private_key(reference: &SecretRef) -> Result<PrivateKeyDer<'static>, Fault> {
     PrivateKeyDer::pem_slice_iter(pem.expose().as_bytes())
         .next()
         .transpose()
-        .map_err(|error| certificate_error("tls.key", error))?
+        .map_err(|_| certificate_error("tls.key", INVALID_PEM))?
         .ok_or_else(|| certificate_error("tls.key", "contains no private key"))
 }
 
@@ -305,6 +308,13 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
         let hash = server_end_point(&found[0]).expect("binding");
         assert_eq!(hash, Sha384::digest(&found[0]).to_vec());
         assert_eq!(server_end_point(b"no certificate"), None);
+    }
+
+    #[test]
+    fn malformed_pem_is_not_quoted() {
+        let one_line = SecretRef::Value(r"-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n".into());
+        assert_eq!(private_key(&one_line).expect_err("malformed").message, INVALID_PEM);
+        assert_eq!(certificates(&one_line, "cert").expect_err("malformed").message, INVALID_PEM);
     }
 
     #[tokio::test]
