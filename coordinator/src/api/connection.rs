@@ -23,7 +23,7 @@ pub(super) async fn apply(
     request: pb::ApplyConnectionRequest,
 ) -> Result<pb::ApplyConnectionResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let connection = validate::connection(request.connection).await?;
+    let connection = validate::connection(&leader, request.connection).await?;
     let (name, object) = (connection.name.clone(), format!("connection {}", connection.name));
     let kind = CommandKind::ApplyConnection { connection: Arc::new(connection) };
     let outcome = propose(&leader, request_id, kind, &object).await?;
@@ -73,7 +73,7 @@ pub(super) async fn test(
     let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
     let connection = match subject {
         Subject::Connection(connection) => {
-            let mut provided = validate::connection(Some(connection)).await?;
+            let mut provided = validate::connection(&leader, Some(connection)).await?;
             validate::unredacted(
                 &format!("connection {}", provided.name),
                 &provided.secrets_mut(),

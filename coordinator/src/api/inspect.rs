@@ -27,7 +27,7 @@ pub(super) async fn precheck(
     let decisions = RequestedWaivers::parse(request.waive)?;
     let report = match subject {
         Subject::Spec(spec) => {
-            let spec = validate::task(Some(spec)).await?;
+            let spec = validate::task(&leader, Some(spec)).await?;
             let object = format!("task {}", spec.name());
             let state = read(&leader).await?;
             let spec = state.dry_run_apply(&Arc::new(spec));

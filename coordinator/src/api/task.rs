@@ -19,7 +19,7 @@ pub(super) async fn apply(
     request: pb::ApplyTaskRequest,
 ) -> Result<pb::ApplyTaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let spec = validate::task(request.spec).await?;
+    let spec = validate::task(&leader, request.spec).await?;
     let object = format!("task {}", spec.name());
     let mut waivers = RequestedWaivers::parse(request.waive)?;
     let kind = apply_command(&*read(&leader).await?, spec)?;

@@ -1,4 +1,4 @@
-//! Tests the handlers on a stored spec that the API would now reject.
+//! Tests the handlers on specs that only release 0.1.0 could have stored.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,11 +6,12 @@ use std::time::Duration;
 use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_document::Document;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::connection::{Endpoint, KafkaEndpoint};
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::{Period, TaskSpec, version};
+use tidewire_shared::{Connection, Period, SecretRef, TaskSpec, version};
 use tonic::Code;
 
-use super::{context, task};
+use super::{connection, context, task};
 use crate::TimingConfig;
 use crate::leader::Leader;
 use crate::raft::Identity;
@@ -76,4 +77,27 @@ async fn stored_invalid_spec_can_be_started_paused_corrected_and_deleted() {
     assert_eq!(act(TaskAction::Pause).await.expect("paused").task.expect("task").phase, "Paused");
     assert_eq!(apply(Period::from_secs(1)).await.expect("corrected").revision, 2);
     task::delete(leader.clone(), named("unused")).await.expect("deleted");
+}
+
+#[tokio::test]
+async fn stored_addresses_without_ports_can_be_applied_again() {
+    let directory = tempfile::tempdir().expect("directory");
+    let leader = sole_leader(directory.path()).await;
+    let mut cdc = spec("orders", Period::from_secs(1)).as_postgres().expect("CDC").clone();
+    (cdc.source.hosts, cdc.target.brokers) = (vec!["db1".into()], vec!["k1".into()]);
+    cdc.source.password = Some(SecretRef::Value("secret".into()));
+    let create = task::apply_command(&leader.handle().state(), cdc.clone().into());
+    commit(&leader, create.expect("command")).await;
+    let spec = Some(TaskSpec::from(cdc.clone()).redacted().into());
+    let request = pb::ApplyTaskRequest { spec, ..Default::default() };
+    assert_eq!(task::apply(leader.clone(), request).await.expect("applied").revision, 1);
+
+    let (brokers, security) = (cdc.target.brokers, cdc.target.security);
+    let endpoint = Endpoint::Kafka(KafkaEndpoint { brokers, security, properties: [].into() });
+    let stored =
+        Connection { name: "main".parse().expect("name"), display_name: String::new(), endpoint };
+    commit(&leader, CommandKind::ApplyConnection { connection: stored.clone().into() }).await;
+    let request =
+        pb::ApplyConnectionRequest { connection: Some(stored.into()), ..Default::default() };
+    assert_eq!(connection::apply(leader, request).await.expect("applied").outcome, "unchanged");
 }

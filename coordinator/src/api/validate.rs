@@ -15,29 +15,43 @@ use tidewire_shared::{ByteSize, Channel, Connection, SecretRef, TaskSpec};
 use tonic::Status;
 
 use super::error;
-use crate::leader::SizeError;
+use crate::leader::{Leader, SizeError};
 
 /// The largest request that release 0.1.0 accepted. `leader::limits` has a lower limit for specs that
 /// grow, so a larger spec could never be stored and is not worth validating.
 const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
 
-pub(super) async fn task(wire: Option<task::v1::TaskSpec>) -> Result<TaskSpec, Status> {
+pub(super) async fn task(
+    leader: &Leader,
+    wire: Option<task::v1::TaskSpec>,
+) -> Result<TaskSpec, Status> {
     let mut spec = validated("spec", wire, validate_task).await?;
-    match &mut spec {
-        TaskSpec::PostgresToKafka(task) => add_ports(&mut task.source.hosts, POSTGRES_PORT),
-        TaskSpec::KafkaToKafka(task) => add_ports(&mut task.source.brokers, KAFKA_PORT),
-    }
-    add_ports(&mut spec.target_mut().brokers, KAFKA_PORT);
+    let state = leader.handle().state();
+    let stored = state.task_named(spec.name()).map(|task| task.spec().as_ref());
+    let stored_source = stored.map(|stored| match stored {
+        TaskSpec::PostgresToKafka(task) => task.source.hosts.as_slice(),
+        TaskSpec::KafkaToKafka(task) => task.source.brokers.as_slice(),
+    });
+    let (source, port) = match &mut spec {
+        TaskSpec::PostgresToKafka(task) => (&mut task.source.hosts, POSTGRES_PORT),
+        TaskSpec::KafkaToKafka(task) => (&mut task.source.brokers, KAFKA_PORT),
+    };
+    add_ports(source, port, stored_source);
+    let stored_target = stored.map(|stored| stored.target().brokers.as_slice());
+    add_ports(&mut spec.target_mut().brokers, KAFKA_PORT, stored_target);
     Ok(spec)
 }
 
 pub(super) async fn connection(
+    leader: &Leader,
     wire: Option<connection::v1::Connection>,
 ) -> Result<Connection, Status> {
     let mut connection = validated("connection", wire, validate_connection).await?;
+    let state = leader.handle().state();
+    let stored = state.connection(&connection.name).map(|it| it.document().addresses());
     match &mut connection.endpoint {
-        Endpoint::Postgres(server) => add_ports(&mut server.hosts, POSTGRES_PORT),
-        Endpoint::Kafka(cluster) => add_ports(&mut cluster.brokers, KAFKA_PORT),
+        Endpoint::Postgres(server) => add_ports(&mut server.hosts, POSTGRES_PORT, stored),
+        Endpoint::Kafka(cluster) => add_ports(&mut cluster.brokers, KAFKA_PORT, stored),
     }
     Ok(connection)
 }
@@ -101,7 +115,12 @@ fn wire_problems(problems: &Problems) -> Vec<pb::Problem> {
     problems.iter().cloned().map(convert).collect()
 }
 
-fn add_ports(addresses: &mut [String], port: u16) {
+/// Adds default ports, unless the list repeats the stored one. Release 0.1.0 stored addresses without
+/// ports, and a redacted secret is restored only if its addresses are unchanged.
+fn add_ports(addresses: &mut [String], port: u16, stored: Option<&[String]>) {
+    if stored == Some(&*addresses) {
+        return;
+    }
     for address in addresses {
         *address = with_default_port(address, port);
     }

@@ -190,6 +190,9 @@ const CDC_MISTAKES: &[Mistake<task::PostgresTask>] = &[
     ("objects[0].tables", |it| it.objects[0].tables[0].table.clear()),
     ("objects[0].operations", |it| it.objects[0].operations = Some(Default::default())),
     ("objects[1].tables", |it| it.objects.push(it.objects[0].clone())),
+    ("spec.postgres_to_kafka.format: ", |it| {
+        it.format.get_or_insert_default().debezium = Some(Default::default())
+    }),
     ("start", |it| it.start_lsn = 1),
     ("atomic", |it| (it.atomic, it.delivery) = (true, task::Delivery::AtLeastOnce.into())),
     ("onBadRecord", |it| it.dead_letter_topic = "a b".into()),

@@ -176,7 +176,7 @@ map_message!(Operations => pb::Operations { insert, update, delete, truncate });
 
 map_message!(Format => pb::Format {
     kind, key, identity_headers, source_timestamp_unit, debezium = DebeziumOptions::default(),
-});
+} prepare require_kind_with_options);
 map_enum!(FormatKind => pb::FormatKind, [DtsAvro, ShareplexJson, CanalJson, DebeziumJson]);
 map_enum!(RecordKey => pb::RecordKey, [Json, None]);
 map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
@@ -187,6 +187,14 @@ map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode => String
     |mode| mode.as_str().to_owned(),
     |text, decoder| Some(keyword(&text, Self::WORDS, decoder))
 );
+
+/// The default format would silently ignore Debezium options.
+fn require_kind_with_options(wire: pb::Format, decoder: &mut Decoder) -> pb::Format {
+    if wire.debezium.is_some() && is_omitted(&wire.kind) {
+        decoder.report("has debezium options, which need kind FORMAT_KIND_DEBEZIUM_JSON");
+    }
+    wire
+}
 
 /// `unknown_types` and `tombstones` default to true, but protobuf encodes false like an omitted
 /// field. A wrong guess would silently change records, so false needs a message that omits no mode.
