@@ -158,7 +158,8 @@ async fn alert_fires_and_resolves_once_across_leader_change() {
     assert_eq!((fired.kind.as_str(), fired.pushes[0].attempts), ("fired", 3));
     assert_eq!(fired.error.as_ref().map(|error| error.message.as_str()), Some("it is lost"));
     assert_is_signed(&receiver.last());
-    assert_eq!(receiver.last().json()["error"]["remedy"], "drop it");
+    let remedy = "drop it; then `tidewire task resume orders`";
+    assert_eq!(receiver.last().json()["error"]["remedy"], remedy);
 
     group.kill(&leader);
     let survivor = group.names().into_iter().find(|name| *name != leader).expect("one");
