@@ -22,6 +22,7 @@
 //! timestamps, and ordered maps serialize identically on every member. [`stored`] holds the snapshot
 //! layouts of earlier releases. [`invariant`] lists the properties that must always hold.
 
+mod remedy;
 mod ring;
 mod slot;
 mod spec_text;

@@ -65,8 +65,7 @@ pub fn facts(
         delay_is_exact: delay.is_none_or(|delay| delay.basis == DelayBasis::Measured),
         wal_bytes: wal_bytes(task, observed, idle_wal),
         fault: task
-            .fault()
-            .cloned()
+            .explained_fault()
             .or_else(outage)
             .or_else(reported)
             .or_else(|| precheck_error(task)),
