@@ -25,6 +25,7 @@ pub(crate) struct CoordinatorArgs {
     pub(crate) data_dir: Option<PathBuf>,
     /// Create a new cluster with this coordinator as its only member.
     #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) bootstrap: bool,
     /// How long to listen for an existing cluster before creating one; 5s with default timing. 0s skips the check.
     #[arg(long, value_name = "DURATION", env = "TIDEWIRE_COORDINATOR_BOOTSTRAP_WAIT")]
@@ -36,10 +37,11 @@ pub(crate) struct CoordinatorArgs {
         value_name = "HOST:PORT,…",
         env = "TIDEWIRE_COORDINATOR_JOIN"
     )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) join: Vec<String>,
     /// All initial coordinators of a new cluster, including this one.
     #[arg(long, value_delimiter = ',', value_name = "NAME=HOST:PORT,…", env = "TIDEWIRE_COORDINATOR_PEERS", value_parser = peer)]
-    #[serde(serialize_with = "as_map")]
+    #[serde(serialize_with = "as_map", skip_serializing_if = "Vec::is_empty")]
     pub(crate) peers: Vec<(String, String)>,
     /// File with the encryption key for stored secrets; all coordinators need the same key.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_SECRET_KEY_FILE")]
@@ -71,6 +73,7 @@ pub(crate) struct NodeArgs {
         value_name = "URL[,URL]",
         env = "TIDEWIRE_NODE_COORDINATORS"
     )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) coordinators: Vec<String>,
     /// Maximum number of shards to run.
     #[arg(long, env = "TIDEWIRE_NODE_CAPACITY")]

@@ -6,10 +6,10 @@
 use figment::Figment;
 use figment::error::Kind;
 use figment::providers::{Format, Serialized, Yaml};
+use figment::value::{Dict, Value};
 use heck::ToKebabCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use tidewire_node::NodeConfig;
 use tokio::runtime::Builder;
 
@@ -47,32 +47,36 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     Ok(tidewire_node::run_blocking(config)?)
 }
 
-/// Merges the flags that are set over the configuration file.
+/// Merges the flags over the configuration file. A key without a value counts as omitted.
 fn settings<T: DeserializeOwned>(
     server: &str,
     process: &ProcessArgs,
     flags: &impl Serialize,
 ) -> Result<T, Failure> {
-    let (mut layers, mut object) = (Figment::new(), server.to_owned());
-    if let Some(file) = &process.config {
-        layers = layers.merge(Yaml::string(&input::read_text(file)?));
-        object = file.display().to_string();
-    }
-    let invalid = |reason: String| {
-        Failure::invalid(&object, reason).remedy(
+    let file = process.config.as_deref();
+    let failure = |error: figment::Error| {
+        let reason = match &error.kind {
+            Kind::MissingField(key) => return missing(server, key),
+            kind if error.path.is_empty() => kind.to_string(),
+            kind => format!("{}: {kind}", error.path.join(".")),
+        };
+        let object = file.map_or_else(|| server.to_owned(), |file| file.display().to_string());
+        Failure::invalid(object, reason).remedy(
             "see `--help` for the flags; configuration file keys are the flags in camelCase",
         )
     };
-    let mut flags = serde_json::to_value(flags).map_err(|error| invalid(error.to_string()))?;
-    if let Some(flags) = flags.as_object_mut() {
-        let unset = [json!(null), json!(false), json!([]), json!({})];
-        flags.retain(|_, value| !unset.contains(value));
+    let mut layers = Vec::new();
+    if let Some(file) = file {
+        layers.push(Figment::from(Yaml::string(&input::read_text(file)?)));
     }
-    layers.merge(Serialized::defaults(flags)).extract().map_err(|error| match &error.kind {
-        Kind::MissingField(key) => missing(server, key),
-        kind if error.path.is_empty() => invalid(kind.to_string()),
-        kind => invalid(format!("{}: {kind}", error.path.join("."))),
-    })
+    layers.push(Figment::from(Serialized::defaults(flags)));
+    let mut merged = Figment::new();
+    for layer in layers {
+        let mut keys: Dict = layer.extract().map_err(failure)?;
+        keys.retain(|_, value| !matches!(value, Value::Empty(..)));
+        merged = merged.merge(Serialized::defaults(keys));
+    }
+    merged.extract().map_err(failure)
 }
 
 fn missing(server: &str, key: &str) -> Failure {
@@ -86,6 +90,16 @@ mod tests {
 
     use super::*;
     use crate::args::{Args, Command};
+
+    #[test]
+    fn keys_without_a_value_get_their_defaults() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "name: n1\ncoordinators: ['a:1']\ncapacity:\ndrain:\n").unwrap();
+        let argv = ["tidewire", "node", "--config", file.path().to_str().unwrap()];
+        let Command::Node(args) = Args::parse_from(argv).command else { panic!() };
+        let config: NodeConfig = settings("node", &args.process, &args).unwrap();
+        assert_eq!((config.capacity, config.drain.0, config.coordinators.len()), (100, 20_000, 1));
+    }
 
     #[test]
     fn only_flags_that_are_set_override_the_file() {
