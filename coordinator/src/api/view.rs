@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::{AlertRule, Desired, Fault, FaultKind, ShardId, TaskId, TaskName};
+use tidewire_shared::{AlertRule, Desired, ShardId, TaskId};
 
 use crate::clock;
 use crate::leader::Term;
@@ -22,33 +22,6 @@ fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
         report.delay_ms = report.delay_ms.saturating_add(silent_ms);
     }
     report
-}
-
-/// Appends the resume command to a failed task's remedy, unless its positions are lost.
-fn with_resume_remedy(fault: Fault, task: &TaskName) -> Fault {
-    if fault.kind == FaultKind::TargetHistory {
-        return fault;
-    }
-    let resume = format!("`tidewire task resume {task}`");
-    let remedy = match fault.remedy.as_str() {
-        "" => resume,
-        repair => format!("{}; then {resume}", repair.trim_end_matches(';')),
-    };
-    fault.remedy(remedy)
-}
-
-/// Returns a failed task's error, with a remedy that reflects its current state.
-fn fault_of(task: &Task) -> Option<Fault> {
-    let fault = task.fault()?.clone();
-    let resume = format!(
-        "the task was rewound after this error; run `tidewire task resume {}`",
-        task.name()
-    );
-    Some(if task.is_rewound() {
-        fault.remedy(resume)
-    } else {
-        with_resume_remedy(fault, task.name())
-    })
 }
 
 /// Returns a shard with its owner's last report, corrected for the time since that report.
@@ -102,7 +75,8 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         revision: task.revision(),
         created_at_ms: task.created_at_ms(),
         updated_at_ms: task.updated_at_ms(),
-        error: fault_of(task)
+        error: task
+            .explained_fault()
             .or_else(|| term.observed.awaited_upgrade(state, task, now.mono_ms))
             .or_else(outage)
             .map(Into::into)
