@@ -63,12 +63,8 @@ impl PipelineBuilder<'_> {
             .with_publications(objects.marks());
         let exactly_once = task.delivery == Delivery::ExactlyOnce;
         let persisted = if exactly_once { progress.confirmable() } else { confirmed };
-        let heartbeats = HeartbeatSetup {
-            slot: &slot,
-            table: heartbeat.as_ref(),
-            feedback: &feedback,
-            log: meter.log(),
-        };
+        let (table, log) = (heartbeat.as_ref(), meter.log());
+        let heartbeats = HeartbeatSetup { slot: &slot, table, feedback: &feedback, log };
         let (heartbeat_writer, heartbeat_request) =
             heartbeats.start(&source, task, stream_lsn_rx).unzip();
         let encoder = self.encoder(stream.server_version)?;
