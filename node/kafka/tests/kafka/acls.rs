@@ -60,7 +60,7 @@ fn acls_round_trip() {
 #[test]
 fn creating_acls_fails_without_authorizer() {
     let kafka = broker();
-    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    let topics = Topics::new(&settings(kafka)).expect("topics");
     assert_eq!(topics.acls(REQUEST_TIMEOUT), Ok(Vec::new()));
     let fault = topics.add_acls(&[read_by_ann()], REQUEST_TIMEOUT).expect_err("no authorizer");
     assert!(fault.message.contains("no authorizer configured"), "{fault:?}");

@@ -43,7 +43,7 @@ fn write_batches(change: impl FnOnce(&mut KafkaTarget)) -> Vec<Batch> {
     let mut target = KafkaTarget { brokers: vec![kafka.bootstrap()], ..KafkaTarget::default() };
     change(&mut target);
     let settings = Settings::new(&target, ByteSize(1 << 20)).expect("settings");
-    let topic = fresh_topic(&kafka, 1);
+    let topic = fresh_topic(kafka, 1);
     let mut producer = producer(&settings, &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
@@ -52,7 +52,7 @@ fn write_batches(change: impl FnOnce(&mut KafkaTarget)) -> Vec<Batch> {
     }
     let end = producer.commit(REQUEST_TIMEOUT);
     assert!(end.clean, "{end:?}");
-    let batches = batches(&kafka, &topic);
+    let batches = batches(kafka, &topic);
     assert_eq!(batches.iter().map(|batch| batch.records).sum::<u32>(), 10, "{batches:?}");
     batches
 }

@@ -108,7 +108,7 @@ impl Fixture {
 #[test]
 fn busy_partition_keeps_position_across_clients() {
     let kafka = broker();
-    let mut fixture = Fixture::start(&kafka, 3);
+    let mut fixture = Fixture::start(kafka, 3);
     let mut requests = 0;
     for clients in [2, 1, 2] {
         let step = |fixture: &mut Fixture| {
@@ -206,7 +206,7 @@ fn failed_second_client_is_retried_without_stalling() {
 #[ignore = "long"]
 fn watermarks_come_from_current_client() {
     let kafka = broker();
-    let mut fixture = Fixture::start(&kafka, 2);
+    let mut fixture = Fixture::start(kafka, 2);
     fixture.make_busy(&[0, 1]);
     // Partition 0 keeps the dedicated client open.
     fixture.run(3 * QUIET_PERIOD, |fixture| fixture.write_burst(0));
@@ -220,7 +220,7 @@ fn watermarks_come_from_current_client() {
 #[test]
 fn busy_partition_error_ends_consumer() {
     let kafka = broker();
-    let mut fixture = Fixture::start(&kafka, 2);
+    let mut fixture = Fixture::start(kafka, 2);
     fixture.make_busy(&[0]);
     // Write more than the prefetch limit, so that unread records are deleted.
     for _ in 0..6 {
@@ -245,7 +245,7 @@ fn busy_partition_error_ends_consumer() {
 #[test]
 fn reassigned_busy_partition_has_no_duplicates() {
     let kafka = broker();
-    let mut fixture = Fixture::start(&kafka, 2);
+    let mut fixture = Fixture::start(kafka, 2);
     fixture.make_busy(&[0]);
     fixture.drain();
     let next = i64::try_from(fixture.written[0]).expect("in range");

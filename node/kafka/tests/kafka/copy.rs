@@ -67,17 +67,17 @@ fn send_all(
 fn copy_preserves_all_record_fields() {
     let kafka = broker();
     let (original, copy, plain_copy) =
-        (fresh_topic(&kafka, 1), fresh_topic(&kafka, 1), fresh_topic(&kafka, 1));
-    let mut writer = Writer::start(&kafka, "lz4", None).expect("writer");
+        (fresh_topic(kafka, 1), fresh_topic(kafka, 1), fresh_topic(kafka, 1));
+    let mut writer = Writer::start(kafka, "lz4", None).expect("writer");
     writer.send(&original, &edge_case_records()).expect("sent");
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&original, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let mut transactional = producer(&settings(&kafka), &unique_name("id"));
+    let mut transactional = producer(&settings(kafka), &unique_name("id"));
     send_all(&mut transactional, &mut consumer, &copy, 3);
 
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&original, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let mut plain = PlainProducer::create(&settings(&kafka), Idempotence::On).expect("producer");
+    let mut plain = PlainProducer::create(&settings(kafka), Idempotence::On).expect("producer");
     let index = plain.topic(&plain_copy, Some(Compression::None));
     let mut sent = 0;
     while sent < 3 {
@@ -90,7 +90,7 @@ fn copy_preserves_all_record_fields() {
     plain.flush(REQUEST_TIMEOUT, || Ok(())).expect("acknowledged");
 
     let read = |topic: &str| {
-        let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+        let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
         let slots = consumer.assign(&[from(topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
         read_records(&mut consumer, slots, 3)
     };
@@ -98,7 +98,7 @@ fn copy_preserves_all_record_fields() {
     assert_eq!(read(&plain_copy), read(&original));
     // Verify with an independent consumer, including null header values.
     let parts = |topic: &str| {
-        let records = crate::broker::committed_records(&kafka, topic);
+        let records = crate::broker::committed_records(kafka, topic);
         let part = |record: tidewire_testbed::reader::Record| {
             (record.key, record.value, record.headers, record.timestamp)
         };
@@ -107,7 +107,7 @@ fn copy_preserves_all_record_fields() {
     assert_eq!(parts(&copy), parts(&original));
     assert_eq!(parts(&plain_copy), parts(&original));
     let codecs = tidewire_kafka::codec::codec_of(
-        &source(&kafka),
+        &source(kafka),
         &[&original, &copy, &plain_copy],
         REQUEST_TIMEOUT,
     )
@@ -121,8 +121,8 @@ fn copy_preserves_all_record_fields() {
 #[test]
 fn preserves_missing_and_negative_timestamps() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let topic = fresh_topic(kafka, 1);
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
     let expected = [-1, 1, -1, -86_400_000, 1_700_000_000_000];
@@ -131,7 +131,7 @@ fn preserves_missing_and_negative_timestamps() {
         assert_eq!(producer.send_record(&handle, &record), Ok(Sent::Queued));
     }
     assert!(producer.commit(REQUEST_TIMEOUT).clean);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     let records = read_records(&mut consumer, slots, expected.len());
     let actual: Vec<i64> = records.iter().map(|record| record.timestamp.millis()).collect();

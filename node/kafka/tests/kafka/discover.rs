@@ -21,7 +21,7 @@ fn endpoint(brokers: &[&str]) -> KafkaEndpoint {
 #[test]
 fn probes_each_broker_and_lists_topics_with_permissions() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 3);
+    let topic = fresh_topic(kafka, 3);
     let bootstrap = kafka.bootstrap();
     let endpoint = endpoint(&["127.0.0.1:1", &bootstrap]);
     let tested = discover::try_brokers(&endpoint);

@@ -29,8 +29,8 @@ fn committed_offsets(topics: &Topics, group: &str) -> Vec<GroupOffset> {
 #[test]
 fn creates_group_with_offsets_and_metadata() {
     let kafka = broker();
-    let (topic, group) = (fresh_topic(&kafka, 3), unique_name("group"));
-    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    let (topic, group) = (fresh_topic(kafka, 3), unique_name("group"));
+    let topics = Topics::new(&settings(kafka)).expect("topics");
     assert_eq!(committed_offsets(&topics, &group), []);
     let offsets = [group_offset(&topic, 0, 7, "tidewire"), group_offset(&topic, 2, 0, "")];
     topics.alter_group_offsets(&group, &offsets, REQUEST_TIMEOUT).expect("put");
@@ -43,8 +43,8 @@ fn creates_group_with_offsets_and_metadata() {
 #[test]
 fn cannot_alter_offsets_of_active_group() {
     let kafka = broker();
-    let (topic, group) = (fresh_topic(&kafka, 1), unique_name("group"));
-    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    let (topic, group) = (fresh_topic(kafka, 1), unique_name("group"));
+    let topics = Topics::new(&settings(kafka)).expect("topics");
     assert_eq!(committed_offsets(&topics, &group), []);
     topics
         .alter_group_offsets(&group, &[group_offset(&topic, 0, 0, "")], REQUEST_TIMEOUT)

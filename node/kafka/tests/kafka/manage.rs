@@ -24,7 +24,7 @@ fn creates_matching_topic_and_alters_it() {
     let name = unique_name("like");
     let overrides = [("retention.ms", "77000"), ("cleanup.policy", "compact,delete")];
     kafka.create_topic(&name, 3, &overrides).expect("topic");
-    let topics = Topics::new(&source(&kafka)).expect("topics");
+    let topics = Topics::new(&source(kafka)).expect("topics");
     let listed = topics.list(REQUEST_TIMEOUT).expect("list");
     let model = listed.iter().find(|topic| topic.name == name).expect("listed");
     assert_eq!((model.partitions, model.replicas), (3, 1));
@@ -33,7 +33,7 @@ fn creates_matching_topic_and_alters_it() {
     assert_eq!(configs[0].1, Ok(Some(config(&overrides))));
     assert_eq!(configs[1].1, Ok(None));
 
-    let target = Topics::new(&settings(&kafka)).expect("topics");
+    let target = Topics::new(&settings(kafka)).expect("topics");
     let copy = NewTopic {
         name: unique_name("copy"),
         partitions: model.partitions,
@@ -74,7 +74,7 @@ fn creates_matching_topic_and_alters_it() {
 #[test]
 fn validate_only_requests_change_nothing() {
     let kafka = broker();
-    let target = Topics::new(&settings(&kafka)).expect("topics");
+    let target = Topics::new(&settings(kafka)).expect("topics");
     let name = unique_name("tried");
     let topic = |replicas| NewTopic {
         name: name.clone(),
@@ -89,7 +89,7 @@ fn validate_only_requests_change_nothing() {
     let fault = target.validate_create(&[topic(3)], REQUEST_TIMEOUT).expect("request")[0].1.clone();
     assert_eq!(fault.expect_err("replicas").kind, FaultKind::Configuration);
     assert_eq!(target.config_overrides(&[&name], REQUEST_TIMEOUT).expect("configs")[0].1, Ok(None));
-    let plain = fresh_topic(&kafka, 1);
+    let plain = fresh_topic(kafka, 1);
     assert_eq!(
         target.validate_add_partitions(&[(&plain, 3)], REQUEST_TIMEOUT).expect("request")[0].1,
         Ok(())
@@ -101,7 +101,7 @@ fn validate_only_requests_change_nothing() {
 #[test]
 fn rejected_requests_report_the_reason() {
     let kafka = broker();
-    let target = Topics::new(&settings(&kafka)).expect("topics");
+    let target = Topics::new(&settings(kafka)).expect("topics");
     let topic = |replicas, configs: &[(&str, &str)]| NewTopic {
         name: unique_name("refused"),
         partitions: 1,
@@ -156,17 +156,17 @@ fn lists_offsets_of_new_partitions_on_three_brokers() {
 #[test]
 fn lists_offsets_and_deletes_records() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 3);
+    let topic = fresh_topic(kafka, 3);
     let at =
         |timestamp| ProducerRecord { timestamp: Some(timestamp), ..ProducerRecord::value("v") };
     let records: Vec<_> = [1_000, 2_000, 3_000].map(at).into();
-    let mut writer = Writer::start(&kafka, "none", Some(&unique_name("id"))).expect("writer");
+    let mut writer = Writer::start(kafka, "none", Some(&unique_name("id"))).expect("writer");
     writer.begin().expect("begin");
     writer.send(&topic, &records).expect("sent");
     writer.commit().expect("commit");
     writer.begin().expect("begin");
     writer.send(&topic, &[at(4_000)]).expect("sent");
-    let topics = Topics::new(&source(&kafka)).expect("topics");
+    let topics = Topics::new(&source(kafka)).expect("topics");
     let partitions = [(topic.as_str(), 1), (topic.as_str(), 0)];
     let offsets = |at| {
         let results = topics.offsets(&partitions, at, REQUEST_TIMEOUT).expect("request");
@@ -209,7 +209,7 @@ fn detects_each_codec() {
         kafka.create_topic(&topic, 2, &[]).expect("topic");
         // Use a transaction so that the last batch is an uncompressed commit marker.
         let mut writer =
-            Writer::start(&kafka, codec_name, Some(&unique_name("id"))).expect("writer");
+            Writer::start(kafka, codec_name, Some(&unique_name("id"))).expect("writer");
         writer.begin().expect("begin");
         writer.send(&topic, &records).expect("sent");
         writer.commit().expect("commit");
@@ -218,10 +218,10 @@ fn detects_each_codec() {
     let named = unique_name("named");
     kafka.create_topic(&named, 1, &[("compression.type", "zstd")]).expect("topic");
     expected.insert(named, Compression::Zstd);
-    let empty = fresh_topic(&kafka, 1);
+    let empty = fresh_topic(kafka, 1);
     let mut names: Vec<&str> = expected.keys().map(String::as_str).collect();
     names.push(&empty);
     let started = Instant::now();
-    assert_eq!(codec_of(&source(&kafka), &names, REQUEST_TIMEOUT), Ok(expected));
+    assert_eq!(codec_of(&source(kafka), &names, REQUEST_TIMEOUT), Ok(expected));
     assert!(started.elapsed() < REQUEST_TIMEOUT / 4, "{:?}", started.elapsed());
 }

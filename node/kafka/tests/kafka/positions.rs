@@ -48,7 +48,7 @@ fn hint_of(read: &PositionRead) -> PositionHint {
 #[test]
 fn reads_latest_committed_record_with_and_without_hint() {
     let kafka = broker();
-    let settings = settings(&kafka);
+    let settings = settings(kafka);
     let positions = ensure_positions(&settings);
     let (key, id) = (unique_name("c/t"), unique_name("id"));
     let empty = positions.read(&key, 0, None, REQUEST_TIMEOUT).expect("read");
@@ -75,7 +75,7 @@ fn reads_latest_committed_record_with_and_without_hint() {
 #[test]
 fn read_waits_for_open_foreign_transaction() {
     let kafka = broker();
-    let settings = settings(&kafka);
+    let settings = settings(kafka);
     let positions = ensure_positions(&settings);
     let key = unique_name("c/t");
     let mut ours = producer(&settings, &unique_name("id"));
@@ -105,7 +105,7 @@ fn read_waits_for_open_foreign_transaction() {
 #[test]
 fn rejects_hint_that_does_not_match_log() {
     let kafka = broker();
-    let settings = settings(&kafka);
+    let settings = settings(kafka);
     let positions = ensure_positions(&settings);
     let key = unique_name("c/t");
     commit(&mut producer(&settings, &unique_name("id")), &key, 2, 5);
@@ -154,7 +154,7 @@ fn positions_producer(settings: &Settings) -> TransactionalProducer {
 #[test]
 fn show_returns_latest_position_per_key() {
     let kafka = broker();
-    let settings = settings(&kafka);
+    let settings = settings(kafka);
     ensure_positions(&settings);
     let key = unique_name("c/shown");
     let mut owner = producer(&settings, &unique_name("id"));

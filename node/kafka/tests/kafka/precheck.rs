@@ -89,7 +89,7 @@ fn summary(item: &CheckItem) -> (&str, CheckResult, bool) {
 #[test]
 fn created_topic_accepts_maximum_record_size() {
     let (kafka, topic) = (broker(), unique_name("roomy"));
-    let mut spec = task(&kafka, &topic);
+    let mut spec = task(kafka, &topic);
     spec.limits.record_bytes.0 = 32 << 20;
     let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
     let topics = tidewire_kafka::topics::Topics::new(&settings).expect("client");
@@ -105,7 +105,7 @@ fn topic_problems_are_reported_until_repaired() {
     use CheckResult::{Fail, Warn};
     let kafka = broker();
     let topic = unique_name("prechecked");
-    let mut spec = task(&kafka, &topic);
+    let mut spec = task(kafka, &topic);
     let item = only_finding(&spec, "topics_exist");
     assert_eq!(summary(&item), (&*format!("{topic} does not exist"), Fail, false));
     let bootstrap = kafka.bootstrap();

@@ -79,7 +79,7 @@ fn allowed_properties_work_individually_and_together() {
         opened.and_then(|()| Topics::new(&settings).map(drop)).expect(name);
     }
 
-    let topic = fresh_topic(&kafka, 1);
+    let topic = fresh_topic(kafka, 1);
     let settings = target(&bootstrap, all(KafkaTarget::ALLOWED_PROPERTIES));
     let mut producer = crate::broker::producer(&settings, &unique_name("id"));
     let handle = producer.topic(&topic);
@@ -87,7 +87,7 @@ fn allowed_properties_work_individually_and_together() {
     producer.send(&handle, 0, None, b"carried", &[]).expect("queued");
     let end = producer.commit(REQUEST_TIMEOUT);
     assert!(end.clean, "{end:?}");
-    assert_eq!(values(&kafka, &topic), ["carried"]);
+    assert_eq!(values(kafka, &topic), ["carried"]);
     let settings = source(&bootstrap, &all(KafkaSource::ALLOWED_PROPERTIES));
     let mut consumer = Consumer::open(&settings, SourceLimits::default()).expect("consumer");
     let slots =

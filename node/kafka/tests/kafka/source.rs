@@ -117,8 +117,8 @@ fn numbered(partition: u32, numbers: std::ops::Range<u32>) -> Vec<ProducerRecord
 #[test]
 fn preserves_all_record_fields() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 2);
-    let mut writer = Writer::start(&kafka, "lz4", None).expect("writer");
+    let topic = fresh_topic(kafka, 2);
+    let mut writer = Writer::start(kafka, "lz4", None).expect("writer");
     let header = |name: &str, value: Option<&[u8]>| (name.to_owned(), value.map(<[u8]>::to_vec));
     let edge_cases = [
         ProducerRecord {
@@ -144,7 +144,7 @@ fn preserves_all_record_fields() {
     let offsets = writer.send(&topic, &edge_cases).expect("sent");
     assert_eq!(offsets, [0, 1, 2]);
 
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots =
         consumer.assign(&[from(&topic, 0, 0), from(&topic, 1, 0)], REQUEST_TIMEOUT).expect("slots");
     assert_eq!(slots, 0..2);
@@ -171,8 +171,8 @@ fn preserves_all_record_fields() {
 #[test]
 fn skips_aborted_records_and_markers() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
-    let mut writer = Writer::start(&kafka, "none", Some(&unique_name("id"))).expect("writer");
+    let topic = fresh_topic(kafka, 1);
+    let mut writer = Writer::start(kafka, "none", Some(&unique_name("id"))).expect("writer");
     let mut send = |from: u32, commit: bool| {
         writer.begin().expect("begin");
         writer.send(&topic, &numbered(0, from..from + 3)).expect("sent");
@@ -182,7 +182,7 @@ fn skips_aborted_records_and_markers() {
     send(3, false);
     send(6, true);
     send(9, false);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     let (records, ends) = read_to_ends(&mut consumer, slots);
     assert_eq!(values_of(&records, 0), ["v0", "v1", "v2", "v6", "v7", "v8"]);
@@ -203,12 +203,12 @@ fn skips_aborted_records_and_markers() {
 #[test]
 fn assigns_and_removes_partitions_while_consuming() {
     let kafka = broker();
-    let (one, other) = (fresh_topic(&kafka, 2), fresh_topic(&kafka, 1));
-    let mut writer = Writer::start(&kafka, "none", None).expect("writer");
+    let (one, other) = (fresh_topic(kafka, 2), fresh_topic(kafka, 1));
+    let mut writer = Writer::start(kafka, "none", None).expect("writer");
     writer.send(&one, &numbered(0, 0..5)).expect("sent");
     writer.send(&one, &numbered(1, 5..10)).expect("sent");
     writer.send(&other, &numbered(0, 10..15)).expect("sent");
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&one, 0, 3)], REQUEST_TIMEOUT).expect("slots");
     let (records, _) = read_to_ends(&mut consumer, slots);
     assert_eq!(values_of(&records, 0), ["v3", "v4"]);
@@ -239,10 +239,10 @@ fn assigns_and_removes_partitions_while_consuming() {
 #[test]
 fn batch_outlives_consumer_on_another_thread() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
-    let mut writer = Writer::start(&kafka, "zstd", None).expect("writer");
+    let topic = fresh_topic(kafka, 1);
+    let mut writer = Writer::start(kafka, "zstd", None).expect("writer");
     writer.send(&topic, &numbered(0, 0..1000)).expect("sent");
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     let fetched = consumer.next(REQUEST_TIMEOUT).expect("next").expect("something");
     drop(consumer);
@@ -259,12 +259,12 @@ fn consumes_large_records_with_bounded_prefetch() {
     let kafka = broker();
     let topic = unique_name("large");
     kafka.create_topic(&topic, 1, &[("max.message.bytes", "30000000")]).expect("topic");
-    let mut writer = Writer::start(&kafka, "none", None).expect("writer");
+    let mut writer = Writer::start(kafka, "none", None).expect("writer");
     let large = |byte| ProducerRecord::value(vec![byte; 9_000_000]);
     for byte in 0..12 {
         writer.send(&topic, &[large(byte)]).expect("sent");
     }
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     // While the caller is not polling, prefetching is limited to the queue plus one response.
     std::thread::sleep(Duration::from_millis(1500));

@@ -32,11 +32,11 @@ fn topic_with_records(kafka: &Kafka, partitions: u32) -> String {
 #[test]
 fn deleted_offset_error_includes_available_range() {
     let kafka = broker();
-    let topic = topic_with_records(&kafka, 1);
-    let topics = Topics::new(&source(&kafka)).expect("topics");
+    let topic = topic_with_records(kafka, 1);
+    let topics = Topics::new(&source(kafka)).expect("topics");
     let low = topics.delete_records(&[(topic.as_str(), 0, 4)], REQUEST_TIMEOUT).expect("request");
     assert_eq!(low, [Ok(4)]);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&topic, 0, 2)], REQUEST_TIMEOUT).expect("slots");
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
@@ -50,8 +50,8 @@ fn deleted_offset_error_includes_available_range() {
 #[test]
 fn offset_beyond_log_end_fails() {
     let kafka = broker();
-    let topic = topic_with_records(&kafka, 1);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let topic = topic_with_records(kafka, 1);
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&topic, 0, 11)], REQUEST_TIMEOUT).expect("slots");
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
@@ -61,8 +61,8 @@ fn offset_beyond_log_end_fails() {
 #[test]
 fn assign_names_missing_topic_or_partition() {
     let kafka = broker();
-    let topic = topic_with_records(&kafka, 2);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let topic = topic_with_records(kafka, 2);
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let fault =
         consumer.assign(&[from(&topic, 2, 0)], REQUEST_TIMEOUT).expect_err("no such partition");
     // The error is transient because the broker's metadata may be stale.
@@ -81,8 +81,8 @@ fn assign_names_missing_topic_or_partition() {
 #[test]
 fn a_topic_that_is_deleted_ends_the_stream() {
     let kafka = broker();
-    let topic = topic_with_records(&kafka, 1);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let topic = topic_with_records(kafka, 1);
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     read_to_ends(&mut consumer, slots);
     kafka.delete_topic(&topic).expect("deleted");
@@ -95,15 +95,15 @@ fn a_topic_that_is_deleted_ends_the_stream() {
 #[test]
 fn recreated_topic_causes_metadata_request() {
     let kafka = broker();
-    let topic = topic_with_records(&kafka, 1);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let topic = topic_with_records(kafka, 1);
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     read_to_ends(&mut consumer, slots);
     let before = consumer.metadata_requests();
     kafka.delete_topic(&topic).expect("deleted");
     kafka.create_topic(&topic, 1, &[]).expect("recreated");
     let records: Vec<_> = (0..20).map(|n| ProducerRecord::value(format!("new{n}"))).collect();
-    Writer::start(&kafka, "none", None).expect("writer").send(&topic, &records).expect("sent");
+    Writer::start(kafka, "none", None).expect("writer").send(&topic, &records).expect("sent");
     let deadline = Instant::now() + 2 * REQUEST_TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "the consumer neither failed nor returned records");

@@ -28,11 +28,11 @@ pub(crate) fn pins(settings: &Settings, names: &[&str]) -> Vec<Identity> {
 #[test]
 fn describes_topic_metadata_and_settings() {
     let kafka = broker();
-    let (one, two, absent) = (fresh_topic(&kafka, 1), unique_name("topic"), unique_name("absent"));
+    let (one, two, absent) = (fresh_topic(kafka, 1), unique_name("topic"), unique_name("absent"));
     kafka
         .create_topic(&two, 5, &[("cleanup.policy", "compact"), ("max.message.bytes", "4000")])
         .expect("topic");
-    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    let topics = Topics::new(&settings(kafka)).expect("topics");
     let results = topics.describe(&[&two, &absent, &one], REQUEST_TIMEOUT).expect("results");
     let names: Vec<_> = results.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, [&two, &absent, &one]);
@@ -47,9 +47,9 @@ fn describes_topic_metadata_and_settings() {
 #[test]
 fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     let kafka = broker();
-    let (topic, steady) = (fresh_topic(&kafka, 2), fresh_topic(&kafka, 1));
-    let identity = TopicIdentity::new(&settings(&kafka)).expect("identity");
-    let pins = pins(&settings(&kafka), &[&topic, &steady]);
+    let (topic, steady) = (fresh_topic(kafka, 2), fresh_topic(kafka, 1));
+    let identity = TopicIdentity::new(&settings(kafka)).expect("identity");
+    let pins = pins(&settings(kafka), &[&topic, &steady]);
     let stop = PinPolicy::Keyed(TopicChange::Stop);
     assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT), Ok(false));
 
@@ -83,8 +83,8 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
 #[test]
 fn precheck_inspects_healthy_target() {
     let kafka = broker();
-    let (topic, absent) = (fresh_topic(&kafka, 1), unique_name("absent"));
-    let inspected = precheck::inspect(&settings(&kafka), &[&topic, &absent]);
+    let (topic, absent) = (fresh_topic(kafka, 1), unique_name("absent"));
+    let inspected = precheck::inspect(&settings(kafka), &[&topic, &absent]);
     assert_eq!(inspected.brokers, Ok(1));
     assert_eq!(inspected.transactions, Ok(()));
     assert!(

@@ -14,8 +14,8 @@ use crate::broker::{
 #[test]
 fn commit_publishes_all_record_fields() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 3);
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let topic = fresh_topic(kafka, 3);
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
     let headers: [(&str, &[u8]); 2] = [("tw.lsn", b"1"), ("tw.seq", b"")];
@@ -27,7 +27,7 @@ fn commit_publishes_all_record_fields() {
     assert_eq!(producer.marked_offset(), Some(0));
     assert_eq!(producer.outstanding(), 0);
 
-    let mut records = crate::broker::committed_records(&kafka, &topic);
+    let mut records = crate::broker::committed_records(kafka, &topic);
     records.sort_by_key(|record| (record.partition, record.offset));
     let parts: Vec<_> = records
         .iter()
@@ -53,9 +53,9 @@ fn commit_publishes_all_record_fields() {
 #[test]
 fn an_abort_is_invisible_and_ends_the_producer() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
+    let topic = fresh_topic(kafka, 1);
     let id = unique_name("id");
-    let mut first = producer(&settings(&kafka), &id);
+    let mut first = producer(&settings(kafka), &id);
     let handle = first.topic(&topic);
     first.begin().expect("begin");
     first.send(&handle, 0, None, b"never", &[]).expect("send");
@@ -68,7 +68,7 @@ fn an_abort_is_invisible_and_ends_the_producer() {
     assert!(first.is_unusable());
     assert_eq!(first.begin().expect_err("spent").kind, FaultKind::Internal);
 
-    let mut second = producer(&settings(&kafka), &id);
+    let mut second = producer(&settings(kafka), &id);
     assert_eq!(
         second.send(&handle, 0, None, b"x", &[]).expect_err("no transaction").kind,
         FaultKind::Internal
@@ -79,13 +79,13 @@ fn an_abort_is_invisible_and_ends_the_producer() {
     assert_eq!(foreign.kind, FaultKind::Internal);
     second.send(&own, 0, None, b"seen", &[]).expect("send");
     assert!(second.commit(REQUEST_TIMEOUT).clean);
-    assert_eq!(values(&kafka, &topic), ["seen"]);
+    assert_eq!(values(kafka, &topic), ["seen"]);
 }
 
 #[test]
 fn an_empty_transaction_ends_cleanly_without_a_request() {
     let kafka = broker();
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     for _ in 0..2 {
         producer.begin().expect("begin");
         let end = producer.commit(REQUEST_TIMEOUT);
@@ -96,13 +96,13 @@ fn an_empty_transaction_ends_cleanly_without_a_request() {
 #[test]
 fn a_later_owner_fences_the_earlier_one() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
+    let topic = fresh_topic(kafka, 1);
     let id = unique_name("id");
-    let mut old = producer(&settings(&kafka), &id);
+    let mut old = producer(&settings(kafka), &id);
     let handle = old.topic(&topic);
     old.begin().expect("begin");
     old.send(&handle, 0, None, b"old", &[]).expect("send");
-    let mut new = producer(&settings(&kafka), &id);
+    let mut new = producer(&settings(kafka), &id);
 
     let end = old.commit(REQUEST_TIMEOUT);
     assert!(!end.clean);
@@ -113,18 +113,18 @@ fn a_later_owner_fences_the_earlier_one() {
     new.begin().expect("begin");
     new.send(&handle, 0, None, b"new", &[]).expect("send");
     assert!(new.commit(REQUEST_TIMEOUT).clean);
-    assert_eq!(values(&kafka, &topic), ["new"]);
+    assert_eq!(values(kafka, &topic), ["new"]);
 }
 
 #[test]
 fn send_reports_fencing() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
+    let topic = fresh_topic(kafka, 1);
     let id = unique_name("id");
-    let mut old = producer(&settings(&kafka), &id);
+    let mut old = producer(&settings(kafka), &id);
     let handle = old.topic(&topic);
     old.begin().expect("begin");
-    let _new = producer(&settings(&kafka), &id);
+    let _new = producer(&settings(kafka), &id);
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let fault = loop {
         assert!(Instant::now() < deadline, "fencing was not reported");
@@ -179,14 +179,14 @@ fn a_record_that_is_too_large_names_its_topic_and_size() {
     assert!(fault.object.contains(&topic) && fault.message.contains("9000"), "{fault}");
     assert!(fault.message.contains("a batch"), "the limit applies to the whole batch: {fault}");
     assert!(fault.remedy.contains("max.message.bytes"), "{}", fault.remedy);
-    assert!(values(&kafka, &topic).is_empty());
+    assert!(values(kafka, &topic).is_empty());
 }
 
 #[test]
 fn missing_topic_fails_commit_and_is_not_created() {
     let kafka = broker();
     let topic = unique_name("absent");
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
     producer.send(&handle, 0, None, b"x", &[]).expect("queued until metadata is there");
@@ -198,8 +198,8 @@ fn missing_topic_fails_commit_and_is_not_created() {
 #[test]
 fn full_queue_is_reported_and_drains() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let topic = fresh_topic(kafka, 1);
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
     let value = vec![7; 100_000];
@@ -229,8 +229,8 @@ fn closed_port_is_unreachable_and_drop_is_quick() {
 #[test]
 fn a_drop_with_a_full_queue_is_quick() {
     let kafka = broker();
-    let topic = fresh_topic(&kafka, 1);
-    let mut producer = producer(&settings(&kafka), &unique_name("id"));
+    let topic = fresh_topic(kafka, 1);
+    let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
     for _ in 0..20_000 {
