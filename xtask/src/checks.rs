@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use tidewire_testbed::previous_release;
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{maven, postgres};
@@ -51,6 +52,10 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     // The getting-started page uses psql, which the PostgreSQL archives do not include.
     maven::install(&[("psql", "postgresql-client")])?;
     verify()?;
+    if scope == TestScope::All {
+        // Compiling during the cluster tests would cause timeouts.
+        previous_release::binary()?;
+    }
     // Build with the whole workspace's features plus the fault points that cluster tests need, so
     // that nothing is compiled twice. Fault points are inert unless enabled by name. Use four
     // threads, because most tests wait for their own server. Skip doctests: there are none, and
