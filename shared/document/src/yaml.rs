@@ -63,5 +63,22 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     // `[${BROKERS}]` is a syntax error because of its braces.
     let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.0);
     let variable = line.and_then(|(_, line)| Problem::unexpanded_variable(line));
-    variable.unwrap_or_else(|| Problem::new(message, remedy)).at(position)
+    let located = variable.map(|problem| problem.at(position));
+    let cause = located.or_else(|| pasted_markup(text, position.0));
+    cause.unwrap_or_else(|| Problem::new(message, remedy).at(position))
+}
+
+/// Finds what copying from a web page leaves behind. The parser may fail one line after the cause.
+fn pasted_markup(text: &str, error_line: u64) -> Option<Problem> {
+    let mut near = (1..=error_line).zip(text.lines()).filter(|(line, _)| line + 1 >= error_line);
+    near.find_map(|(number, line)| {
+        let problem = if line.starts_with("```") {
+            Problem::new("is a Markdown code fence", "remove the line")
+        } else if line.contains('\u{a0}') {
+            Problem::new("contains a no-break space (U+00A0)", "replace it with a normal space")
+        } else {
+            return None;
+        };
+        Some(problem.at((number, 1)))
+    })
 }

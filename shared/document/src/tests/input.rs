@@ -191,3 +191,10 @@ fn keys_chosen_by_the_user_must_be_distinct_and_not_empty() {
     assert_refused(&MIRROR.replace("{orders: {", "{'': {"), "has an empty key");
     assert_refused(&MIRROR.replace("1: 17", "'00': 17"), "lists a partition twice");
 }
+
+#[test]
+fn pasted_markup_is_named_as_the_cause() {
+    assert_refused(&format!("```yaml\n{PLAIN}```\n"), "Markdown code fence");
+    assert_refused(&edited("apiVersion: ", "apiVersion:\u{a0}"), "no-break space");
+    assert_refused(&edited("name: ", "name:\u{a0}"), "no-break space");
+}
