@@ -1,7 +1,7 @@
 //! Derives both directions of a protobuf conversion from one list of fields.
 //!
 //! Decoding rejects only what the domain type cannot represent, such as a malformed name. It records
-//! the error and substitutes a placeholder where it can, so that the admin API can validate the rest
+//! the error and uses a fallback value where it can, so that the admin API can validate the rest
 //! of a spec and report all problems at once.
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +20,7 @@ pub trait Mapped<W>: Sized {
     /// Converts to protobuf.
     fn encode(self) -> W;
 
-    /// Converts from protobuf. After reporting an error, returns a placeholder if there is one.
+    /// Converts from protobuf. After reporting an error, returns a fallback value if there is one.
     fn decode(wire: W, decoder: &mut Decoder) -> Option<Self>;
 }
 
@@ -59,7 +59,7 @@ impl Decoder {
         result.map_err(|problem| self.report(problem)).ok()
     }
 
-    /// Parses a name. Placeholders differ, so that validation does not report them as duplicates.
+    /// Parses a name. Fallbacks differ, so that validation does not report them as duplicates.
     pub(super) fn name<T: FromStr<Err = InvalidName>>(&mut self, text: &str) -> Option<T> {
         let name = self.check(text.parse().map_err(|InvalidName { what, rule, .. }| match text {
             "" => "is missing".to_owned(),

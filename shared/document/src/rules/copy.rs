@@ -106,7 +106,7 @@ fn topic_rule(at: &Cursor<'_>, rule: &mut TopicRule) {
     if at.key("all").node.to().unwrap_or(false) == at.has("match") {
         at.error("must have exactly one topic selector", "set either `match` or `all: true`");
     }
-    // A placeholder other than `{topic}` has been reported already.
+    // A variable other than `{topic}` has been reported already.
     if !rule.rename.contains('{') && !matches!(rule.topics.as_slice(), [NamePattern::Exact(_)]) {
         at.key("rename").error(
             "maps several topics to the same name",
