@@ -8,6 +8,7 @@ import java.util.Base64;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.Scanner;
 import org.apache.kafka.clients.consumer.ConsumerConfig;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
@@ -23,14 +24,24 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
  * Arguments: bootstrap, topics (comma), "follow" or "until-end". Or "next", a consumer group and a count:
  * reads on as a member of the group, from where it stands, and commits behind so many records. A group
  * that stands nowhere begins where the property "reset" says, else it fails.
+ * Without arguments, reads one set of arguments from each line of standard input.
  */
 public final class Reader {
     private static final Base64.Encoder BASE64 = Base64.getEncoder();
 
     public static void main(String[] args) throws Exception {
+        if (args.length == 0) {
+            Scanner requests = new Scanner(System.in, StandardCharsets.UTF_8);
+            while (requests.hasNextLine()) run(requests.nextLine().split(" "));
+            return;
+        }
         Thread owner = new Thread(Reader::endWithOwner);
         owner.setDaemon(true);
         owner.start();
+        run(args);
+    }
+
+    private static void run(String[] args) {
         PrintStream out = new PrintStream(
             new BufferedOutputStream(System.out, 1 << 16), false, StandardCharsets.UTF_8);
         if (args[2].equals("next")) {

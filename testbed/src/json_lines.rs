@@ -36,9 +36,14 @@ impl JsonLines {
 
     /// Sends one line and parses the response line.
     pub(crate) fn request<A: DeserializeOwned>(&mut self, line: &str) -> Result<A> {
-        let pipe = self.stdin.as_mut().ok_or_else(|| anyhow!("standard input is closed"))?;
-        writeln!(pipe, "{line}").and_then(|()| pipe.flush()).context("the process ended")?;
+        self.send(line)?;
         self.next()?.ok_or_else(|| anyhow!("the process exited without responding"))
+    }
+
+    /// Sends one line.
+    pub(crate) fn send(&mut self, line: &str) -> Result<()> {
+        let pipe = self.stdin.as_mut().ok_or_else(|| anyhow!("standard input is closed"))?;
+        writeln!(pipe, "{line}").and_then(|()| pipe.flush()).context("the process ended")
     }
 
     /// Parses the next line. Returns `None` at EOF.

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
+use crate::guard::{Guard, Scratch};
 use crate::json_lines::JsonLines;
 use crate::process::{self, Signal};
 use crate::servers::Kafka;
@@ -83,6 +85,47 @@ impl TryFrom<RawRecord> for Record {
     }
 }
 
+/// Returns the command that runs the Java reader, without its arguments.
+fn java(classes: &ClassPath) -> Command {
+    let mut command = classes.java();
+    // The heap must hold several base64 copies of the largest record.
+    command.args(["-Xmx1500m", "-XX:TieredStopAtLevel=1", "Reader"]);
+    command
+}
+
+/// A running Java reader. Iteration stops at the end of the current request.
+struct ReaderProcess {
+    _guard: Guard,
+    lines: JsonLines,
+    directory: Scratch,
+}
+
+impl ReaderProcess {
+    const LOG: &str = "reader.log";
+
+    fn spawn(mut command: Command) -> Result<Self> {
+        let directory = Scratch::new("tidewire-reader-")?;
+        let lines = JsonLines::spawn(&mut command, Some(&directory.path().join(Self::LOG)))?;
+        Ok(Self { _guard: Guard::kill(lines.pid())?, lines, directory })
+    }
+}
+
+impl Iterator for ReaderProcess {
+    type Item = Result<Record>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(match self.lines.next::<Line>() {
+            Ok(Some(Line::Record(raw))) => Record::try_from(*raw),
+            Ok(Some(Line::End { .. })) => return None,
+            Ok(None) => {
+                let log = process::tail(&self.directory.path().join(Self::LOG), 2_000);
+                Err(anyhow!("the reader ended early: {log}"))
+            }
+            Err(error) => Err(error),
+        })
+    }
+}
+
 /// Maximum number of records buffered between the Java process and the test.
 const QUEUE_CAPACITY: usize = 8_192;
 
@@ -116,7 +159,19 @@ impl Reader {
     /// # Errors
     /// When the reader fails before the end.
     pub fn all(kafka: &Kafka, topics: &[&str]) -> Result<Vec<Record>> {
-        Self::until_end(kafka, topics)?.collect()
+        // Starting a JVM takes a second of CPU time, so it is reused, each time with a new consumer.
+        static IDLE: Mutex<Vec<ReaderProcess>> = Mutex::new(Vec::new());
+        let idle = || IDLE.lock().unwrap_or_else(PoisonError::into_inner);
+        let reused = idle().pop();
+        let mut reader = reused.map_or_else(|| ReaderProcess::spawn(java(kafka.classes())), Ok)?;
+        reader.lines.send(&format!(
+            "{} {} until-end",
+            kafka.inner_bootstrap(),
+            topics.join(",")
+        ))?;
+        let records = reader.by_ref().collect::<Result<_>>()?;
+        idle().push(reader);
+        Ok(records)
     }
 
     /// Reads the next `count` records as a consumer group and commits its offsets. A group without
@@ -147,28 +202,17 @@ impl Reader {
         topics: &[&str],
         mode: &str,
     ) -> Result<Self> {
-        let mut command = classes.java();
-        // The heap must hold several base64 copies of the largest record.
-        command.args(["-Xmx1500m", "-XX:TieredStopAtLevel=1", "Reader"]);
+        let mut command = java(classes);
         command.args([bootstrap, &topics.join(","), mode]);
         Self::spawn(command)
     }
 
-    fn spawn(mut command: Command) -> Result<Self> {
-        let log = tempfile::NamedTempFile::new()?;
-        let mut lines = JsonLines::spawn(&mut command, Some(log.path()))?;
-        let pid = lines.pid();
+    fn spawn(command: Command) -> Result<Self> {
+        let reader = ReaderProcess::spawn(command)?;
+        let pid = reader.lines.pid();
         let (sender, records) = sync_channel(QUEUE_CAPACITY);
         let thread = thread::spawn(move || {
-            loop {
-                let next = match lines.next::<Line>() {
-                    Ok(Some(Line::Record(raw))) => Record::try_from(*raw),
-                    Ok(Some(Line::End { .. })) => return,
-                    Ok(None) => {
-                        Err(anyhow!("the reader ended early: {}", process::tail(log.path(), 2_000)))
-                    }
-                    Err(error) => Err(error),
-                };
+            for next in reader {
                 let last = next.is_err();
                 if sender.send(next).is_err() || last {
                     return;

@@ -33,7 +33,7 @@ fn start_task(fixture: &Fixture<'_>, name: &str, lines: &str) {
 }
 
 fn records(fixture: &Fixture<'_>, topic: &str) -> Vec<Record> {
-    Reader::until_end(fixture.kafka, &[topic]).unwrap().map(Result::unwrap).collect()
+    Reader::all(fixture.kafka, &[topic]).unwrap()
 }
 
 fn json(record: &Record) -> Value {

@@ -53,7 +53,7 @@ fn rolling_upgrade_and_rollback_preserve_exactly_once() -> Result<()> {
 
     let written = load.finish()?;
     fixture.cluster.wait(COPY, "caught-up", SETTLE_TIMEOUT)?;
-    let read = |topic| Reader::until_end(kafka(), &[topic])?.collect::<Result<Vec<_>>>();
+    let read = |topic| Reader::all(kafka(), &[topic]);
     let mut proof = CopyProof::default();
     proof.compare(COPY_SOURCE, &read(COPY_SOURCE)?, &read(COPY_TARGET)?);
     ensure!(proof.holds() && proof.originals == written, "{written} records written\n{proof}");

@@ -33,7 +33,7 @@ pub(crate) fn start(name: &str, yaml: &str, options: &[&str]) {
 }
 
 pub(crate) fn records(topic: &str) -> Vec<Record> {
-    Reader::until_end(kafka(), &[topic]).unwrap().map(Result::unwrap).collect()
+    Reader::all(kafka(), &[topic]).unwrap()
 }
 
 pub(crate) fn json(record: &Record) -> Value {

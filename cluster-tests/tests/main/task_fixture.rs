@@ -234,19 +234,19 @@ impl Task {
     fn records_of(&self, topic: &str) -> Vec<DeliveredChange> {
         let avro = DtsAvro::new().unwrap();
         let decoder = avro.decoder().unwrap();
-        let records = Reader::until_end(self.kafka, &[topic]).unwrap();
+        let records = Reader::all(self.kafka, &[topic]).unwrap().into_iter();
         let decode = |value: Option<Vec<u8>>| decoder.decode(value.as_deref().unwrap()).unwrap();
-        records.map(|record| decode(record.unwrap().value)).collect()
+        records.map(|record| decode(record.value)).collect()
     }
 
     /// Returns the value of the header `name` for each record in the task's topic.
     pub(crate) fn headers(&self, name: &str) -> Vec<Option<String>> {
-        let records = Reader::until_end(self.kafka, &[self.name]).unwrap();
+        let records = Reader::all(self.kafka, &[self.name]).unwrap().into_iter();
         let header_value = |headers: Vec<(String, Option<Vec<u8>>)>| {
             let value = headers.into_iter().find(|(other, _)| other == name)?.1?;
             Some(String::from_utf8(value).unwrap())
         };
-        records.map(|record| header_value(record.unwrap().headers)).collect()
+        records.map(|record| header_value(record.headers)).collect()
     }
 
     /// Asserts that the topic holds exactly one insert per table row and nothing else. Returns the
