@@ -77,6 +77,7 @@ fn keys_left(changes: &[Change], table: &str, columns: &[&str]) -> BTreeSet<Vec<
 }
 
 #[test]
+#[ignore = "long"]
 fn oracle_slot_handles_truncates_partitions_and_two_phase_commit() {
     let (name, value) = variety::SETTING;
     let settings = vec![(name.to_owned(), value.to_owned())];

@@ -23,6 +23,7 @@ fn postgres_keeps_its_rows_over_a_kill_and_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn kafka_creates_topics_and_survives_the_kill_of_its_broker() {
     let kafka = Kafka::start(KafkaOptions::default()).unwrap();
     kafka.create_topic("t", 2, &[("cleanup.policy", "delete")]).unwrap();

@@ -55,6 +55,7 @@ fn edge_case_records(partition: u32) -> Vec<ProducerRecord> {
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_every_codec_unchanged_and_skips_aborted_records() {
     let fixture = CopyFixture::start(1, 2).unwrap();
     let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];

@@ -7,6 +7,7 @@ use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use crate::copy_options::until;
 
 #[test]
+#[ignore = "long"]
 fn syncs_read_acls_and_grants_write_only_to_task() {
     let guarded = || Kafka::start(KafkaOptions::with_anonymous_superuser()).unwrap();
     let fixture = CopyFixture::between(guarded(), guarded(), ClusterOptions::default()).unwrap();

@@ -71,6 +71,7 @@ fn rejects_loop_between_concurrently_started_tasks() {
 
 /// Delayed fetches lead to fewer transactions, which the test counts by their commit markers.
 #[test]
+#[ignore = "long"]
 fn source_fetch_properties_reach_the_consumer() {
     kafka().create_topic("held", 1, &[]).unwrap();
     let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());

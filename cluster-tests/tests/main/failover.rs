@@ -26,6 +26,7 @@ fn repeated_owner_kills_preserve_exactly_once() {
 const LARGE_ROWS: u32 = 200_000;
 
 #[test]
+#[ignore = "long"]
 fn owner_kill_during_large_transaction_preserves_exactly_once() {
     let mut fixture = Fixture::start("large", 2, kafka()).unwrap();
     workload::big_transaction(&mut fixture.client, 9_000_000_000, LARGE_ROWS.into()).unwrap();

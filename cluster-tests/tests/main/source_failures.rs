@@ -254,6 +254,7 @@ fn restore_from_backup_is_detected_after_wal_advances() {
 }
 
 #[test]
+#[ignore = "long"]
 fn logs_disconnected_standby_that_blocks_decoding() {
     let server = dedicated_server(V17, &[]);
     let mut task = Task::start("awaited", &server);

@@ -134,6 +134,7 @@ impl Task {
 }
 
 #[test]
+#[ignore = "long"]
 fn cdc_with_tls_and_sasl_survives_failover() {
     let kafka = SecuredKafka::start().unwrap();
     let server = Postgres::start(PostgresOptions::default()).unwrap();

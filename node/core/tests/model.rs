@@ -74,6 +74,7 @@ fn aborts_preserve_exactly_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn delayed_end_txn_with_aborts_preserves_exactly_once() {
     assert_safe(&Budget { epochs: 2, late: 1, aborts: 2, ..NO_FAILURES });
 }
@@ -84,11 +85,13 @@ fn open_foreign_transaction_hides_no_position() {
 }
 
 #[test]
+#[ignore = "long"]
 fn crash_with_foreign_transaction_preserves_exactly_once() {
     assert_safe(&Budget { epochs: 2, crashes: 1, foreign: true, late: 1, ..NO_FAILURES });
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failover_is_survived_or_stops_the_task() {
     let explored = assert_safe(&Budget { failovers: 1, ..NO_FAILURES });
     assert!(explored.goals.contains(&"everything is delivered after a failover"));

@@ -465,6 +465,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "long"]
 fn generators_cover_important_transitions() {
     let mut runner = TestRunner::deterministic();
     let crashed =

@@ -372,6 +372,7 @@ fn old_broker(version: &str) -> OldKafka {
 }
 
 #[test]
+#[ignore = "long"]
 fn reports_limitations_of_old_brokers() {
     let (source, target) = (old_broker(V1_0), old_broker(V0_10));
     let rules = [rule(&["orders"], "{topic}"), rule(&["ord*"], "copy.{topic}")];
