@@ -49,6 +49,33 @@ pub struct ShardReport {
     pub partitions: Vec<PartitionProgress>,
 }
 
+impl ShardReport {
+    /// The report of a shard that has just been assigned.
+    #[must_use]
+    pub fn initial(shard: ShardId, epoch: Epoch) -> Self {
+        Self {
+            shard,
+            epoch,
+            phase: ShardPhase::Initializing,
+            fault: None,
+            retry: None,
+            source_lsn: Lsn::ZERO,
+            durable_lsn: Lsn::ZERO,
+            confirmed_lsn: Lsn::ZERO,
+            position: None,
+            record: Vec::new(),
+            caught_up: false,
+            delay_ms: 0,
+            counters: Counters::default(),
+            records_per_second: 0.0,
+            wal_retained_bytes: 0,
+            predicted_failover_ms: 0,
+            restarts: 0,
+            partitions: Vec::new(),
+        }
+    }
+}
+
 /// Copy progress of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionProgress {

@@ -261,24 +261,8 @@ mod tests {
         let shard = ShardId { task, index: 0 };
         let log = TaskLog::new().for_shard(&shard, Epoch(1));
         let report = ShardReport {
-            shard,
-            epoch: Epoch(1),
             phase: ShardPhase::Synchronizing,
-            fault: None,
-            retry: None,
-            source_lsn: Lsn::ZERO,
-            durable_lsn: Lsn::ZERO,
-            confirmed_lsn: Lsn::ZERO,
-            position: None,
-            record: Vec::new(),
-            caught_up: false,
-            delay_ms: 0,
-            counters: Counters::default(),
-            records_per_second: 0.0,
-            wal_retained_bytes: 0,
-            predicted_failover_ms: 0,
-            restarts: 0,
-            partitions: Vec::new(),
+            ..ShardReport::initial(shard, Epoch(1))
         };
         Meter::new(report, log)
     }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use tidewire_shared::report::{Counters, ShardPhase, ShardReport};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, TaskSpec};
+use tidewire_shared::report::ShardReport;
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, TaskSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -71,7 +71,8 @@ impl Supervisor {
         stop: CancellationToken,
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
-        let meter = Meter::new(initial_report(&assignment), log);
+        let meter =
+            Meter::new(ShardReport::initial(assignment.shard.clone(), assignment.epoch), log);
         Self { assignment, context, stop, meter }
     }
 
@@ -214,29 +215,6 @@ impl Drop for Supervisor {
                 fault.remedy("check the node's log for the panic and report it as a bug"),
             );
         }
-    }
-}
-
-fn initial_report(assignment: &Assignment) -> ShardReport {
-    ShardReport {
-        shard: assignment.shard.clone(),
-        epoch: assignment.epoch,
-        phase: ShardPhase::Initializing,
-        fault: None,
-        retry: None,
-        source_lsn: Lsn::ZERO,
-        durable_lsn: Lsn::ZERO,
-        confirmed_lsn: Lsn::ZERO,
-        position: None,
-        record: Vec::new(),
-        caught_up: false,
-        delay_ms: 0,
-        counters: Counters::default(),
-        records_per_second: 0.0,
-        wal_retained_bytes: 0,
-        predicted_failover_ms: 0,
-        restarts: 0,
-        partitions: Vec::new(),
     }
 }
 
