@@ -16,6 +16,12 @@ pub(crate) fn task(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
     document(file, format, |text| Document::parse(text).map(|it| (it.spec, it.warnings)))
 }
 
+pub(crate) fn task_for_display(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
+    document(file, format, |text| {
+        Document::parse_for_display(text).map(|it| (it.spec, it.warnings))
+    })
+}
+
 pub(crate) fn connection(file: &Path, format: Format) -> Result<Connection, Failure> {
     document(file, format, |text| {
         ConnectionDocument::parse(text).map(|it| (it.connection, it.warnings))

@@ -222,7 +222,7 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
 }
 
 pub(super) fn explain(file: &Path, format: Format) -> Result<(), Failure> {
-    let spec = input::task(file, format)?;
+    let spec = input::task_for_display(file, format)?;
     let explained = Explained::new(&spec);
     match format {
         Format::Json => print_json(&explained),

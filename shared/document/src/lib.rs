@@ -23,7 +23,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{Channel, Connection, TaskSpec};
+use tidewire_shared::connection::REDACTED;
+use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 
 use cursor::{Cursor, Report};
 pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
@@ -152,6 +153,25 @@ macro_rules! single_document {
 single_document!(Document { spec: TaskSpec }, Task);
 single_document!(ConnectionDocument { connection: Connection }, Connection);
 single_document!(ChannelDocument { channel: Channel }, Channel);
+
+impl Document {
+    /// Like [`Document::parse`], but redacts a password that came from `source.url`. Explicit inline
+    /// values are kept, because scripts apply the output of `task explain`.
+    ///
+    /// # Errors
+    /// Same as [`Document::parse`].
+    pub fn parse_for_display(text: &str) -> Result<Self, Problems> {
+        let mut document = Self::parse(text)?;
+        let roots = yaml::parse(text)?;
+        let explicit = roots.first().and_then(|root| root.get("source")?.get("password"));
+        if let (None, TaskSpec::PostgresToKafka(task)) = (explicit, &mut document.spec)
+            && let Some(SecretRef::Value(password)) = &mut task.source.password
+        {
+            REDACTED.clone_into(password);
+        }
+        Ok(document)
+    }
+}
 
 /// Validates a task that was not parsed from text, before its connections are filled in.
 ///

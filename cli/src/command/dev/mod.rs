@@ -44,7 +44,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), Failure> {
     if args.dir.is_none() && !args.json && outcome.is_ok() {
         let dir = dir.display();
         note(&format!(
-            "replication slots of remaining tasks keep retaining WAL on their source; run \
+            "replication slots of any remaining tasks keep retaining WAL on their source; run \
              `tidewire dev --dir {dir}` to resume these tasks"
         ));
     }

@@ -198,3 +198,15 @@ fn pasted_markup_is_named_as_the_cause() {
     assert_refused(&edited("apiVersion: ", "apiVersion:\u{a0}"), "no-break space");
     assert_refused(&edited("name: ", "name:\u{a0}"), "no-break space");
 }
+
+#[test]
+fn explain_hides_the_password_of_a_url() {
+    let explained = |text: &str| {
+        crate::Explained::new(&Document::parse_for_display(text).expect("valid").spec)
+            .yaml()
+            .expect("YAML")
+    };
+    let from_url = explained(&edited(LOGIN, "url: postgres://u:hunter2@db/shop"));
+    assert!(from_url.contains("***") && !from_url.contains("hunter2"), "{from_url}");
+    assert!(explained(&edited("{env: PGPASSWORD}", "{value: hunter2}")).contains("hunter2"));
+}
