@@ -10,6 +10,12 @@ use super::{array, code_error, millis, sys, text_from, text_of};
 use crate::config::Isolation;
 use crate::fault::KafkaError;
 
+/// How often an unanswered request refreshes the metadata, once the client has seen a broker error.
+///
+/// librdkafka sends admin requests to the controller named in the last metadata response, which
+/// under KRaft is a random broker. If that broker stops, they wait for it until the next refresh.
+const CONTROLLER_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Options of one request.
 pub(super) struct Options(*mut sys::rd_kafka_AdminOptions_t);
 
@@ -195,6 +201,7 @@ impl Queue {
     pub(super) fn wait(&self, client: &Client, timeout: Duration) -> Result<Event, KafkaError> {
         let poll_interval = Duration::from_millis(50);
         let deadline = Instant::now() + timeout + poll_interval;
+        let mut next_refresh = Instant::now() + CONTROLLER_REFRESH_INTERVAL;
         loop {
             // SAFETY: the queue is live.
             let event = unsafe { sys::rd_kafka_queue_poll(self.0.as_ptr(), millis(poll_interval)) };
@@ -203,6 +210,13 @@ impl Queue {
                 return Event(event).checked();
             }
             client.check_authentication()?;
+            let now = Instant::now();
+            if now >= next_refresh && now < deadline && client.last_error().is_some() {
+                // If this fails too, the request's own timeout reports the cause.
+                drop(client.cluster(CONTROLLER_REFRESH_INTERVAL.min(deadline - now)));
+                next_refresh = Instant::now() + CONTROLLER_REFRESH_INTERVAL;
+                continue;
+            }
             if Instant::now() >= deadline {
                 return Err(code_error(sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR__TIMED_OUT));
             }

@@ -1,4 +1,4 @@
-//! Tests that clients back off when reconnecting to a stopped broker.
+//! Tests how clients react to a stopped broker.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
@@ -36,4 +36,33 @@ fn reconnects_to_stopped_broker_with_backoff() {
     topics.identify(&[&topic], Duration::from_secs(3)).expect_err("the broker is down");
     let attempts = attempts.load(Ordering::Relaxed);
     assert!((1..100).contains(&attempts), "{attempts} connections in three seconds");
+}
+
+#[test]
+#[ignore = "long"]
+fn admin_requests_leave_a_stopped_controller() {
+    let options = KafkaOptions { brokers: 3, ..KafkaOptions::default() };
+    let kafka = Kafka::start(options).expect("three brokers");
+    let topic = fresh_topic(&kafka, 1);
+    // KRaft names a random broker as the controller, so some of these clients use each broker.
+    let clients: Vec<_> =
+        (0..20).map(|_| Topics::new(&settings(&kafka)).expect("client")).collect();
+    let failures = || {
+        thread::scope(|scope| {
+            let names = [topic.as_str()];
+            let requests = clients
+                .iter()
+                .map(|client| scope.spawn(move || client.identify(&names, REQUEST_TIMEOUT)));
+            let requests: Vec<_> = requests.collect();
+            requests
+                .into_iter()
+                .filter_map(|it| it.join().expect("thread").err())
+                .collect::<Vec<_>>()
+        })
+    };
+    // Each response can name another controller, to which the client is not yet connected.
+    assert_eq!(failures(), []);
+    kafka.stop_broker(1);
+    assert_eq!(kafka.broker_pid(1), None);
+    assert_eq!(failures(), []);
 }
