@@ -155,35 +155,10 @@ fn confirm<P: SourcePosition>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use tidewire_shared::spec::TopicChange;
-    use tidewire_shared::{Lsn, PgPosition};
+    use tidewire_shared::PgPosition;
 
     use super::*;
-    use crate::cdc::reconnect::StreamParams;
-
-    const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
-    const PARAMS: StreamParams = StreamParams { from: Lsn(100), timeline: 1, fingerprint: 0 };
-
-    fn shard() -> ShardId {
-        ShardId { task: "k3v9".parse().expect("a task's id"), index: 0 }
-    }
-
-    fn position(lsn: u64) -> PgPosition {
-        PgPosition {
-            system_id: 7,
-            timeline: 1,
-            lsn: Lsn(lsn),
-            delivered: Lsn(lsn),
-            inside: None,
-            incarnation: 0,
-            fingerprint: 0,
-            next_ordinal: 1,
-            publications: Arc::default(),
-            slot_restart: Lsn::ZERO,
-        }
-    }
+    use crate::delivery::takeover::tests::{PARAMS, STOP, position, shard};
 
     fn entry(serial: u64) -> PositionEntry<PgPosition> {
         let position = position(100);

@@ -342,4 +342,4 @@ pub enum Verdict<O> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -6,14 +6,15 @@ use tidewire_shared::{Lsn, PgPosition};
 use super::*;
 use crate::cdc::reconnect::StreamParams;
 
-const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
-const PARAMS: StreamParams = StreamParams { from: Lsn(100), timeline: 1, fingerprint: 0 };
+pub(crate) const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
+pub(crate) const PARAMS: StreamParams =
+    StreamParams { from: Lsn(100), timeline: 1, fingerprint: 0 };
 
-fn shard() -> ShardId {
+pub(crate) fn shard() -> ShardId {
     ShardId { task: "k3v9".parse().expect("id"), index: 0 }
 }
 
-fn position(lsn: u64) -> PgPosition {
+pub(crate) fn position(lsn: u64) -> PgPosition {
     PgPosition {
         system_id: 7,
         timeline: 1,
