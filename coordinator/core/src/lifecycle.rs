@@ -153,7 +153,6 @@ fn is_rolling_out(task: &Task) -> bool {
 /// Returns the worst phase among the task's shards.
 fn running_phase(task: &Task, observed: &Observed) -> Phase {
     let severity = |phase: &Phase| match phase {
-        Phase::Failed => 3,
         Phase::Retrying => 2,
         Phase::Initializing => 1,
         _ => 0,
@@ -187,6 +186,9 @@ pub fn is_missing_resource(fault: &Fault) -> bool {
 
 /// Maps a shard report to a task phase. A crash or a missing resource shows as `Retrying`, because
 /// the shard moves to another node.
+///
+/// Any other failure counts as no report until the Raft log records it. Before that, a client that
+/// saw `Failed` could not resume or rewind the task.
 fn reported_phase(report: &ShardObservation) -> Phase {
     match report.phase {
         ShardPhase::Initializing => Phase::Initializing,
@@ -197,7 +199,7 @@ fn reported_phase(report: &ShardObservation) -> Phase {
         {
             Phase::Retrying
         }
-        ShardPhase::Failed => Phase::Failed,
+        ShardPhase::Failed => Phase::Initializing,
     }
 }
 

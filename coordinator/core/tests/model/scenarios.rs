@@ -201,6 +201,19 @@ fn assignment_is_kept_without_eligible_node() {
 }
 
 #[test]
+fn task_is_not_reported_as_failed_before_the_failure_is_committed() {
+    let mut cluster = running(2);
+    let before_commit = cluster.state.clone();
+    cluster.fail(0, FaultKind::SourceState);
+    cluster.until("failed", |it| it.phase() == Phase::Failed);
+    cluster.state = before_commit;
+    let id = cluster.shard_id();
+    let report = cluster.observed.owner_report(&id, cluster.state.shard(&id).expect("the shard"));
+    assert!(report.is_some_and(|report| report.fault.is_some()));
+    assert_eq!(cluster.phase(), Phase::Initializing);
+}
+
+#[test]
 fn permanent_error_fails_task_until_restarted() {
     let mut cluster = running(2);
     cluster.fail(0, FaultKind::SourceState);
