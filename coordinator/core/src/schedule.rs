@@ -35,9 +35,10 @@ impl Candidate {
 }
 
 /// Returns the nodes that accept shards: live, not draining, and connected with their registered
-/// process.
+/// process. They are ordered by name.
 #[must_use]
 pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Candidate> {
+    let loads = state.loads();
     state
         .nodes()
         .filter(|node| !node.is_draining())
@@ -49,7 +50,7 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
             node: node.name().clone(),
             instance: node.instance(),
             capacity: node.capacity(),
-            load: state.load_of(node.name()),
+            load: loads.get(node.name()).copied().unwrap_or(0),
         })
         .collect()
 }

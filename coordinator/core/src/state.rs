@@ -110,8 +110,20 @@ impl ClusterState {
     /// Returns the number of shards assigned to a node.
     #[must_use]
     pub fn load_of(&self, node: &NodeName) -> u32 {
-        let owned = self.shards().filter(|(_, _, shard)| shard.is_on(node)).count();
+        let shards = self.tasks.values().flat_map(|task| task.shards.values());
+        let owned = shards.filter(|shard| shard.is_on(node)).count();
         u32::try_from(owned).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the number of shards assigned to each node that has any, in one pass over the shards.
+    #[must_use]
+    pub fn loads(&self) -> BTreeMap<&NodeName, u32> {
+        let shards = self.tasks.values().flat_map(|task| task.shards.values());
+        let mut loads = BTreeMap::new();
+        for owner in shards.filter_map(Shard::assignment) {
+            *loads.entry(&owner.node).or_default() += 1;
+        }
+        loads
     }
 
     /// Returns whether this node process owns the shard under exactly this epoch.
@@ -246,7 +258,7 @@ pub struct Task {
     pub(crate) created_at_ms: i64,
     pub(crate) updated_at_ms: i64,
     pub(crate) clearance: PrecheckState,
-    pub(crate) precheck: Option<PrecheckReport>,
+    pub(crate) precheck: Option<Arc<PrecheckReport>>,
     pub(crate) waivers: Waivers,
     pub(crate) failure: Option<Failure>,
     /// The highest revision number allocated so far.
@@ -317,7 +329,7 @@ impl Task {
     /// Returns the latest precheck report.
     #[must_use]
     pub fn precheck(&self) -> Option<&PrecheckReport> {
-        self.precheck.as_ref()
+        self.precheck.as_deref()
     }
 
     /// Returns the precheck items that users ignored or overrode.

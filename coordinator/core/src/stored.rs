@@ -94,7 +94,7 @@ struct TaskV5 {
     created_at_ms: i64,
     updated_at_ms: i64,
     clearance: PrecheckState,
-    precheck: Option<PrecheckReport>,
+    precheck: Option<Arc<PrecheckReport>>,
     waivers: Waivers,
     failure: Option<Failure>,
     newest_revision: u64,

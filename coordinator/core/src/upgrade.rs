@@ -89,8 +89,8 @@ impl Observed {
     /// Returns whether a node is known to support the feature, if there is one.
     #[must_use]
     pub fn supports(&self, node: &NodeName, feature: Option<Feature>) -> bool {
-        let supported = self.session(node).map(|session| session.supported_version);
-        feature.is_none_or(|feature| supported >= Some(feature.version))
+        let supported = || self.session(node).map(|session| session.supported_version);
+        feature.is_none_or(|feature| supported() >= Some(feature.version))
     }
 
     /// Checks that a task may be moved to a node.

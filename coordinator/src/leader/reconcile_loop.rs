@@ -1,7 +1,7 @@
 //! The leader's reconcile loop: passes state and observations to the core and executes the
 //! resulting actions.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_coordinator_core::{Command, may_renew, reconcile};
 use tokio::task::JoinSet;
@@ -40,11 +40,14 @@ impl Leader {
                 return self.resign();
             }
             while in_flight.try_join_next().is_some() {}
+            let started = Instant::now();
             for command in self.round(in_flight.is_empty()) {
                 let leader = self.clone();
                 in_flight.spawn(async move { leader.submit(command).await });
             }
-            tokio::time::sleep(MIN_ROUND_INTERVAL).await;
+            // A round holds the lock that heartbeats need, so longer rounds run less often.
+            let pause = (started.elapsed() * 4).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL);
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -179,7 +179,7 @@ pub(super) fn record_revision(
     let report = report.clone().waived(&task.waivers);
     if report.passed() {
         set_verdict(task, number, RevisionVerdict::Taken);
-        task.precheck = Some(report);
+        task.precheck = Some(Arc::new(report));
         promote(task, draft);
     } else {
         let failed = report.items.iter().filter(|item| item.result == CheckResult::Fail);

@@ -174,7 +174,7 @@ pub(super) fn record_precheck(
         (Desired::Running | Desired::Paused, PrecheckState::Granted) => {}
         (Desired::Stopped | Desired::Running | Desired::Paused, _) => task.clearance = verdict,
     }
-    task.precheck = Some(report);
+    task.precheck = Some(Arc::new(report));
     task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }
@@ -206,7 +206,7 @@ pub(super) fn waive(
     for (item, kind) in ignored.chain(overridden) {
         task.waivers.add(item, Waiver { kind, by: request.by.to_owned(), at_ms });
     }
-    task.precheck = task.precheck.take().map(|report| report.waived(&task.waivers));
+    task.precheck = task.precheck().map(|report| Arc::new(report.clone().waived(&task.waivers)));
     task.updated_at_ms = at_ms;
     Ok(Outcome::Done)
 }

@@ -6,13 +6,13 @@
 
 use std::cmp::Reverse;
 
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::ShardId;
 
 use super::plan::Plan;
 use crate::command::CommandKind;
 use crate::observed::ShardPhase;
 use crate::schedule::Candidate;
-use crate::state::Shard;
+use crate::state::{Shard, Task};
 
 /// Minimum age of a node's session and a shard's assignment before they take part in rebalancing.
 pub(crate) const STABLE_INTERVAL_MS: u64 = 30_000;
@@ -24,7 +24,10 @@ const FLAPPING_TIMEOUT_MS: u64 = 300_000;
 const MIN_IMBALANCE: u32 = 2;
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
-    if !is_stable(plan) {
+    let highest = plan.candidates().iter().map(|it| it.load).max().unwrap_or(0);
+    let is_underloaded =
+        |it: &Candidate| it.load < it.capacity && it.load.saturating_add(MIN_IMBALANCE) <= highest;
+    if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
         return;
     }
     let since = |at_ms: u64| plan.now.mono_ms.saturating_sub(at_ms);
@@ -36,31 +39,46 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
             && session(it).is_some_and(|it| since(it.flapping_since_ms) >= FLAPPING_TIMEOUT_MS)
     };
     let mut destinations: Vec<&Candidate> =
-        plan.candidates().iter().filter(|it| it.load < it.capacity && !is_flapping(it)).collect();
+        plan.candidates().iter().filter(|it| is_underloaded(it) && !is_flapping(it)).collect();
     destinations.sort_by_cached_key(|it| (it.load, is_new(it), it.node.clone()));
     // Wait for a less loaded new node to become eligible. Otherwise a shard could move twice.
     let mut ready = destinations.into_iter().take_while(|it| !is_new(it));
-    let moved = ready.find_map(|to| Some((shard_to_move(plan, to)?, to.node.clone())));
+    let movable = movable_shards(plan);
+    let moved = ready.find_map(|to| Some((shard_to_move(plan, &movable, to)?, to.node.clone())));
     if let Some((shard, node)) = moved {
         plan.propose(CommandKind::MoveShard { shard, node });
     }
 }
 
-/// Picks the longest-assigned shard on the most loaded node that has a shard eligible to move to
-/// `to`.
-fn shard_to_move(plan: &Plan<'_>, to: &Candidate) -> Option<ShardId> {
-    let load_at = |shard: &Shard| {
-        let from = plan.candidates().iter().find(|it| shard.is_on(&it.node))?;
-        (from.load >= to.load.saturating_add(MIN_IMBALANCE)).then_some(from.load)
-    };
-    let since = |shard: &Shard| shard.assignment().map(|owner| owner.since_ms);
-    let shards = plan.state.shards().filter(|(id, task, shard)| {
-        plan.supports(&to.node, task.spec()) && may_move(plan, id, shard, &to.node)
-    });
-    let first = shards
-        .filter_map(|(id, _, shard)| Some((Reverse(load_at(shard)?), since(shard), id)))
-        .min()?;
-    Some(first.2)
+/// A shard that may be moved, with the load of its owner.
+struct Movable<'s> {
+    id: ShardId,
+    task: &'s Task,
+    shard: &'s Shard,
+    owner_load: u32,
+}
+
+/// Returns the shards that may be moved: from the most loaded node first, then the longest-assigned.
+fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
+    let shards = plan.state.shards().filter(|(id, _, shard)| may_move(plan, id, shard));
+    let mut movable: Vec<_> = shards
+        .filter_map(|(id, task, shard)| {
+            let owner_load = plan.candidate(&shard.assignment()?.node)?.load;
+            Some(Movable { id, task, shard, owner_load })
+        })
+        .collect();
+    movable.sort_by_key(|it| (Reverse(it.owner_load), it.shard.assignment().map(|it| it.since_ms)));
+    movable
+}
+
+/// Picks the first shard that `to` can run and whose move would reduce the imbalance.
+fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Option<ShardId> {
+    movable
+        .iter()
+        .take_while(|it| it.owner_load >= to.load.saturating_add(MIN_IMBALANCE))
+        .filter(|it| plan.supports(&to.node, it.task.spec()))
+        .find(|it| !plan.avoided(&it.id, it.shard).contains(&to.node))
+        .map(|it| it.id.clone())
 }
 
 /// Returns whether no move is in progress and every runnable shard has a live owner.
@@ -76,12 +94,12 @@ fn is_stable(plan: &Plan<'_>) -> bool {
     })
 }
 
-fn may_move(plan: &Plan<'_>, id: &ShardId, shard: &Shard, to: &NodeName) -> bool {
+fn may_move(plan: &Plan<'_>, id: &ShardId, shard: &Shard) -> bool {
     let streams = plan
         .observed
         .owner_report(id, shard)
         .is_some_and(|report| report.phase == ShardPhase::Synchronizing);
     let since_ms = shard.assignment().map_or(plan.now.wall_ms, |owner| owner.since_ms);
     let age_ms = u64::try_from(plan.now.wall_ms.saturating_sub(since_ms)).unwrap_or(0);
-    streams && age_ms >= STABLE_INTERVAL_MS && !plan.avoided(id, shard).contains(to)
+    streams && age_ms >= STABLE_INTERVAL_MS
 }

@@ -149,20 +149,13 @@ impl fmt::Display for Directive {
     }
 }
 
-/// Formats a short description of a command.
+/// Formats a short description of a command that reconciliation proposes.
 struct CommandSummary<'c>(&'c CommandKind);
 
 impl fmt::Display for CommandSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            CommandKind::Bootstrap { cluster } => write!(f, "cluster {cluster}"),
-            CommandKind::RaiseClusterVersion { version } => write!(f, "version {version}"),
-            CommandKind::RegisterNode { node } => write!(f, "node {}", node.name),
             CommandKind::ForgetNode { node } => write!(f, "forget {node}"),
-            CommandKind::DrainNode { node, .. } => write!(f, "drain {node}"),
-            CommandKind::ResumeNode { node } => write!(f, "resume {node}"),
-            CommandKind::CreateTask { task, .. } => write!(f, "create {task}"),
-            CommandKind::SetDesired { task, wish } => write!(f, "{wish} {task}"),
             CommandKind::RecordPrecheck { task, .. } => write!(f, "precheck of {task}"),
             CommandKind::Assign { shard, node, instance, expect_epoch } => {
                 write!(f, "{shard} to {node} ({instance:x}) after {expect_epoch}")
@@ -171,36 +164,14 @@ impl fmt::Display for CommandSummary<'_> {
             CommandKind::Release { shard, epoch } => write!(f, "release {shard} {epoch}"),
             CommandKind::Checkpoints { .. } => f.write_str("checkpoints"),
             CommandKind::TaskFailed { shard, epoch, .. } => write!(f, "{shard} {epoch} failed"),
-            CommandKind::ApplyConnection { connection } => {
-                write!(f, "apply connection {}", connection.name)
-            }
-            CommandKind::DeleteConnection { name } => write!(f, "delete connection {name}"),
-            CommandKind::ApplyChannel { channel } => write!(f, "apply channel {}", channel.name),
-            CommandKind::DeleteChannel { name } => write!(f, "delete channel {name}"),
-            CommandKind::MoveAlerts { moves } => write!(f, "{} alerts", moves.len()),
-            CommandKind::RecordPush { message, channel, .. } => {
-                write!(f, "message {message} at {channel}")
-            }
-            CommandKind::ClearFault { task } => write!(f, "clear fault of {task}"),
             CommandKind::RemoveTask { task, .. } => write!(f, "remove {task}"),
-            CommandKind::Waive { task, .. } => write!(f, "waive items of {task}"),
-            CommandKind::ModifyTask { task, .. } => write!(f, "modify {task}"),
             CommandKind::RecordRevision { task, revision, .. } => {
                 write!(f, "precheck of {task} with revision {revision}")
             }
-            CommandKind::RecordLeftovers { task, .. } => write!(f, "leftovers of {task}"),
-            CommandKind::ForgetLeftovers { task } => write!(f, "forget leftovers of {task}"),
             CommandKind::MoveShard { shard, node } => write!(f, "move {shard} to {node}"),
-            CommandKind::SlotDropped { shard, .. } => write!(f, "slot of {shard} dropped"),
-            CommandKind::RecordRewind { shard, to } => write!(f, "rewind {shard} to {to}"),
-            CommandKind::RecordIndicators { minutes } => {
-                write!(f, "indicators of {} tasks", minutes.len())
-            }
-            CommandKind::RecordMove { task, .. } => write!(f, "partitions of {task} moved"),
             CommandKind::Reshard { task } => write!(f, "reshard {task}"),
-            CommandKind::SetSecret { name, .. } => write!(f, "set secret {name}"),
-            CommandKind::DeleteSecret { name } => write!(f, "delete secret {name}"),
-            CommandKind::RecordClusters { task, .. } => write!(f, "clusters of {task}"),
+            // Other commands can hold secrets, so their fields are not printed.
+            other => write!(f, "{:?}", std::mem::discriminant(other)),
         }
     }
 }

@@ -71,7 +71,7 @@ fn dismiss(plan: &mut Plan<'_>, node: &Node) {
         .is_some_and(|shards| shards.is_empty());
     if node.drain() == Some(DrainCause::Leaving)
         && reports_no_shards
-        && plan.state.load_of(node.name()) == 0
+        && plan.load_of(node.name()) == 0
     {
         plan.send(node.name(), node.instance(), Directive::Dismissed);
     }
@@ -84,7 +84,7 @@ fn forget(plan: &mut Plan<'_>, node: &Node) {
     let silent_ms = plan.now.mono_ms.saturating_sub(last_heartbeat_ms.max(observed.grace_from_ms));
     if plan.liveness(node.name()) == NodeLiveness::Gone
         && silent_ms >= observed.timing().forget_ms
-        && plan.state.load_of(node.name()) == 0
+        && plan.load_of(node.name()) == 0
     {
         plan.propose(CommandKind::ForgetNode { node: node.name().clone() });
     }

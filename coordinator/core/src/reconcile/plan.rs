@@ -1,6 +1,7 @@
 //! Accumulates the actions of one reconciliation round.
 
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{NodeName, ShardId, TaskSpec};
@@ -18,6 +19,8 @@ pub(super) struct Plan<'r> {
     pub(super) now: Now,
     /// Nodes that accept shards. Their load includes the assignments planned in this round.
     candidates: Vec<Candidate>,
+    /// The stored load of each node, counted on first use.
+    loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
     actions: Vec<Action>,
 }
 
@@ -28,6 +31,7 @@ impl<'r> Plan<'r> {
             observed,
             now,
             candidates: candidates(state, observed, now.mono_ms),
+            loads: OnceCell::new(),
             actions: Vec::new(),
         };
         for (id, (node, _)) in &observed.prepared {
@@ -93,7 +97,17 @@ impl<'r> Plan<'r> {
 
     /// Returns whether a node currently accepts shards with this spec.
     pub(super) fn accepts(&self, node: &NodeName, spec: &TaskSpec) -> bool {
-        self.supports(node, spec) && self.candidates.iter().any(|candidate| candidate.node == *node)
+        self.supports(node, spec) && self.candidate(node).is_some()
+    }
+
+    /// Returns a node with its planned load, if it accepts shards.
+    pub(super) fn candidate(&self, node: &NodeName) -> Option<&Candidate> {
+        self.candidates.get(self.candidates.binary_search_by_key(&node, |it| &it.node).ok()?)
+    }
+
+    /// Returns the number of shards assigned to a node before this round.
+    pub(super) fn load_of(&self, node: &NodeName) -> u32 {
+        self.loads.get_or_init(|| self.state.loads()).get(node).copied().unwrap_or(0)
     }
 
     /// Returns the nodes that accept shards, with their planned load.
@@ -108,7 +122,9 @@ impl<'r> Plan<'r> {
     /// requested it.
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
         let spec = self.state.task(&id.task)?.spec();
-        let capable = || self.candidates.iter().filter(|it| self.supports(&it.node, spec));
+        let feature = self.state.newest_feature(spec);
+        let capable =
+            || self.candidates.iter().filter(|it| self.observed.supports(&it.node, feature));
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
         let prepared = prepared.filter(|node| !avoided.contains(*node));
@@ -171,7 +187,7 @@ impl<'r> Plan<'r> {
             .collect();
         live.sort_by_cached_key(|node| {
             let name = node.name();
-            (failed.contains(name), node.is_draining(), self.state.load_of(name))
+            (failed.contains(name), node.is_draining(), self.load_of(name))
         });
         let choice = skip.checked_rem(live.len())?;
         live.get(choice).map(|node| (node.name().clone(), node.instance()))
