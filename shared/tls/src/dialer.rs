@@ -1,0 +1,257 @@
+//! Opens gRPC channels to coordinators.
+//!
+//! A dialer that uses TLS does so for every address, even one that starts with `http://`. Neither a
+//! redirect nor a failed handshake can downgrade a connection.
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tidewire_shared::{Fault, FaultKind};
+use tokio::io::AsyncBufReadExt;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+use tower::util::BoxService;
+use tower::{BoxError, ServiceExt, service_fn};
+
+use crate::pem::PemFile;
+use crate::verify::{Trust, explain};
+use crate::{Credentials, Role, TlsConfig, TlsMode, insecure_warning};
+
+/// Default time limit for the TCP and TLS handshakes together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Default HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+
+type Stream = TokioIo<TlsStream<TcpStream>>;
+type Connector = BoxService<Uri, Stream, BoxError>;
+
+/// Creates channels to coordinators. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Dialer {
+    tls: Option<ClientTls>,
+    connect_timeout: Duration,
+    keepalive: Duration,
+}
+
+#[derive(Clone, Debug)]
+enum ClientTls {
+    Member(Credentials),
+    Fixed(Arc<ClientConfig>),
+}
+
+impl Dialer {
+    fn new(tls: Option<ClientTls>) -> Self {
+        Self { tls, connect_timeout: CONNECT_TIMEOUT, keepalive: KEEPALIVE_INTERVAL }
+    }
+
+    /// Creates a dialer without TLS.
+    #[must_use]
+    pub fn plaintext() -> Self {
+        Self::new(None)
+    }
+
+    /// Creates the dialer of a coordinator or node, and logs a warning unless it requires TLS.
+    ///
+    /// # Errors
+    /// See [`Credentials::load`].
+    pub fn for_member(config: Option<&TlsConfig>, role: Role, name: &str) -> Result<Self, Fault> {
+        let credentials = config.map(|it| Credentials::load(it, role, name)).transpose()?;
+        if let Some(warning) = insecure_warning(config.map(|it| it.mode)) {
+            tracing::warn!("{warning}");
+        }
+        Ok(Self::new(credentials.map(ClientTls::Member)))
+    }
+
+    /// Creates the dialer of an API client, which also verifies the coordinator's host name.
+    ///
+    /// # Errors
+    /// If a file is unusable.
+    pub fn client(ca: &Path, cert_and_key: Option<(&Path, &Path)>) -> Result<Self, Fault> {
+        let trust = Trust::CaAndHost(PemFile::read("CA file", ca)?.roots()?);
+        let certificate = cert_and_key.map(|(cert, key)| {
+            PemFile::read("certificate", cert)?.with_key(&PemFile::read("key", key)?)
+        });
+        Ok(Self::new(Some(ClientTls::Fixed(trust.client_config(certificate.transpose()?)))))
+    }
+
+    /// Creates a dialer that knows the cluster's CA only by its [`crate::fingerprint`].
+    #[must_use]
+    pub fn pinned(ca_fingerprint: [u8; 32]) -> Self {
+        Self::new(Some(ClientTls::Fixed(Trust::Pinned(ca_fingerprint).client_config(None))))
+    }
+
+    /// Sets the time limit for connecting and the HTTP/2 keepalive interval.
+    #[must_use]
+    pub fn with_timeouts(self, connect_timeout: Duration, keepalive: Duration) -> Self {
+        Self { connect_timeout, keepalive, ..self }
+    }
+
+    /// Returns the member's credentials, if it has TLS settings.
+    #[must_use]
+    pub fn credentials(&self) -> Option<&Credentials> {
+        match self.tls.as_ref()? {
+            ClientTls::Member(credentials) => Some(credentials),
+            ClientTls::Fixed(_) => None,
+        }
+    }
+
+    /// Returns the member's mode, if it has TLS settings.
+    #[must_use]
+    pub fn mode(&self) -> Option<TlsMode> {
+        self.credentials().map(Credentials::mode)
+    }
+
+    /// Whether every channel of this dialer is encrypted.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.tls.is_some() && self.mode() != Some(TlsMode::Allow)
+    }
+
+    /// Returns a channel that connects on first use. Each reconnect uses the current certificates.
+    ///
+    /// # Errors
+    /// If `address` is neither `host:port` nor a URL that this dialer can connect to.
+    pub fn channel(&self, address: &str) -> Result<Channel, Fault> {
+        Ok(match self.endpoint(address)? {
+            (endpoint, Some(connector)) => endpoint.connect_with_connector_lazy(connector),
+            (endpoint, None) => endpoint.connect_lazy(),
+        })
+    }
+
+    /// Returns a connected channel.
+    ///
+    /// # Errors
+    /// If `address` is invalid, the coordinator is unreachable or the handshake fails.
+    pub async fn connect(&self, address: &str) -> Result<Channel, Fault> {
+        let connected = match self.endpoint(address)? {
+            (endpoint, Some(connector)) => endpoint.connect_with_connector(connector).await,
+            (endpoint, None) => endpoint.connect().await,
+        };
+        connected.map_err(|error| {
+            let cause = causes(&error).last().unwrap_or(&error);
+            cause.downcast_ref().cloned().unwrap_or_else(|| {
+                let message = format!("cannot connect: {cause}");
+                Fault::new(FaultKind::Coordination, format!("coordinator {address}"), message)
+                    .remedy("check the address, and that the coordinator is running")
+            })
+        })
+    }
+
+    fn endpoint(&self, address: &str) -> Result<(Endpoint, Option<Connector>), Fault> {
+        let fault = |message: &str| {
+            Fault::new(FaultKind::Configuration, format!("endpoint {address}"), message)
+        };
+        let invalid = || {
+            fault("is not a valid address")
+                .remedy("use the form https://HOST:PORT, or http://HOST:PORT without TLS")
+        };
+        let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
+        let tls = if scheme.eq_ignore_ascii_case("https") {
+            Some(self.tls.clone().ok_or_else(|| {
+                fault("uses TLS, but no CA certificate is configured").remedy(
+                    "pass the cluster's CA file with --ca; a node also needs --cert and --key",
+                )
+            })?)
+        } else {
+            self.tls.clone().filter(|_| self.uses_tls())
+        };
+        // With an https URI, tonic would add its own TLS, whose certificates cannot be replaced.
+        let mut endpoint = Endpoint::from_shared(format!("http://{rest}"))
+            .map_err(|_| invalid())?
+            .connect_timeout(self.connect_timeout)
+            .http2_keep_alive_interval(self.keepalive)
+            .keep_alive_timeout(self.keepalive)
+            .keep_alive_while_idle(true);
+        let Some(tls) = tls else { return Ok((endpoint, None)) };
+        let uri: Uri = format!("https://{rest}").parse().map_err(|_| invalid())?;
+        endpoint = endpoint.origin(uri.clone());
+        let timeout = self.connect_timeout;
+        let connector = service_fn(move |_| tls.clone().connect(uri.clone(), timeout));
+        Ok((endpoint, Some(BoxService::new(connector))))
+    }
+}
+
+impl ClientTls {
+    async fn connect(self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
+        let config = match self {
+            Self::Member(credentials) => Arc::clone(&credentials.current().client),
+            Self::Fixed(config) => config,
+        };
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let host = ServerName::try_from(host.to_owned())?;
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(timeout));
+        let tcp = connector.oneshot(uri.clone()).await?.into_inner();
+        let stream = handshake(config, host, tcp).await;
+        stream.map(TokioIo::new).map_err(|error| describe(&uri, error))
+    }
+}
+
+async fn handshake(
+    config: Arc<ClientConfig>,
+    host: ServerName<'static>,
+    tcp: TcpStream,
+) -> io::Result<TlsStream<TcpStream>> {
+    let has_certificate = config.client_auth_cert_resolver.has_certs();
+    let mut stream = TlsConnector::from(config).connect(host, tcp).await?;
+    // In TLS 1.3 the client finishes before the server has checked its certificate. Waiting for the
+    // server's HTTP/2 settings makes a rejection a connect error instead of a broken request.
+    if has_certificate {
+        stream.fill_buf().await?;
+    }
+    Ok(stream)
+}
+
+/// Converts a TLS error to a [`Fault`]. I/O errors may be temporary and remain I/O errors.
+fn describe(uri: &Uri, error: io::Error) -> BoxError {
+    let (message, remedy) = match error.get_ref().and_then(|it| it.downcast_ref()) {
+        Some(error @ rustls::Error::InvalidCertificate(_)) => {
+            let (problem, remedy) = explain(error);
+            (format!("its TLS certificate {problem}"), remedy)
+        }
+        Some(rustls::Error::InvalidMessage(_)) => (
+            "does not use TLS: it answered in plaintext".to_owned(),
+            "start the coordinator with --ca, --cert and --key, or connect with http:// and \
+             without --ca; see docs/guides/tls.md to secure a running cluster",
+        ),
+        Some(rustls::Error::AlertReceived(alert)) => (
+            format!("rejected the TLS handshake ({alert:?})"),
+            "check that the certificate in --cert has not expired and that the coordinator trusts \
+             its CA",
+        ),
+        Some(other) => (
+            format!("the TLS handshake failed: {other}"),
+            "check that the address is a coordinator's",
+        ),
+        None if error.kind() == ErrorKind::UnexpectedEof => {
+            let message = "the connection was closed during the TLS handshake";
+            return io::Error::new(error.kind(), message).into();
+        }
+        None => return error.into(),
+    };
+    let object = format!("coordinator {}", uri.authority().map_or("", |it| it.as_str()));
+    Fault::new(FaultKind::Configuration, object, message).remedy(remedy).into()
+}
+
+/// Returns the TLS error that prevented a call from being sent. An immediate retry will not help.
+#[must_use]
+pub fn handshake_fault(status: &Status) -> Option<&Fault> {
+    causes(status).find_map(|cause| cause.downcast_ref())
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&cause| cause.source())
+}

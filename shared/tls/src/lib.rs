@@ -1,0 +1,25 @@
+//! TLS between cluster members and their clients: certificates, identities and connections.
+//!
+//! A member's certificate binds it to a [`Role`]. [`Credentials`] keep the certificate files loaded
+//! and current, a [`Dialer`] opens connections to coordinators, and [`accept`] is the coordinator's
+//! side of the handshake. This crate establishes who the peer is; it does not authorize requests.
+
+mod accept;
+mod config;
+mod credentials;
+mod dialer;
+mod identity;
+pub mod issue;
+mod material;
+mod pem;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub use accept::{ConnectionInfo, ServerStream, accept};
+pub use config::{TlsConfig, TlsMode, insecure_warning};
+pub use credentials::Credentials;
+pub use dialer::{Dialer, handshake_fault};
+pub use identity::{PeerIdentity, Role};
+pub use material::Expiry;
+pub use verify::fingerprint;

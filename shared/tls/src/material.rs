@@ -1,0 +1,160 @@
+//! Validates a member's certificate files as its peers will, and builds its rustls configurations.
+
+use std::sync::Arc;
+
+use pem::{EncodeConfig, LineEnding, Pem};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use tidewire_shared::Fault;
+
+use crate::pem::PemFile;
+use crate::verify::{self, ALPN_H2, PROVIDER, Trust};
+use crate::{PeerIdentity, Role, TlsConfig};
+
+/// When a member's certificates expire, in seconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The earliest expiry in the member's certificate file.
+    pub certificate: i64,
+    /// The expiry of the trusted CA that the member's chain leads to.
+    pub ca: i64,
+}
+
+/// The content of a member's files.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Files {
+    ca: PemFile,
+    cert: PemFile,
+    key: PemFile,
+}
+
+/// Everything that is derived from one valid set of [`Files`].
+pub(crate) struct Material {
+    pub(crate) files: Files,
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) expiry: Expiry,
+    pub(crate) ca_pem: String,
+    pub(crate) ca_fingerprint: [u8; 32],
+}
+
+impl Files {
+    pub(crate) fn read(config: &TlsConfig) -> Result<Self, Fault> {
+        Ok(Self {
+            ca: PemFile::read("CA file", &config.ca)?,
+            cert: PemFile::read("certificate", &config.cert)?,
+            key: PemFile::read("key", &config.key)?,
+        })
+    }
+
+    /// Checks that the files identify the given member.
+    pub(crate) fn validate(&self, role: Role, name: &str) -> Result<Material, Fault> {
+        let unusable = |error: Error| {
+            let (problem, remedy) = verify::explain(&error);
+            self.cert.fault(problem).remedy(remedy)
+        };
+        let (authorities, roots) = (self.ca.certificates()?, self.ca.roots()?);
+        let own = self.cert.with_key(&self.key)?;
+        self.check_identity(&own.cert[0], role, name)?;
+        verify_chain(&roots, &own.cert, role).map_err(unusable)?;
+        let issuer = find_issuer(&authorities, &own.cert, role).map_err(unusable)?;
+        let certificate = own.cert.iter().map(not_after).min().unwrap_or_default();
+        let expiry = Expiry { certificate, ca: not_after(issuer) };
+        // rustls does not check the validity period of a trust anchor, but other clients do.
+        if expiry.ca < jiff::Timestamp::now().as_second() {
+            let problem = format!("expired at {}", verify::format_time(expiry.ca));
+            return Err(self.ca.fault(problem).remedy("replace the CA: see docs/guides/tls.md"));
+        }
+        // An enrolling member knows only the CA's fingerprint, so the server sends the CA as well.
+        let mut served = own.clone();
+        if !served.cert.contains(issuer) {
+            served.cert.push(issuer.clone());
+        }
+        Ok(Material {
+            files: self.clone(),
+            server: server_config(&roots, served).map_err(unusable)?,
+            client: Trust::Ca(roots).client_config(Some(own)),
+            expiry,
+            // Encoded again, because the file could also hold a private key.
+            ca_pem: authorities.iter().map(to_pem).collect(),
+            ca_fingerprint: verify::fingerprint(issuer),
+        })
+    }
+
+    fn check_identity(&self, leaf: &[u8], role: Role, name: &str) -> Result<(), Fault> {
+        let expected = PeerIdentity::new(role, name);
+        let problem = match PeerIdentity::of_certificate(leaf) {
+            Some(found) if found.role == role && found.may_act_as(name) => return Ok(()),
+            Some(found) => format!("was issued to {found}, but this is {expected}"),
+            None => "does not name exactly one Tidewire role".to_owned(),
+        };
+        Err(self.cert.fault(problem).remedy(format!(
+            "use a certificate with the subject alternative name URI:{}",
+            expected.uri()
+        )))
+    }
+}
+
+fn verify_chain(
+    roots: &Arc<RootCertStore>,
+    chain: &[CertificateDer<'_>],
+    role: Role,
+) -> Result<(), Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    client_verifier(roots)?.verify_client_cert(leaf, intermediates, UnixTime::now())?;
+    match role {
+        Role::Coordinator => {
+            verify::verify_server_chain(roots, leaf, intermediates, UnixTime::now())
+        }
+        Role::Node => Ok(()),
+    }
+}
+
+/// Returns the CA that `chain` leads to. A renewed CA matches twice; the later expiry wins.
+fn find_issuer<'a>(
+    authorities: &'a [CertificateDer<'static>],
+    chain: &[CertificateDer<'_>],
+    role: Role,
+) -> Result<&'a CertificateDer<'static>, Error> {
+    authorities
+        .iter()
+        .filter(|ca| verify::single_root(ca).and_then(|it| verify_chain(&it, chain, role)).is_ok())
+        .max_by_key(|ca| not_after(ca))
+        .ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))
+}
+
+/// A client certificate is optional, because API clients authenticate with tokens.
+fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&PROVIDER))
+        .allow_unauthenticated()
+        .build()
+        .map_err(|error| Error::General(error.to_string()))
+}
+
+fn server_config(
+    roots: &Arc<RootCertStore>,
+    key: CertifiedKey,
+) -> Result<Arc<ServerConfig>, Error> {
+    let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(client_verifier(roots)?)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.alpn_protocols = vec![ALPN_H2.to_vec()];
+    // A resumed session would skip the check of a client certificate that has since expired.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+fn not_after(der: &CertificateDer<'_>) -> i64 {
+    let parsed = x509_parser::parse_x509_certificate(der);
+    parsed.map_or(0, |(_, certificate)| certificate.validity().not_after.timestamp())
+}
+
+fn to_pem(der: &CertificateDer<'_>) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new("CERTIFICATE", der.to_vec()), config)
+}

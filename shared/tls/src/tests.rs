@@ -1,0 +1,6 @@
+//! Tests with real certificate files and loopback connections.
+
+mod files;
+mod fixture;
+mod handshake;
+mod reload;
