@@ -112,6 +112,13 @@ name!(
     "use 1 to 64 characters from a-z, 0-9 and -, not starting or ending with -"
 );
 name!(
+    /// The name of an API token or a join token.
+    TokenName,
+    "token name",
+    64,
+    "use 1 to 64 characters from a-z, 0-9 and -, not starting or ending with -"
+);
+name!(
     /// The name of a stored secret.
     SecretName,
     "secret name",

@@ -55,7 +55,7 @@ pub struct Revision {
     pub number: u64,
     /// Request time, in Unix milliseconds.
     pub at_ms: i64,
-    /// The requester's self-reported name.
+    /// The requester, as in the audit log.
     pub by: String,
     /// The changes from the previous revision. Empty for the first.
     pub changes: Vec<Change>,
@@ -104,7 +104,7 @@ impl RevisionVerdict {
 pub struct TaskHistoryEntry {
     /// Time of the action, in Unix milliseconds.
     pub at_ms: i64,
-    /// The requester's self-reported name. Empty for the cluster's own actions.
+    /// The requester, as in the audit log. Empty for the cluster's own actions.
     pub by: String,
     /// The action, such as `start`, `pause` or `rewind to 0/16B3748`.
     pub what: String,

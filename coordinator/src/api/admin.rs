@@ -1,69 +1,24 @@
 //! `AdminService`, the gRPC API for the CLI and other clients. The leader handles every call.
 
-use futures::StreamExt;
-use futures::stream::BoxStream;
 use tidewire_coordinator_core::TaskAction::{Pause, Resume, Start, Terminate};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
-use tonic::{Request, Response, Status};
 
 use super::context::ApiContext;
-use super::relay::{Access, at_leader};
+use super::relay::leader_service;
 use super::{
     alert, audit, cluster, connection, document, inspect, lifecycle, rewind, secret, tail, task,
 };
 
 /// The `AdminService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service {
-    context: ApiContext,
-}
+pub(crate) struct Service(pub(crate) ApiContext);
 
-impl Service {
-    pub(crate) fn new(context: ApiContext) -> Self {
-        Self { context }
-    }
-}
-
-/// Implements the service from one entry per method: its [`Access`], signature and handler. A handler
-/// takes the leader, the request and the argument that follows it in the entry, if there is one.
-macro_rules! dispatch {
-    (unary {$(
-        $access:ident $method:ident($request:ty) -> $response:ty = $handler:path $(, $arg:expr)?;
-    )+} streaming {$(
-        $open:ident($query:ty) -> $stream:ident<$item:ty> = $producer:path;
-    )+}) => {
-        #[tonic::async_trait]
-        impl AdminService for Service {
-            $(async fn $method(
-                &self,
-                request: Request<$request>,
-            ) -> Result<Response<$response>, Status> {
-                let handle = |leader, request| $handler(leader, request $(, $arg)?);
-                at_leader(&self.context, Access::$access, request, handle, |mut client, request| {
-                    async move { client.$method(request).await }
-                })
-                .await
-            })+
-
-            $(type $stream = BoxStream<'static, Result<$item, Status>>;
-
-            async fn $open(
-                &self,
-                request: Request<$query>,
-            ) -> Result<Response<Self::$stream>, Status> {
-                at_leader(&self.context, Access::Read, request, $producer, |mut client, request| {
-                    async move { Ok(client.$open(request).await?.map(|items| items.boxed())) }
-                })
-                .await
-            })+
-        }
-    };
-}
-
-dispatch! {
+leader_service! {
+    AdminService via AdminServiceClient;
     unary {
         Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;

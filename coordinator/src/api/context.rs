@@ -57,7 +57,7 @@ impl ApiContext {
 }
 
 /// Parses a request's idempotency key, or generates one if the caller sent none.
-pub(super) fn request_id(mut text: String) -> Result<RequestId, Status> {
+pub(crate) fn request_id(mut text: String) -> Result<RequestId, Status> {
     if text.is_empty() {
         text = format!("{:032x}", rand::random::<u128>());
     }
@@ -65,7 +65,7 @@ pub(super) fn request_id(mut text: String) -> Result<RequestId, Status> {
 }
 
 /// Returns a state that includes every write acknowledged before this call.
-pub(super) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
+pub(crate) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
     match leader.handle().read_linearizable().await {
         Ok(state) => Ok(state),
         Err(error) => Err(error::read_failed(leader.handle(), error).await),
@@ -73,7 +73,7 @@ pub(super) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
 }
 
 /// Looks up a task by name. Returns its ID and its label for error messages.
-pub(super) async fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, String), Status> {
+pub(crate) async fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, String), Status> {
     let name: TaskName = parsed("name", name)?;
     let object = format!("task {name}");
     let state = read(leader).await?;
@@ -84,7 +84,7 @@ pub(super) async fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, Stri
 }
 
 /// Commits a command on the caller's behalf. `object` names its subject in errors.
-pub(super) async fn propose(
+pub(crate) async fn propose(
     leader: &Leader,
     request_id: RequestId,
     kind: CommandKind,
@@ -101,7 +101,7 @@ pub(super) async fn propose(
 }
 
 /// Reads the leader's in-memory state, such as node reports.
-pub(super) fn with_term<T>(leader: &Leader, inspect: impl FnOnce(&Term) -> T) -> Result<T, Status> {
+pub(crate) fn with_term<T>(leader: &Leader, inspect: impl FnOnce(&Term) -> T) -> Result<T, Status> {
     let term = leader.lock();
     let term = term.as_ref();
     term.map(inspect).ok_or_else(|| {

@@ -3,6 +3,7 @@
 use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
+use tidewire_proto::transport::NO_QUORUM_METADATA;
 use tidewire_shared::{RetryClass, TaskName};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -22,17 +23,17 @@ fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy:
 }
 
 /// The request had no effect and is safe to retry.
-pub(super) fn unavailable(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unavailable(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::Unavailable, "unavailable", object, message, remedy)
 }
 
 /// An external system is unreachable, and an immediate retry is unlikely to help.
-pub(super) fn unreachable(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unreachable(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::FailedPrecondition, "unreachable", object, message, remedy)
 }
 
 /// Returns the most similar of `names` and its similarity score, where 1 means identical.
-pub(super) fn nearest<'n>(
+pub(crate) fn nearest<'n>(
     label: &str,
     names: impl Iterator<Item = &'n str>,
 ) -> Option<(f64, &'n str)> {
@@ -41,17 +42,17 @@ pub(super) fn nearest<'n>(
 }
 
 /// The object does not exist.
-pub(super) fn not_found(object: &str, remedy: &str) -> Status {
+pub(crate) fn not_found(object: &str, remedy: &str) -> Status {
     detailed_status(Code::NotFound, "not_found", object, "does not exist", remedy)
 }
 
 /// The task does not exist.
-pub(super) fn task_not_found(object: &str) -> Status {
+pub(crate) fn task_not_found(object: &str) -> Status {
     not_found(object, "run `tidewire task list` to see existing tasks")
 }
 
 /// The task does not exist. Suggests a task with a similar name if there is one.
-pub(super) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
+pub(crate) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
     /// Names with a lower similarity are not suggested.
     const MIN_SIMILARITY: f64 = 0.8;
     let object = format!("task {name}");
@@ -66,12 +67,12 @@ pub(super) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
 }
 
 /// The request is invalid.
-pub(super) fn invalid(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn invalid(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::InvalidArgument, "invalid", object, message, remedy)
 }
 
 /// The request ID belongs to a different request.
-pub(super) fn request_id_reused() -> Status {
+pub(crate) fn request_id_reused() -> Status {
     invalid(
         "request_id",
         "already used for a different request",
@@ -80,17 +81,32 @@ pub(super) fn request_id_reused() -> Status {
 }
 
 /// The object's current state does not allow the request.
-pub(super) fn refused(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn refused(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::FailedPrecondition, "refused", object, message, remedy)
 }
 
+/// The caller sent no credentials, or invalid ones.
+pub(crate) fn unauthenticated(object: &str, message: &str, remedy: &str) -> Status {
+    detailed_status(Code::Unauthenticated, "unauthenticated", object, message, remedy)
+}
+
+/// The token is invalid, and the caller's address has reached the limit of failed logins.
+pub(crate) fn too_many_failed_logins(message: &str, remedy: &str) -> Status {
+    detailed_status(Code::Unauthenticated, "too_many_failed_logins", "token", message, remedy)
+}
+
+/// The caller's credentials are valid but do not permit the request.
+pub(crate) fn not_allowed(object: &str, message: &str, remedy: &str) -> Status {
+    detailed_status(Code::PermissionDenied, "not_allowed", object, message, remedy)
+}
+
 /// The name is already in use.
-pub(super) fn already_exists(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn already_exists(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::AlreadyExists, "already_exists", object, message, remedy)
 }
 
 /// The request may have taken effect, or may still do so.
-pub(super) fn unknown_outcome(object: &str) -> Status {
+pub(crate) fn unknown_outcome(object: &str) -> Status {
     detailed_status(
         Code::Unknown,
         "unknown_outcome",
@@ -102,7 +118,7 @@ pub(super) fn unknown_outcome(object: &str) -> Status {
 
 /// A rewind was not recorded in the task history but may have changed positions. A retry would
 /// report the changed positions as its starting point.
-pub(super) fn rewind_outcome_unknown(object: &str, reason: &str) -> Status {
+pub(crate) fn rewind_outcome_unknown(object: &str, reason: &str) -> Status {
     detailed_status(
         Code::Unknown,
         "unknown_outcome",
@@ -113,7 +129,7 @@ pub(super) fn rewind_outcome_unknown(object: &str, reason: &str) -> Status {
 }
 
 /// Converts a state machine rejection to a status.
-pub(super) fn rejected(rejection: &Rejection) -> Status {
+pub(crate) fn rejected(rejection: &Rejection) -> Status {
     let (code, label) = match rejection.code {
         RejectionCode::NotFound | RejectionCode::NoConnection => (Code::NotFound, "not_found"),
         RejectionCode::AlreadyExists => (Code::AlreadyExists, "already_exists"),
@@ -127,18 +143,32 @@ pub(super) fn rejected(rejection: &Rejection) -> Status {
 }
 
 /// No leader is known or reachable.
-pub(super) async fn no_leader(handle: &Handle) -> Status {
+pub(crate) async fn no_leader(handle: &Handle) -> Status {
+    quorum_diagnosis(handle, "cluster", "no leader:").await
+}
+
+/// The leader at `address` did not answer a forwarded call.
+pub(crate) async fn leader_unresponsive(handle: &Handle, address: &str) -> Status {
+    quorum_diagnosis(handle, &format!("leader {address}"), "not responding;").await
+}
+
+/// Reports `symptom` together with the coordinators that are down.
+async fn quorum_diagnosis(handle: &Handle, object: &str, symptom: &str) -> Status {
     let reachability = handle.reachability().await;
-    unavailable(
-        "cluster",
-        &format!("no leader: {reachability}"),
+    let mut status = unavailable(
+        object,
+        &format!("{symptom} {reachability}"),
         "wait for an election, or start the coordinators that are down: more than half must be \
          reachable",
-    )
+    );
+    if !reachability.has_quorum() {
+        status.metadata_mut().insert(NO_QUORUM_METADATA, MetadataValue::from_static("1"));
+    }
+    status
 }
 
 /// Redirects a node or coordinator to the leader. These callers follow the redirect themselves.
-pub(super) fn not_leader(leader: Option<&str>) -> Status {
+pub(crate) fn not_leader(leader: Option<&str>) -> Status {
     let mut status = refused("coordinator", "not the leader", "send the request to the leader");
     let url = leader.and_then(|address| MetadataValue::try_from(format!("http://{address}")).ok());
     if let Some(url) = url {
@@ -148,7 +178,7 @@ pub(super) fn not_leader(leader: Option<&str>) -> Status {
 }
 
 /// Converts a failed proposal about `object` to a status.
-pub(super) async fn propose_failed(handle: &Handle, object: &str, error: ProposeError) -> Status {
+pub(crate) async fn propose_failed(handle: &Handle, object: &str, error: ProposeError) -> Status {
     match error {
         ProposeError::Rejected(rejection) => rejected(&rejection),
         ProposeError::NotLeader(_) => no_leader(handle).await,
@@ -157,14 +187,14 @@ pub(super) async fn propose_failed(handle: &Handle, object: &str, error: Propose
 }
 
 /// Converts a failed linearizable read to a status.
-pub(super) async fn read_failed(handle: &Handle, error: ReadError) -> Status {
+pub(crate) async fn read_failed(handle: &Handle, error: ReadError) -> Status {
     match error {
         ReadError::NotLeader(_) | ReadError::NoQuorum => no_leader(handle).await,
     }
 }
 
 /// Converts the failure of a work order about `object` to a status.
-pub(super) fn work_failed(object: &str, error: WorkError) -> Status {
+pub(crate) fn work_failed(object: &str, error: WorkError) -> Status {
     let remedy = match &error {
         WorkError::NotLeader | WorkError::ResponseLost => "retry the request".to_owned(),
         WorkError::NoNode => "start a node: only nodes connect to sources and targets".to_owned(),

@@ -25,7 +25,8 @@ impl MemberService for Service {
         let identity = leader.handle().identity();
         let cluster_id = identity.cluster.to_string();
         let (member_id, supported_version) = (identity.id, version::NEWEST);
-        Ok(Response::new(IdentifyResponse { cluster_id, member_id, supported_version }))
+        let tls_mode = leader.handle().dialer().mode().map(|it| it.to_string()).unwrap_or_default();
+        Ok(Response::new(IdentifyResponse { cluster_id, member_id, supported_version, tls_mode }))
     }
 
     async fn check_quorum(

@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ApiContext, error};
+use crate::auth::Caller;
 use crate::clock;
 use crate::formation::supported_version;
 use crate::leader::{Leader, OpenError, SessionKey};
@@ -41,6 +42,7 @@ impl NodeService for Service {
     ) -> Result<Response<ToClient<ToNode>>, Status> {
         let leader = require_leader(self.0.leader()?)?;
         let supported = supported_version(request.metadata());
+        let caller = Caller::of(&request);
         let mut messages = request.into_inner();
         let register = match first_message(&mut messages).await?.message {
             Some(Message::Register(register)) => registration(register)?,
@@ -48,6 +50,7 @@ impl NodeService for Service {
                 return Err(ConvertError::new("register", "must be the first message").into());
             }
         };
+        caller.check_node(&register.name)?;
         let opened = leader.open_session(register, supported).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
@@ -64,9 +67,11 @@ impl NodeService for Service {
         request: Request<Streaming<WorkDone>>,
     ) -> Result<Response<ToClient<WorkOrder>>, Status> {
         let leader = require_leader(self.0.leader()?)?;
+        let caller = Caller::of(&request);
         let mut messages = request.into_inner();
         let hello = first_message(&mut messages).await?;
         let node: NodeName = parsed("node", &hello.node)?;
+        caller.check_node(&node)?;
         let (key, inbox) = leader.open_work(&node, hello.instance).ok_or_else(|| {
             let object = format!("node {node}");
             error::refused(
@@ -78,7 +83,11 @@ impl NodeService for Service {
         tokio::spawn(async move {
             loop {
                 let done = match messages.message().await {
-                    Ok(Some(done)) => leader.work_done(done).await.map_err(Status::from),
+                    // A node reports only for itself, whatever name the message carries.
+                    Ok(Some(done)) => {
+                        let done = WorkDone { node: node.to_string(), ..done };
+                        leader.work_done(done).await.map_err(Status::from)
+                    }
                     Ok(None) => break,
                     Err(status) => Err(status),
                 };
@@ -97,7 +106,9 @@ impl NodeService for Service {
         request: Request<ConfirmOwnershipRequest>,
     ) -> Result<Response<ConfirmOwnershipResponse>, Status> {
         let leader = self.0.leader()?;
+        let caller = Caller::of(&request);
         let query = OwnershipQuery::try_from(request.into_inner())?;
+        caller.check_node(&query.node)?;
         Ok(Response::new(query.evaluate(&leader).await?))
     }
 }

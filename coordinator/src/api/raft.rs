@@ -11,7 +11,7 @@ use super::error;
 use super::{ApiContext, StartupState};
 use crate::formation::supported_version;
 use crate::raft::codec;
-use crate::raft::{Addressed, Handle, JoinError, Member};
+use crate::raft::{Addressed, ChangeError, Handle, Member};
 
 /// The `RaftService` implementation.
 #[derive(Debug)]
@@ -95,26 +95,10 @@ impl RaftService for Service {
         let JoinRequest { address, name } = request.into_inner();
         name.parse::<NodeName>()
             .map_err(|error| error::invalid("name", &error.to_string(), "choose a name like c2"))?;
-        let joined = handle.admit(Member { name: name.clone(), address }, supported).await;
+        let joined = handle.admit(Member { name, address }, supported).await;
         let id = joined.map_err(|error| match error {
-            JoinError::NotLeader(Some(leader)) => error::not_leader(Some(&leader)),
-            JoinError::NotLeader(None) => {
-                error::unavailable("cluster", "no leader", "retry the request")
-            }
-            JoinError::NameTaken { .. } => error::already_exists(
-                &format!("coordinator {name}"),
-                &error.to_string(),
-                "choose another name, or stop the other coordinator first",
-            ),
-            // ALREADY_EXISTS is the only code on which release 0.1.0 exits instead of retrying.
-            JoinError::TooOld(_) => error::already_exists(
-                &format!("coordinator {name}"),
-                &error.to_string(),
-                "install the release that the other coordinators run",
-            ),
-            JoinError::NotCommitted(reason) => {
-                error::unavailable("cluster", &reason, "retry the request")
-            }
+            ChangeError::NotLeader(Some(leader)) => error::not_leader(Some(&leader)),
+            other => super::membership::change_failed(other),
         })?;
         let members = handle.status().members.into_iter().map(|member| WireMember {
             id: member.id,

@@ -1,69 +1,67 @@
-//! Forwards admin calls from a follower to the leader. A call is forwarded at most once.
+//! Forwards API calls from a follower to the leader. A call is forwarded at most once.
 
 use std::error::Error;
 
-use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
-use tidewire_proto::convert::{CALLER_METADATA, detail_of};
-use tidewire_proto::transport::admin_client;
+use tidewire_proto::convert::detail_of;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
 use super::{ApiContext, error};
+use crate::auth::Caller;
 use crate::leader::Leader;
 use crate::raft::Handle;
-use crate::raft::network::channel;
 
 /// Metadata key that marks a forwarded call.
 const RELAYED_METADATA: &str = "tidewire-relayed";
 
-/// Maximum length of a caller's name, in characters.
-const CALLER_MAX: usize = 128;
-
 /// Whether a call has effects, which decides whether it is safe to retry after a lost response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     Read,
     Write,
 }
 
-/// Calls `handle` if this coordinator is the leader, and otherwise `forward` with a client of the leader.
+/// Calls `handle` if this coordinator is the leader, and otherwise `forward` with a channel to
+/// the leader. The forwarded request keeps its metadata, including the caller's token.
 ///
 /// # Errors
 /// Fails on a follower if no leader is known or the call has already been forwarded.
-pub(super) async fn at_leader<In, Out, Handled, Forwarded>(
+pub(crate) async fn at_leader<In, Out, Handled, Forwarded>(
     context: &ApiContext,
     access: Access,
     mut request: Request<In>,
     handle: impl FnOnce(Leader, In) -> Handled,
-    forward: impl FnOnce(AdminServiceClient<Channel>, Request<In>) -> Forwarded,
+    forward: impl FnOnce(Channel, Request<In>) -> Forwarded,
 ) -> Result<Response<Out>, Status>
 where
     Handled: Future<Output = Result<Out, Status>>,
     Forwarded: Future<Output = Result<Response<Out>, Status>>,
 {
     let local = context.leader()?;
+    let raft = local.handle();
     if local.is_leader() {
-        let leader = local.on_behalf_of(&caller(&request));
+        let caller = Caller::of(&request);
+        // The token was verified before the body arrived, possibly while this was a follower.
+        if let Caller::Bearer(bearer) = &caller {
+            bearer.check(&raft.state())?;
+        }
+        let has_tls = raft.dialer().mode().is_some();
+        let leader = local.on_behalf_of(&caller.audit_name(request.metadata(), has_tls));
         return Box::pin(handle(leader, request.into_inner())).await.map(Response::new);
     }
-    let raft = local.handle();
     let relayed = request.metadata_mut().insert(RELAYED_METADATA, MetadataValue::from_static("1"));
     let leader = raft.leader().filter(|member| member.name != raft.identity().name);
     let (Some(leader), None) = (leader, relayed) else { return Err(error::no_leader(raft).await) };
-    let channel = channel(&leader.address)
+    let channel = raft
+        .dialer()
+        .channel(&leader.address)
         .map_err(|_| error::unavailable("leader", "its advertised address is invalid", ""))?;
-    let status = match Box::pin(forward(admin_client(channel), request)).await {
+    let status = match Box::pin(forward(channel, request)).await {
         Ok(response) => return Ok(response),
         Err(status) => status,
     };
     Err(relay_failed(raft, &leader.address, access, status).await)
-}
-
-/// Returns the caller's self-reported name. It is not authenticated.
-fn caller<T>(request: &Request<T>) -> String {
-    let claimed = request.metadata().get(CALLER_METADATA).and_then(|name| name.to_str().ok());
-    claimed.unwrap_or_default().chars().take(CALLER_MAX).collect()
 }
 
 /// Converts the failure of a forwarded call to a status for the client.
@@ -77,13 +75,7 @@ async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Stat
     if access == Access::Write && !never_connected(&status) {
         return error::unknown_outcome("cluster");
     }
-    let reachability = raft.reachability().await;
-    error::unavailable(
-        &format!("leader {address}"),
-        &format!("not responding; {reachability}"),
-        "wait for an election, or start the coordinators that are down: more than half must be \
-         reachable",
-    )
+    error::leader_unresponsive(raft, address).await
 }
 
 fn is_transport(code: Code) -> bool {
@@ -100,3 +92,53 @@ fn never_connected(status: &Status) -> bool {
     }
     false
 }
+
+/// Implements a gRPC service for `Service(ApiContext)` by passing every method to [`at_leader`].
+///
+/// Each entry gives a method's [`Access`], signature and handler. A handler takes the leader, the
+/// request and the argument that follows it in the entry, if there is one.
+macro_rules! leader_service {
+    ($service:ident via $client:ident; $(unary {$(
+        $access:ident $method:ident($request:ty) -> $response:ty = $handler:path $(, $arg:expr)?;
+    )+})? $(streaming {$(
+        $open:ident($query:ty) -> $stream:ident<$item:ty> = $producer:path;
+    )+})?) => {const _: () = {
+        use tidewire_proto::transport::MESSAGE_BYTES_MAX;
+        use tonic::transport::Channel;
+        use tonic::{Request, Response};
+        use $crate::api::relay::{Access, at_leader};
+
+        fn leader_client(channel: Channel) -> $client<Channel> {
+            $client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+        }
+
+        #[tonic::async_trait]
+        impl $service for Service {
+            $($(async fn $method(
+                &self,
+                request: Request<$request>,
+            ) -> tonic::Result<Response<$response>> {
+                let handle = |leader, request| $handler(leader, request $(, $arg)?);
+                at_leader(&self.0, Access::$access, request, handle, |channel, request| {
+                    async move { leader_client(channel).$method(request).await }
+                })
+                .await
+            })+)?
+
+            $($(type $stream = futures::stream::BoxStream<'static, tonic::Result<$item>>;
+
+            async fn $open(
+                &self,
+                request: Request<$query>,
+            ) -> tonic::Result<Response<Self::$stream>> {
+                at_leader(&self.0, Access::Read, request, $producer, |channel, request| async move {
+                    let response = leader_client(channel).$open(request).await?;
+                    Ok(response.map(futures::StreamExt::boxed))
+                })
+                .await
+            })+)?
+        }
+    };};
+}
+
+pub(crate) use leader_service;

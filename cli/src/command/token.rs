@@ -1,0 +1,79 @@
+//! Implements `tidewire token`.
+
+use serde_json::json;
+use tidewire_coordinator::{generate_token, hash_token};
+use tidewire_proto::token::v1 as pb;
+use tidewire_proto::token::v1::token_service_client::TokenServiceClient;
+use tidewire_shared::TokenName;
+use tonic::transport::Channel;
+
+use crate::args::token::TokenCommand;
+use crate::client::{Client, request_id, service};
+use crate::failure::Failure;
+use crate::output::token::{NewTokenView, TokenView, token_list};
+use crate::output::{Format, print, progress, warn};
+
+pub(super) type Tokens = TokenServiceClient<Channel>;
+service!(Tokens);
+
+pub(super) async fn run(
+    client: &Client,
+    command: TokenCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    match command {
+        TokenCommand::Create { name, role, ttl } => {
+            create(client, pb::CreateTokenRequest { name: name.into(), role, ttl }, format).await
+        }
+        TokenCommand::List => list(client, format).await,
+        TokenCommand::Revoke { name } => revoke(client, &name, format).await,
+        TokenCommand::Generate => generate(format),
+    }
+}
+
+async fn create(
+    client: &Client,
+    request: pb::CreateTokenRequest,
+    format: Format,
+) -> Result<(), Failure> {
+    let object = format!("token {}", request.name);
+    let response = match client.call_once(&object, request, Tokens::create_token).await {
+        Err(failure) if failure.code == "unknown_outcome" => {
+            let remedy = "revoke the token if `tidewire token list` shows it, then create it again";
+            return Err(failure.remedy(remedy));
+        }
+        response => response?,
+    };
+    if !response.enforced {
+        warn(
+            format,
+            "the cluster does not require TLS, so it also accepts callers without a token",
+        );
+    }
+    let details = TokenView::from(response.token.unwrap_or_default());
+    let expiry = details.expiry();
+    progress(format, &format!("{object} created (expires: {expiry}); it cannot be shown again"));
+    let view = NewTokenView { details, token: response.secret };
+    print(format, &view, |_| view.token.clone())
+}
+
+async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+    let response = client.call("tokens", pb::ListTokensRequest {}, Tokens::list_tokens).await?;
+    let views: Vec<_> = response.tokens.into_iter().map(TokenView::from).collect();
+    print(format, &views, |_| token_list(&views))
+}
+
+async fn revoke(client: &Client, name: &TokenName, format: Format) -> Result<(), Failure> {
+    let request = pb::RevokeTokenRequest { request_id: request_id(), name: name.to_string() };
+    client.call(&format!("token {name}"), request, Tokens::revoke_token).await?;
+    print(format, &json!({"name": name}), |_| format!("token {name} revoked"))
+}
+
+pub(super) fn generate(format: Format) -> Result<(), Failure> {
+    let token = generate_token();
+    let hash = hash_token(&token);
+    progress(format, "keep the token, and start every coordinator with this adminTokenHash");
+    print(format, &json!({"token": token, "adminTokenHash": hash}), |_| {
+        format!("token: {token}\nadminTokenHash: {hash}")
+    })
+}

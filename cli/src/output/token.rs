@@ -1,0 +1,57 @@
+//! JSON and table output for tokens.
+
+use serde::Serialize;
+use tidewire_proto::token::v1 as pb;
+
+use super::{Table, time};
+
+/// JSON view of a token, without its secret.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TokenView {
+    name: String,
+    role: String,
+    created_at: Option<String>,
+    created_by: String,
+    expires_at: Option<String>,
+    expired: bool,
+}
+
+/// JSON view of a token that was just created.
+#[derive(Serialize)]
+pub(crate) struct NewTokenView {
+    #[serde(flatten)]
+    pub(crate) details: TokenView,
+    pub(crate) token: String,
+}
+
+impl From<pb::Token> for TokenView {
+    fn from(token: pb::Token) -> Self {
+        Self {
+            name: token.name,
+            role: token.role,
+            created_at: time(token.created_at_ms),
+            created_by: token.created_by,
+            expires_at: token.expires_at_ms.and_then(time),
+            expired: token.expired,
+        }
+    }
+}
+
+impl TokenView {
+    /// Returns the expiry time, or `never`.
+    pub(crate) fn expiry(&self) -> &str {
+        self.expires_at.as_deref().unwrap_or("never")
+    }
+}
+
+pub(crate) fn token_list(views: &[TokenView]) -> String {
+    Table::of(views)
+        .column("TOKEN", |it| &it.name)
+        .column("ROLE", |it| &it.role)
+        .column("STATE", |it| if it.expired { "expired" } else { "valid" })
+        .column("EXPIRES", |it| it.expiry())
+        .column("CREATED", |it| it.created_at.as_deref().unwrap_or_default())
+        .column("BY", |it| &it.created_by)
+        .render_or("no tokens")
+}

@@ -1,0 +1,84 @@
+//! Counts calls with invalid tokens per client address, in bounded memory.
+//!
+//! Tokens cannot be guessed, so the limit exists to bound what a failure costs: a query to the
+//! leader and a log line. Valid tokens and certificates are accepted without consulting it.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+
+/// Failures allowed per address in one window.
+pub(super) const FAILURES_MAX: u32 = 20;
+/// A window opens with a failure, and all counts are dropped when it ends.
+const WINDOW_MS: u64 = 60_000;
+/// Addresses tracked in one window. Any further address counts as over the limit.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// The failures in the current window.
+#[derive(Debug, Default)]
+pub(super) struct FailedLogins {
+    window_end_ms: u64,
+    counts: HashMap<IpAddr, u32>,
+}
+
+impl FailedLogins {
+    /// Returns whether the address has used up its failures.
+    pub(super) fn is_limited(&self, address: IpAddr, now_ms: u64) -> bool {
+        now_ms < self.window_end_ms
+            && match self.counts.get(&network(address)) {
+                Some(count) => *count >= FAILURES_MAX,
+                None => self.counts.len() >= ADDRESSES_MAX,
+            }
+    }
+
+    /// Counts a failure. Returns its number in this window, or `None` if it is over the limit.
+    pub(super) fn record(&mut self, address: IpAddr, now_ms: u64) -> Option<u32> {
+        if self.is_limited(address, now_ms) {
+            return None;
+        }
+        if now_ms >= self.window_end_ms {
+            self.counts.clear();
+            self.window_end_ms = now_ms + WINDOW_MS;
+        }
+        let count = self.counts.entry(network(address)).or_default();
+        *count += 1;
+        Some(*count)
+    }
+}
+
+/// Reduces an IPv6 address to its /64 network, which one host commonly has to itself.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_covers_one_network_for_one_window() {
+        for addresses in [
+            ["192.0.2.1", "::ffff:192.0.2.1", "::ffff:192.0.2.2"],
+            ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"],
+        ] {
+            let [failing, same, other] = addresses.map(|it| it.parse().expect("address"));
+            let mut logins = FailedLogins::default();
+            for number in 1..=FAILURES_MAX {
+                assert_eq!(logins.record(failing, 0), Some(number));
+            }
+            assert_eq!(logins.record(same, WINDOW_MS - 1), None);
+            assert!(!logins.is_limited(other, WINDOW_MS - 1));
+            assert_eq!(logins.record(failing, WINDOW_MS), Some(1));
+        }
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let mut logins = FailedLogins::default();
+        let counted = (0..10_000_u32).filter_map(|n| logins.record(n.to_be_bytes().into(), 0));
+        assert_eq!(counted.count(), ADDRESSES_MAX);
+        assert_eq!(logins.counts.len(), ADDRESSES_MAX);
+    }
+}

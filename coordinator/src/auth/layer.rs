@@ -1,0 +1,133 @@
+//! The tower layer that admits or refuses each gRPC call.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{Request, Response};
+use tidewire_tls::{ConnectionInfo, TlsMode};
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Layer, Service, ServiceExt};
+
+use super::Caller;
+use super::policy::Requirement;
+use super::revocation::while_valid;
+use super::verify::Verifier;
+use crate::api::{ApiContext, error};
+use crate::config::Config;
+use crate::raft::Handle;
+
+/// Returns whether this coordinator refuses callers without credentials.
+pub(crate) fn is_enforced(raft: &Handle) -> bool {
+    raft.dialer().mode() == Some(TlsMode::Require)
+}
+
+/// Checks each call against the access policy, and adds its [`Caller`] to the extensions.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthLayer {
+    context: ApiContext,
+    tls_mode: Option<TlsMode>,
+    verifier: Arc<Verifier>,
+}
+
+impl AuthLayer {
+    pub(crate) fn new(config: &Config, context: ApiContext) -> Self {
+        let verifier = Arc::new(Verifier::new(context.clone(), config.admin_token_hash.clone()));
+        Self { context, tls_mode: config.tls.as_ref().map(|tls| tls.mode), verifier }
+    }
+
+    async fn authorize(&self, call: &Parts) -> Result<Caller, Status> {
+        let (service, method) = call.uri.path().rsplit_once('/').unwrap_or_default();
+        let required = Requirement::of(service.strip_prefix('/').unwrap_or_default(), method);
+        let required = match (required, self.tls_mode) {
+            (Some(required), _) if required.holds_in_every_mode() => required,
+            (Some(Requirement::Nothing), _) | (_, None) => return Ok(Caller::Anonymous),
+            (Some(required), _) => required,
+            (None, _) => return Err(Status::unimplemented("unknown method")),
+        };
+        let connection = call.extensions.get::<ConnectionInfo>();
+        let connection = connection.ok_or_else(|| Status::internal("unknown connection"))?;
+        if let Some(peer) = &connection.peer
+            && required.accepts_certificate(peer.role)
+        {
+            return Ok(Caller::Member(peer.clone()));
+        }
+        if let Some(header) = call.headers.get(AUTHORIZATION) {
+            let header = header.to_str().unwrap_or_default();
+            let bearer = self.verifier.verify(header, connection.remote.ip()).await?;
+            let token = &bearer.token;
+            if required.accepts_token(token.role) {
+                return Ok(Caller::Bearer(bearer));
+            }
+            let message = format!("has the role {}, but {method} needs {required}", token.role);
+            let object = format!("token {}", token.name);
+            return Err(error::not_allowed(&object, &message, required.remedy()));
+        }
+        // While plaintext is accepted, members and clients may not have credentials yet.
+        if self.tls_mode != Some(TlsMode::Require) && !required.holds_in_every_mode() {
+            return Ok(Caller::Anonymous);
+        }
+        Err(match (&connection.peer, required) {
+            (Some(peer), Requirement::Certificate(_)) => {
+                let message = format!("belongs to {peer}, but {method} needs {required}");
+                error::not_allowed("client certificate", &message, required.remedy())
+            }
+            _ => {
+                let message = format!("{method} needs {required}, and none was sent");
+                error::unauthenticated("cluster", &message, required.remedy())
+            }
+        })
+    }
+}
+
+impl<S> Layer<S> for AuthLayer {
+    type Service = Authorized<S>;
+
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized { layer: self.clone(), inner }
+    }
+}
+
+/// A service behind an [`AuthLayer`].
+#[derive(Clone, Debug)]
+pub(crate) struct Authorized<S> {
+    layer: AuthLayer,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for Authorized<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Future: Send> + Clone + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Self { layer, inner } = self.clone();
+        Box::pin(async move {
+            let (mut call, body) = request.into_parts();
+            if let Some(header) = call.headers.get_mut(AUTHORIZATION) {
+                header.set_sensitive(true);
+            }
+            let caller = match layer.authorize(&call).await {
+                Ok(caller) => caller,
+                Err(refusal) => return Ok(refusal.into_http()),
+            };
+            call.extensions.insert(caller.clone());
+            let response = inner.oneshot(Request::from_parts(call, body)).await?;
+            let Caller::Bearer(bearer) = caller else { return Ok(response) };
+            Ok(match layer.context.leader() {
+                Ok(it) => response.map(|body| while_valid(body, bearer, it.handle().watch_state())),
+                Err(unavailable) => unavailable.into_http(),
+            })
+        })
+    }
+}

@@ -1,0 +1,22 @@
+//! Authentication and authorization of gRPC calls.
+//!
+//! [`AuthLayer`] wraps the whole server and decides from the headers and the connection alone, so
+//! the body of a refused call is never read. It looks the method up in `policy`, checks the client
+//! certificate or the bearer token (`verify`), and hands the service a [`Caller`].
+//!
+//! A follower relays a call together with the caller's token, and the leader's layer checks it
+//! again. A certificate never stands in for a token, so the relay adds no privileges.
+
+mod caller;
+mod failed_logins;
+mod initial_token;
+mod layer;
+mod policy;
+mod revocation;
+mod secret;
+mod verify;
+
+pub(crate) use caller::Caller;
+pub(crate) use initial_token::import_initial_token;
+pub(crate) use layer::{AuthLayer, is_enforced};
+pub use secret::{generate_token, hash_token};

@@ -1,0 +1,133 @@
+//! The credentials that each RPC requires. A secure coordinator refuses any RPC that is not listed.
+
+use std::fmt;
+
+use tidewire_coordinator_core::token::Role;
+use tidewire_tls::Role as MemberRole;
+
+const VIEWER: Requirement = Requirement::Token(Role::Viewer);
+const OPERATOR: Requirement = Requirement::Token(Role::Operator);
+const ADMIN: Requirement = Requirement::Token(Role::Admin);
+const COORDINATOR: Requirement = Requirement::Certificate(MemberRole::Coordinator);
+const NODE: Requirement = Requirement::Certificate(MemberRole::Node);
+
+const ADMIN_SERVICE: &str = "tidewire.admin.v1.AdminService";
+
+/// Requirement, service and methods.
+#[rustfmt::skip]
+const POLICY: &[(Requirement, &str, &[&str])] = &[
+    (Requirement::Nothing, "grpc.health.v1.Health", &["Check", "Watch"]),
+    (Requirement::JoinToken, "tidewire.enroll.v1.EnrollmentService", &["Enroll"]),
+    (Requirement::ViewerOrMember, "tidewire.raft.v1.MemberService", &["Identify", "CheckQuorum"]),
+
+    (VIEWER, ADMIN_SERVICE, &[
+        "GetTask", "ListTasks", "GetSourceEnd", "TaskHistory", "TaskIndicators", "TaskLogs",
+        "GetConnection", "ListConnections", "ListSecrets", "GetChannel", "ListAlerts",
+        "AlertHistory", "ListNodes", "ClusterStatus",
+    ]),
+    (VIEWER, "tidewire.drill.v1.DrillService", &["GetDrill", "ListDrills"]),
+    (VIEWER, "grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
+
+    (OPERATOR, ADMIN_SERVICE, &[
+        "ApplyDocuments", "ApplyTask", "StartTask", "PauseTask", "ResumeTask", "TerminateTask",
+        "DeleteTask", "RewindTask", "MoveTask", "ForgetLeftovers", "ApplyConnection",
+        "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel", "DeleteChannel",
+        "DrainNode", "ResumeNode",
+        // These return rows, or send secrets to a host that the caller chooses.
+        "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
+    ]),
+
+    (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),
+    (ADMIN, "tidewire.drill.v1.DrillService", &["RunDrill"]),
+    (ADMIN, "tidewire.enroll.v1.EnrollmentService", &["CreateJoinToken"]),
+    (ADMIN, "tidewire.membership.v1.MembershipService", &["AddMember", "RemoveMember", "TransferLeader"]),
+    (ADMIN, "tidewire.recovery.v1.RecoveryService", &["Backup", "ResealSecrets"]),
+    (ADMIN, "tidewire.token.v1.TokenService", &["ListTokens"]),
+    (Requirement::AdminInEveryMode, "tidewire.token.v1.TokenService", &["CreateToken", "RevokeToken"]),
+
+    (NODE, "tidewire.node.v1.NodeService", &["Session", "Work", "ConfirmOwnership"]),
+
+    (COORDINATOR, "tidewire.peer.v1.PeerService", &["Announce", "EndTerm"]),
+    (COORDINATOR, "tidewire.raft.v1.RaftService", &["AppendEntries", "Vote", "InstallSnapshot", "Join"]),
+    (COORDINATOR, "tidewire.recovery.v1.SealKeyService", &["ListSealKeys"]),
+    (COORDINATOR, "tidewire.token.v1.TokenLookupService", &["LookupToken"]),
+];
+
+/// What a caller must present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requirement {
+    Nothing,
+    /// A join token of either role. The handler compares the role with the request.
+    JoinToken,
+    /// Any API token, or the certificate of any member.
+    ViewerOrMember,
+    /// An API token with at least this role.
+    Token(Role),
+    /// An admin token even on an open cluster, because the call decides who has access later.
+    AdminInEveryMode,
+    /// A client certificate with this role.
+    Certificate(MemberRole),
+}
+
+impl Requirement {
+    /// Returns the requirement of an RPC, or `None` if no one may call it.
+    pub(super) fn of(service: &str, method: &str) -> Option<Self> {
+        let row =
+            POLICY.iter().find(|(_, it, methods)| *it == service && methods.contains(&method));
+        row.map(|(requirement, ..)| *requirement)
+    }
+
+    /// Returns whether the requirement also holds on a coordinator that accepts plaintext.
+    pub(super) fn holds_in_every_mode(self) -> bool {
+        matches!(self, Self::JoinToken | Self::AdminInEveryMode)
+    }
+
+    pub(super) fn accepts_token(self, role: Role) -> bool {
+        match self {
+            Self::Nothing => true,
+            Self::JoinToken => role.is_join(),
+            Self::ViewerOrMember => role.includes(Role::Viewer),
+            Self::Token(required) => role.includes(required),
+            Self::AdminInEveryMode => role == Role::Admin,
+            Self::Certificate(_) => false,
+        }
+    }
+
+    pub(super) fn accepts_certificate(self, role: MemberRole) -> bool {
+        match self {
+            Self::Nothing | Self::ViewerOrMember => true,
+            Self::JoinToken | Self::Token(_) | Self::AdminInEveryMode => false,
+            Self::Certificate(required) => role == required,
+        }
+    }
+
+    /// Returns the advice for a caller that does not meet the requirement.
+    pub(super) fn remedy(self) -> &'static str {
+        match self {
+            Self::JoinToken => "create one with `tidewire cluster join-token`",
+            Self::AdminInEveryMode => {
+                "pass one with --token, TIDEWIRE_TOKEN or a profile; the first one comes from \
+                 `tidewire cluster init` or `tidewire token generate`"
+            }
+            Self::Certificate(_) => "start the process with its own --ca, --cert and --key",
+            Self::Nothing | Self::ViewerOrMember | Self::Token(_) => {
+                "pass such a token with --token, TIDEWIRE_TOKEN or a profile; an administrator \
+                 creates one with `tidewire token create`"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => f.write_str("no credentials"),
+            Self::JoinToken => f.write_str("a join token"),
+            Self::ViewerOrMember => f.write_str("an API token or a member certificate"),
+            Self::Token(Role::Viewer) => f.write_str("an API token"),
+            Self::Token(Role::Operator) => f.write_str("an operator or admin token"),
+            Self::Token(_) | Self::AdminInEveryMode => f.write_str("an admin token"),
+            Self::Certificate(role) => write!(f, "a {role} certificate"),
+        }
+    }
+}
