@@ -262,7 +262,12 @@ impl BatchWriter for PostgresBatchWriter {
         let lsn = self.progress.committed(writer.elapsed())?.position().lsn;
         let last_commit_ms =
             (pending.last_commit_time_us > 0).then_some(pending.last_commit_time_us / 1_000);
-        let durable = CommitStats { position: at, last_commit_ms, counters: pending.counters };
+        let durable = CommitStats {
+            position: at,
+            last_commit_ms,
+            counters: pending.counters,
+            duration: writer.commit_duration(),
+        };
         self.meter.record_commit(&durable, |report| report.durable_lsn = lsn);
         self.dead_letters.record(pending.counters.dead_letters, pending.first_error);
         self.log_dead_letters();

@@ -260,7 +260,12 @@ impl BatchWriter for CopyBatchWriter {
         }
         self.progress.committed()?;
         let last_commit_ms = (pending.newest_ms > 0).then_some(pending.newest_ms);
-        let durable = CommitStats { position: at, last_commit_ms, counters: pending.counters };
+        let durable = CommitStats {
+            position: at,
+            last_commit_ms,
+            counters: pending.counters,
+            duration: writer.commit_duration(),
+        };
         self.meter.record_commit(&durable, |_| ());
         self.progress_changed = true;
         self.report_partitions_if_due();

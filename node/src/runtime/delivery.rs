@@ -124,6 +124,11 @@ impl Writer {
         self.started.elapsed()
     }
 
+    /// Returns how long the last commit took.
+    pub(crate) fn commit_duration(&self) -> Duration {
+        self.commit_duration
+    }
+
     /// Returns whether all records written so far are durable.
     pub(crate) fn is_committed(&self) -> bool {
         self.open.is_none()

@@ -4,8 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_metrics::Latency;
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TaskName};
 
 use crate::clock::ClockReading;
 use crate::task_log::ShardLog;
@@ -15,6 +16,8 @@ use crate::task_log::ShardLog;
 pub(crate) struct Meter {
     state: Arc<Mutex<State>>,
     log: ShardLog,
+    task: TaskName,
+    commit_latency: Latency,
 }
 
 #[derive(Debug)]
@@ -53,7 +56,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(2);
 const STARTUP_GRACE_MS: i64 = 5_000;
 
 /// The result of one commit to the target.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CommitStats {
     /// The location of its position record, if known.
     pub(crate) position: Option<PositionHint>,
@@ -61,10 +64,12 @@ pub(crate) struct CommitStats {
     pub(crate) last_commit_ms: Option<i64>,
     /// The counts for this commit only.
     pub(crate) counters: Counters,
+    /// How long the target took to commit.
+    pub(crate) duration: Duration,
 }
 
 impl Meter {
-    pub(crate) fn new(report: ShardReport, log: ShardLog) -> Self {
+    pub(crate) fn new(task: TaskName, report: ShardReport, log: ShardLog) -> Self {
         let rate = Rate { since: Instant::now(), records: report.counters.records };
         let state = State {
             report,
@@ -77,7 +82,7 @@ impl Meter {
             persisted_serial: 0,
             rate,
         };
-        Self { state: Arc::new(Mutex::new(state)), log }
+        Self { state: Arc::new(Mutex::new(state)), log, task, commit_latency: Latency::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -87,6 +92,16 @@ impl Meter {
     /// Returns the shard's handle to the task log.
     pub(crate) fn log(&self) -> &ShardLog {
         &self.log
+    }
+
+    /// Returns the name of the shard's task.
+    pub(crate) fn task(&self) -> &TaskName {
+        &self.task
+    }
+
+    /// Returns the durations of the shard's commits.
+    pub(crate) fn commit_latency(&self) -> &Latency {
+        &self.commit_latency
     }
 
     /// Returns a snapshot of the report with the current delay and rate.
@@ -209,6 +224,7 @@ impl Meter {
         commit: &CommitStats,
         set_position: impl FnOnce(&mut ShardReport),
     ) {
+        self.commit_latency.observe(commit.duration);
         let mut state = self.state();
         set_position(&mut state.report);
         state.report.position = commit.position.or(state.report.position);
@@ -264,12 +280,12 @@ mod tests {
             phase: ShardPhase::Synchronizing,
             ..ShardReport::initial(shard, Epoch(1))
         };
-        Meter::new(report, log)
+        Meter::new("orders".parse().expect("a name"), report, log)
     }
 
     fn record(meter: &Meter, age_ms: i64) {
         let last_commit_ms = Some(now_ms() - age_ms);
-        let commit = CommitStats { position: None, last_commit_ms, counters: Counters::default() };
+        let commit = CommitStats { last_commit_ms, ..CommitStats::default() };
         meter.record_commit(&commit, |report| report.durable_lsn = Lsn(1));
     }
 
@@ -308,9 +324,7 @@ mod tests {
     }
 
     fn commit_without_timestamp(meter: &Meter) {
-        let counters = Counters::default();
-        meter
-            .record_commit(&CommitStats { position: None, last_commit_ms: None, counters }, |_| ());
+        meter.record_commit(&CommitStats::default(), |_| ());
     }
 
     #[test]

@@ -1,0 +1,122 @@
+//! The coordinator's HTTP endpoints: readiness, Raft metrics and, on the leader, cluster metrics.
+
+mod task;
+
+use tidewire_coordinator_core::{ClusterState, NodeState, Now, node_state, phase_of};
+use tidewire_metrics::catalog::{coordinator, leader};
+use tidewire_metrics::{Listener, Scrape, Source};
+use tidewire_shared::{Fault, Phase};
+use tidewire_tls::{Dialer, Role};
+use tokio::sync::watch;
+
+use crate::api::StartupState;
+use crate::clock;
+use crate::config::Config;
+use crate::leader::{Leader, Term};
+use crate::raft::Handle;
+
+/// Starts the HTTP listener if one is configured.
+pub(crate) async fn listen(
+    config: &Config,
+    dialer: &Dialer,
+    startup_state: watch::Receiver<StartupState>,
+) -> Result<Option<Listener>, Fault> {
+    let Some(address) = &config.http_listen else { return Ok(None) };
+    let source = CoordinatorStatus(startup_state);
+    let routes =
+        tidewire_metrics::routes(Role::Coordinator, &config.name, dialer.credentials(), source);
+    Listener::start(address, routes).await.map(Some)
+}
+
+struct CoordinatorStatus(watch::Receiver<StartupState>);
+
+impl CoordinatorStatus {
+    fn member(&self) -> Result<Leader, &'static str> {
+        match self.0.borrow().clone() {
+            StartupState::Member(member) => Ok(*member),
+            StartupState::Opening => Err("loading the data directory"),
+            StartupState::Unjoined(_) => Err("waiting to create or join a cluster"),
+        }
+    }
+}
+
+impl Source for CoordinatorStatus {
+    fn readiness(&self) -> Result<String, String> {
+        let member = self.member()?;
+        if let Some(fault) = member.handle().disk_fault() {
+            return Err(fault.to_string());
+        }
+        let group = member.handle().status();
+        let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
+        match (this.map(|it| it.role), group.leader) {
+            (Some("leader"), _) if member.quorum_term().is_some() => Ok("leader".to_owned()),
+            (Some("follower"), Some(leader)) => Ok(format!("follower of {leader}")),
+            (Some("leader"), _) => {
+                Err("no quorum has acknowledged this leader recently".to_owned())
+            }
+            (Some("follower"), None) => {
+                Err("no leader: an election is running, or there is no quorum".to_owned())
+            }
+            _ => Err("not a voting member of the cluster".to_owned()),
+        }
+    }
+
+    fn collect(&self, scrape: &mut Scrape) {
+        let Ok(member) = self.member() else { return };
+        let leads = member.quorum_term().is_some();
+        scrape.add(coordinator::RAFT_IS_LEADER, [], leads);
+        collect_raft(scrape, member.handle());
+        // Without a quorum, another leader may be exporting newer values.
+        if !leads {
+            return;
+        }
+        for peer in member.handle().status().members {
+            scrape.add(leader::RAFT_MEMBER_UP, [&peer.name], peer.healthy);
+            scrape.add(leader::RAFT_MEMBER_LAG, [&peer.name], peer.lag);
+        }
+        let state = member.handle().state();
+        if let Some(term) = member.lock().as_ref() {
+            collect_counts(scrape, &state, term, clock::now());
+        }
+        for task in state.tasks() {
+            // Lock once per task, so that a large scrape does not hold up heartbeats.
+            if let Some(term) = member.lock().as_ref() {
+                task::collect(scrape, &state, task, term, clock::now());
+            }
+        }
+    }
+}
+
+fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
+    let raft = handle.watch_raft().borrow().clone();
+    scrape.add(coordinator::RAFT_TERM, [], raft.current_term);
+    scrape.add(coordinator::RAFT_LAST_LOG_INDEX, [], raft.last_log_index);
+    scrape.add(coordinator::RAFT_APPLIED_INDEX, [], raft.last_applied.map(|it| it.index));
+    let state = handle.state();
+    // A new member knows neither value until it has received the start of the log.
+    if state.cluster_id().is_some() {
+        scrape.add(coordinator::RAFT_VOTERS, [], raft.membership_config.voter_ids().count());
+        scrape.add(coordinator::CLUSTER_VERSION, [], u64::from(state.cluster_version()));
+    }
+}
+
+fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &Term, now: Now) {
+    use NodeState::{Drained, Draining, Gone, Ready, Silent};
+    let nodes: Vec<_> =
+        state.nodes().map(|node| node_state(state, &term.observed, node, now.mono_ms)).collect();
+    for wanted in [Ready, Silent, Draining, Drained, Gone] {
+        scrape.add(
+            leader::NODES,
+            [wanted.as_str()],
+            nodes.iter().filter(|it| **it == wanted).count(),
+        );
+    }
+    let phases: Vec<_> = state.tasks().map(|task| phase_of(task, &term.observed)).collect();
+    for wanted in Phase::ALL {
+        scrape.add(
+            leader::TASKS,
+            [wanted.as_str()],
+            phases.iter().filter(|it| **it == wanted).count(),
+        );
+    }
+}

@@ -1,0 +1,67 @@
+//! The metrics that the leader exports for one task.
+
+use std::time::Duration;
+
+use tidewire_coordinator_core::activity::Totals;
+use tidewire_coordinator_core::alert::facts;
+use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
+use tidewire_metrics::Scrape;
+use tidewire_metrics::catalog::leader;
+use tidewire_shared::Desired;
+
+use crate::leader::Term;
+
+pub(super) fn collect(
+    scrape: &mut Scrape,
+    state: &ClusterState,
+    task: &Task,
+    term: &Term,
+    now: Now,
+) {
+    let name = task.name().as_str();
+    let facts = facts(task, (&term.observed, &term.idle_wal), now);
+    scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
+    let lost_slot = term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused);
+    if let Some(fault) = facts.fault.as_ref().or(lost_slot) {
+        scrape.add(leader::TASK_ERROR, [name, &format!("{:?}", fault.kind)], true);
+    }
+    let delay = term.observed.delay(task, now).filter(|it| it.basis != DelayBasis::Unknown);
+    scrape.add(leader::TASK_DELAY, [name], delay.map(|it| Duration::from_millis(it.ms)));
+    let source = task.spec().as_postgres().map(|it| &it.source);
+    let lag = if source.is_some() { leader::TASK_LAG_BYTES } else { leader::TASK_LAG_OFFSETS };
+    scrape.add(lag, [name], term.lag(task, now.mono_ms));
+    if let Some(source) = source.filter(|_| task.may_hold_wal() && !state.is_slot_taken_over(task))
+    {
+        let is_stale = term.wal_is_stale(state, task, now.mono_ms);
+        scrape.add(leader::TASK_WAL_RETAINED, [name], facts.wal_bytes.filter(|_| !is_stale));
+        scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
+        scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
+    }
+    if !awaits_first_heartbeat(task, term, now) {
+        collect_totals(scrape, task, term.activity.task_totals(task.id()));
+    }
+}
+
+/// Whether an owner has yet to report to this leader. Until it does, the totals may be lower than
+/// those of the previous leader, which Prometheus would take for a counter reset.
+fn awaits_first_heartbeat(task: &Task, term: &Term, now: Now) -> bool {
+    task.shards().filter_map(|(_, shard)| shard.assignment()).any(|owner| {
+        term.observed.session(&owner.node).is_none_or(|session| session.shards.is_none())
+            && term.observed.liveness(&owner.node, now.mono_ms) != NodeLiveness::Gone
+    })
+}
+
+fn collect_totals(scrape: &mut Scrape, task: &Task, totals: Totals) {
+    let (name, counters) = (task.name().as_str(), totals.counters);
+    scrape.add(leader::TASK_RECORDS, [name], counters.records);
+    scrape.add(leader::TASK_BYTES, [name], counters.bytes);
+    scrape.add(leader::TASK_ERRORS, [name], totals.errors);
+    scrape.add(leader::TASK_FAILOVERS, [name], totals.failovers);
+    if task.spec().as_postgres().is_some() {
+        scrape.add(leader::TASK_DEAD_LETTERS, [name], counters.dead_letters);
+        scrape.add(leader::TASK_CHANGES, [name, "insert"], counters.insert);
+        scrape.add(leader::TASK_CHANGES, [name, "update"], counters.update);
+        scrape.add(leader::TASK_CHANGES, [name, "delete"], counters.delete);
+        scrape.add(leader::TASK_CHANGES, [name, "truncate"], counters.truncate);
+    }
+}

@@ -1,0 +1,14 @@
+//! The metrics and health endpoints of coordinators and nodes.
+//!
+//! There is no registry. For each request, a server's [`Source`] copies its current state into a new
+//! [`Scrape`]. A series therefore exists only while its subject does, and an unknown value is left
+//! out. [`catalog`] declares every metric, and docs/reference/metrics.md is generated from it.
+
+pub mod catalog;
+mod listener;
+mod routes;
+mod scrape;
+
+pub use listener::Listener;
+pub use routes::{Source, routes};
+pub use scrape::{Descriptor, Latency, Metric, Scrape, Value};

@@ -1,0 +1,97 @@
+//! The handlers of `/metrics`, `/healthz` and `/readyz`.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tidewire_tls::{Credentials, Role};
+use tokio::sync::Semaphore;
+
+use crate::catalog::server;
+use crate::scrape::Scrape;
+
+/// A server's view of its own state. The methods read memory only.
+pub trait Source: Send + Sync + 'static {
+    /// Says why the server is ready.
+    ///
+    /// # Errors
+    /// The reason why it is not.
+    fn readiness(&self) -> Result<String, String>;
+
+    /// Adds the metrics that are specific to this kind of server.
+    fn collect(&self, scrape: &mut Scrape);
+}
+
+struct Server {
+    role: Role,
+    name: String,
+    credentials: Option<Credentials>,
+    started: Option<Duration>,
+    source: Box<dyn Source>,
+    /// Scrapes are collected one at a time, which bounds their memory and CPU use.
+    collecting: Arc<Semaphore>,
+}
+
+/// Returns the routes that every server has. A server can merge more into them.
+pub fn routes(
+    role: Role,
+    name: &str,
+    credentials: Option<&Credentials>,
+    source: impl Source,
+) -> Router {
+    let server = Server {
+        role,
+        name: name.to_owned(),
+        credentials: credentials.cloned(),
+        started: UNIX_EPOCH.elapsed().ok(),
+        source: Box::new(source),
+        collecting: Arc::new(Semaphore::new(1)),
+    };
+    Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get(readiness))
+        .fallback((StatusCode::NOT_FOUND, "not found: try /metrics, /healthz or /readyz\n"))
+        .with_state(Arc::new(server))
+}
+
+async fn readiness(State(server): State<Arc<Server>>) -> (StatusCode, String) {
+    match server.source.readiness() {
+        Ok(reason) => (StatusCode::OK, format!("ready: {reason}\n")),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+    }
+}
+
+async fn metrics(State(server): State<Arc<Server>>) -> Response {
+    let permit = Arc::clone(&server.collecting).acquire_owned().await;
+    let encoded = tokio::task::spawn_blocking(move || {
+        // The permit must outlive the request, which ends early if the client disconnects.
+        let _permit = permit;
+        server.scrape().encode().map_err(|error| error.to_string())
+    });
+    match encoded.await.unwrap_or_else(|error| Err(error.to_string())) {
+        Ok(text) => ([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error).into_response(),
+    }
+}
+
+impl Server {
+    fn scrape(&self) -> Scrape {
+        let mut scrape = Scrape::default();
+        let role = self.role.to_string();
+        scrape.add(server::BUILD_INFO, [&role, &self.name, env!("CARGO_PKG_VERSION")], true);
+        scrape.add(server::START_TIME, [], self.started);
+        scrape.add(server::READY, [], self.source.readiness().is_ok());
+        if let Some(expiry) = self.credentials.as_ref().map(Credentials::expiry) {
+            scrape.add(server::CERTIFICATE_EXPIRY, ["member"], expiry.certificate);
+            scrape.add(server::CERTIFICATE_EXPIRY, ["ca"], expiry.ca);
+        }
+        self.source.collect(&mut scrape);
+        scrape
+    }
+}
