@@ -43,8 +43,7 @@ pub(super) async fn until(
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     loop {
         let task = get(client, name).await?;
-        let counters = task.shards.iter().filter_map(|shard| shard.report.as_ref()?.counters);
-        let records: u64 = counters.map(|counters| counters.records).sum();
+        let records = crate::output::task::totals(&task).records;
         spinner.set_message(format!("task {name}: {}, {records} records", task.phase));
         spinner.tick();
         let reached = match goal {

@@ -6,7 +6,7 @@ use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{WalBudget, WalState};
-use tidewire_shared::{Fault, Phase, TaskSpec};
+use tidewire_shared::{Counters, Fault, Phase, TaskSpec};
 
 mod position;
 
@@ -35,6 +35,10 @@ pub(crate) struct TaskView {
     created_at: Option<String>,
     updated_at: Option<String>,
     shards: Vec<ShardView>,
+    records: u64,
+    bytes: u64,
+    /// Null if release 0.1.0 answered.
+    failovers: Option<u64>,
     counters: CountersView,
     wal_retained_bytes: u64,
     wal: WalView,
@@ -170,18 +174,12 @@ impl TryFrom<pb::Task> for TaskView {
 
     fn try_from(task: pb::Task) -> Result<Self, Self::Error> {
         let caught_up = caught_up(&task);
-        let reports = || task.shards.iter().filter_map(|shard| shard.report.as_ref());
         let error: Option<Fault> = optional("task.error", task.error.clone())?;
         let spec: Option<TaskSpec> = optional("task.spec", task.spec.clone())?;
         let budget =
             spec.as_ref().and_then(TaskSpec::as_postgres).map(|task| task.source.wal_budget);
         let budget = budget.unwrap_or_default();
-        // While the task is not streaming, its reports are outdated, so prefer the separate
-        // measurement.
-        let retained = match task.idle_wal_bytes {
-            0 => reports().map(|report| report.wal_retained_bytes).sum(),
-            bytes => bytes,
-        };
+        let (retained, totals) = (wal_retained_bytes(&task), totals(&task));
         let precheck: Option<PrecheckReport> = optional("task.precheck", task.precheck.clone())?;
         let modification = task.modification.clone().map(|it| {
             let refused: Option<PrecheckReport> = optional("task.modification", it.refused)?;
@@ -191,14 +189,17 @@ impl TryFrom<pb::Task> for TaskView {
         let modification = modification.transpose()?;
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
         Ok(Self {
-            delay_ms: reports().map(|report| report.delay_ms).max().max(task.delay_ms),
+            delay_ms: delay_ms(&task),
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),
-            predicted_failover_ms: reports()
+            predicted_failover_ms: reports(&task)
                 .map(|report| report.predicted_failover_ms)
                 .max()
                 .unwrap_or_default(),
-            counters: counters(reports()),
+            records: totals.records,
+            bytes: totals.bytes,
+            failovers: task.failovers,
+            counters: totals.into(),
             shards: task
                 .shards
                 .iter()
@@ -222,25 +223,44 @@ impl TryFrom<pb::Task> for TaskView {
     }
 }
 
-fn counters<'a>(reports: impl Iterator<Item = &'a wire::ShardReport>) -> CountersView {
-    reports.filter_map(|report| report.counters).fold(CountersView::default(), |sum, shard| {
-        CountersView {
-            insert: sum.insert.saturating_add(shard.insert),
-            update: sum.update.saturating_add(shard.update),
-            delete: sum.delete.saturating_add(shard.delete),
-            truncate: sum.truncate.saturating_add(shard.truncate),
-            transactions: sum.transactions.saturating_add(shard.transactions),
-            filtered: sum.filtered.saturating_add(shard.filtered),
-            dead_letters: sum.dead_letters.saturating_add(shard.dead_letters),
-            restamped: sum.restamped.saturating_add(shard.restamped),
-        }
-    })
+fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
+    task.shards.iter().flat_map(|shard| &shard.report)
+}
+
+pub(super) fn delay_ms(task: &pb::Task) -> Option<u64> {
+    reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
+}
+
+/// While the task is not streaming, its reports are outdated, so the separate measurement wins.
+pub(super) fn wal_retained_bytes(task: &pb::Task) -> u64 {
+    match task.idle_wal_bytes {
+        0 => reports(task).map(|report| report.wal_retained_bytes).sum(),
+        bytes => bytes,
+    }
+}
+
+/// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.
+pub(crate) fn totals(task: &pb::Task) -> Counters {
+    let owners = || reports(task).filter_map(|report| report.counters).collect();
+    let mut sum = Counters::default();
+    for part in task.totals.map_or_else(owners, |totals| vec![totals]) {
+        sum += part.try_into().unwrap_or_default();
+    }
+    sum
+}
+
+impl From<Counters> for CountersView {
+    fn from(totals: Counters) -> Self {
+        let Counters { insert, update, delete, truncate, transactions, filtered, .. } = totals;
+        let Counters { dead_letters, restamped, .. } = totals;
+        Self { insert, update, delete, truncate, transactions, filtered, dead_letters, restamped }
+    }
 }
 
 impl ShardView {
     fn new(task: &pb::Task, shard: &pb::Shard) -> Result<Self, ConvertError> {
         let report = shard.report.as_ref();
-        let counters = report.and_then(|report| report.counters).unwrap_or_default();
+        let counters = shard.totals.or_else(|| report?.counters).unwrap_or_default();
         Ok(Self {
             id: format!("{}/{}", task.name, shard.index),
             node: (!shard.node.is_empty()).then(|| shard.node.clone()),
@@ -281,7 +301,7 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
             joined(it.shards.iter().flat_map(|it| &it.node).collect::<BTreeSet<_>>())
         })
         .column("DELAY", |it| or_dash(it.delay_ms.map(duration)))
-        .column("RECORDS", |it| it.shards.iter().map(|shard| shard.records).sum::<u64>())
+        .column("RECORDS", |it| it.records)
         .column("RECORDS/S", |it| {
             format!("{:.0}", it.shards.iter().fold(0.0, |sum, it| sum + it.records_per_second))
         })

@@ -1,6 +1,7 @@
 //! Admin API handlers for a task's history, logs, indicators and leftovers, and for moving its shards.
 
 use futures::stream::BoxStream;
+use tidewire_coordinator_core::activity::LogLine;
 use tidewire_coordinator_core::{CommandKind, Revision, RevisionVerdict, Task};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
@@ -158,15 +159,24 @@ pub(super) async fn logs(
     request: pb::TaskLogsRequest,
 ) -> Result<BoxStream<'static, Result<pb::TaskLogLine, Status>>, Status> {
     let (task, _) = resolve(&leader, &request.name).await?;
+    let mut appended = with_term(&leader, |term| term.logs_appended.subscribe())?;
     let (sender, lines) = mpsc::channel(LOG_BUFFER_LINES);
     tokio::spawn(async move {
-        let mut appended = leader.logs().watch();
         let mut last = 0;
         loop {
             appended.borrow_and_update();
-            for (number, line) in leader.logs().after(&task, last) {
+            let new_lines = with_term(&leader, |term| {
+                let lines = term.activity.lines(&task);
+                lines.filter(|(number, _)| *number > last).cloned().collect::<Vec<_>>()
+            });
+            let new_lines = match new_lines {
+                Ok(lines) => lines,
+                Err(_) if request.follow => return,
+                Err(status) => return drop(sender.send(Err(status)).await),
+            };
+            for (number, line) in new_lines {
                 last = number;
-                if sender.send(Ok(line)).await.is_err() {
+                if sender.send(Ok(log_line(&line))).await.is_err() {
                     return;
                 }
             }
@@ -182,6 +192,19 @@ pub(super) async fn logs(
         }
     });
     Ok(Box::pin(ReceiverStream::new(lines)))
+}
+
+fn log_line(line: &LogLine) -> pb::TaskLogLine {
+    pb::TaskLogLine {
+        at_ms: line.at_ms,
+        node: line.node.to_string(),
+        shard: line.shard.index,
+        epoch: line.epoch.0,
+        level: line.level.clone(),
+        text: line.text.clone(),
+        serial: line.serial,
+        instance: line.instance,
+    }
 }
 
 /// How often a followed log stream checks for leadership loss and task deletion.

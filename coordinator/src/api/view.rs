@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::{AlertRule, Desired, ShardId, TaskId};
+use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TaskId};
 
 use crate::clock;
 use crate::leader::Term;
@@ -46,6 +46,7 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
         node: node.map_or_else(String::new, ToString::to_string),
         epoch: shard.epoch().0,
         report,
+        totals: Some(term.activity.shard_totals(id).counters.into()),
         committed_lsn: shard.checkpoint().filter(|_| is_cdc).map_or(0, |it| it.lsn.0),
     }
 }
@@ -55,7 +56,13 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     let now = clock::now();
     let shards: Vec<_> =
         task.shards().map(|(id, it)| shard(task, &id, it, term, now.mono_ms)).collect();
-    let retrying = shards.iter().find_map(|shard| shard.report.as_ref()?.fault.clone());
+    let phase = phase_of(task, &term.observed);
+    // A failure is shown together with the phase `Failed`, once it is in the Raft log.
+    let is_pending =
+        |it: &ShardReport| it.phase() == ShardPhase::Failed && phase == Phase::Initializing;
+    let reports = shards.iter().flat_map(|shard| &shard.report);
+    let retrying = reports.filter(|it| !is_pending(it)).find_map(|it| it.fault.clone());
+    let totals = term.activity.task_totals(task.id());
     // Report a lost slot only for paused tasks. A running task detects the loss itself, and may be
     // waiting for a standby that has the slot.
     let lost = || term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused).cloned();
@@ -70,7 +77,7 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         name: task.name().to_string(),
         id: task.id().to_string(),
         kind: task.spec().kind().to_owned(),
-        phase: phase_of(task, &term.observed).to_string(),
+        phase: phase.to_string(),
         desired: task.desired().as_str().to_owned(),
         revision: task.revision(),
         created_at_ms: task.created_at_ms(),
@@ -94,6 +101,9 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         idle_wal_bytes: term.idle_wal.get(task.id()).copied().unwrap_or_default(),
         wal_stale: term.wal_is_stale(state, task, now.mono_ms),
         delay_ms: delay.map(|delay| delay.ms),
+        lag: term.lag(task, now.mono_ms),
+        totals: Some(totals.counters.into()),
+        failovers: Some(totals.failovers),
         shards,
         alerts: task_alerts(state, task, term),
     }
@@ -109,11 +119,18 @@ pub(super) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
     }
 }
 
-/// Returns the API view of a node and its load.
-pub(super) fn node(
+/// Returns the API views of all nodes and their loads.
+pub(super) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<pb::Node> {
+    let loads = state.loads();
+    let load = |it: &Node| loads.get(it.name()).copied().unwrap_or_default();
+    state.nodes().map(|it| node(state, observed, it, load(it), now_ms)).collect()
+}
+
+fn node(
     state: &ClusterState,
     observed: &Observed,
     node: &Node,
+    load: u32,
     now_ms: u64,
 ) -> pb::Node {
     let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
@@ -121,7 +138,7 @@ pub(super) fn node(
         name: node.name().to_string(),
         address: node.host().to_owned(),
         state: node_state(state, observed, node, now_ms).as_str().to_owned(),
-        tasks: state.load_of(node.name()),
+        tasks: load,
         capacity: node.capacity(),
         last_heartbeat_ms: last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)),
         version: node.version().to_owned(),

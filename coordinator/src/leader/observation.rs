@@ -3,6 +3,7 @@
 use tidewire_coordinator_core as core;
 use tidewire_proto::node::v1::{Generation, RetiredShard};
 use tidewire_proto::position::v1::PositionHint as WireHint;
+use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{Lsn, ShardPhase, ShardReport};
 
 /// Extracts the fields that the core needs. Rates and similar fields are only displayed.
@@ -38,6 +39,24 @@ fn progress(report: &ShardReport) -> Lsn {
     if report.partitions.is_empty() { report.durable_lsn } else { Lsn(report.counters.records) }
 }
 
+/// Returns a shard's lag in source offsets or WAL bytes. A copy follows the end of its source while
+/// it retries; a CDC shard does so only while it streams.
+pub(super) fn lag(report: &wire::ShardReport) -> Option<u64> {
+    if !report.partitions.is_empty() {
+        return Some(offset_lag(report));
+    }
+    let bytes =
+        if report.caught_up { 0 } else { report.source_lsn.saturating_sub(report.durable_lsn) };
+    let is_known = report.caught_up || (report.source_lsn > 0 && report.durable_lsn > 0);
+    (is_known && report.phase() == wire::ShardPhase::Synchronizing).then_some(bytes)
+}
+
+/// Returns the number of source offsets that a shard has yet to copy.
+pub(super) fn offset_lag(report: &wire::ShardReport) -> u64 {
+    let behind = report.partitions.iter().map(|it| it.source.saturating_sub(it.durable));
+    behind.filter_map(|lag| u64::try_from(lag).ok()).fold(0, u64::saturating_add)
+}
+
 /// Converts the hint from which a starting shard reads the positions topic.
 pub(crate) fn wire_hint(hint: core::PositionHint) -> WireHint {
     WireHint {
@@ -64,9 +83,24 @@ pub(crate) fn wire_generation(generation: &core::Generation) -> Generation {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_proto::task::v1 as wire;
-
     use super::*;
+
+    #[test]
+    fn lag_is_unknown_without_a_current_source_position() {
+        let mut report = wire::ShardReport { durable_lsn: 100, ..Default::default() };
+        report.set_phase(wire::ShardPhase::Synchronizing);
+        assert_eq!(lag(&report), None);
+        report.source_lsn = 130;
+        assert_eq!(lag(&report), Some(30));
+        report.set_phase(wire::ShardPhase::Retrying);
+        assert_eq!(lag(&report), None);
+        report.partitions.push(wire::PartitionProgress {
+            source: 9,
+            durable: 2,
+            ..Default::default()
+        });
+        assert_eq!(lag(&report), Some(7));
+    }
 
     #[test]
     fn copy_progress_follows_durable_record_count() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_coordinator_core::activity::Reading;
 use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, DrainCause, NodeRegistration, Rejection, ShardObservation,
     admit, may_renew,
@@ -131,10 +132,19 @@ impl Leader {
     ) -> Result<bool, ConvertError> {
         let mut reports = BTreeMap::new();
         let mut observations = BTreeMap::new();
+        let mut readings = Vec::new();
         for (index, wire) in heartbeat.shards.into_iter().enumerate() {
             let report = ShardReport::try_from(wire.clone())
                 .map_err(|error| error.within(&format!("shards[{index}]")))?;
             reports.insert(report.shard.clone(), wire);
+            let reading = Reading {
+                epoch: report.epoch,
+                instance: key.instance,
+                counters: report.counters,
+                errors: report.restarts.into(),
+                released: false,
+            };
+            readings.push((report.shard.clone(), reading));
             observations.insert(report.shard.clone(), observation(report));
         }
         let acked_ms = self.handle.quorum_acked_ms();
@@ -144,8 +154,9 @@ impl Leader {
         let Some(outbox) = term.sessions.get(&key.node).filter(|it| it.serial == key.serial) else {
             return Ok(false);
         };
+        let state = self.handle.state();
         if may_renew(acked_ms, &self.timing, now_ms) {
-            let stored = stored_checkpoints(&self.handle.state(), key, &observations);
+            let stored = stored_checkpoints(&state, key, &observations);
             let lease = Message::Lease(Lease { sequence: heartbeat.sequence, kept: stored });
             // If the node's queue is full, its lease is not renewed.
             drop(outbox.sender.try_send(Ok(ToNode { message: Some(lease) })));
@@ -155,14 +166,17 @@ impl Leader {
         });
         term.observed.heartbeat(&key.node, key.instance, observations, now_ms);
         term.reports.insert(key.node.clone(), reports);
+        for (shard, reading) in readings {
+            term.activity.record_reading(&state, &shard, reading);
+        }
         if changed {
             self.wake();
         }
         Ok(true)
     }
 
-    /// Records that a node has stopped a shard. Only the owner can release a shard, and only on its
-    /// current session.
+    /// Records that a node has stopped a shard, and its final counters. Only the owner can release a
+    /// shard, and only on its current session.
     ///
     /// # Errors
     /// Fails if the task ID is invalid.
@@ -174,12 +188,17 @@ impl Leader {
         let task = tidewire_proto::convert::parsed("released.task_id", &released.task_id)?;
         let shard = ShardId { task, index: released.shard };
         let epoch = Epoch(released.epoch);
-        let owns = self.handle.state().owns(&key.node, key.instance, &shard, epoch);
+        let counters = released.counters.unwrap_or_default().try_into()?;
+        let state = self.handle.state();
         if let Some(term) = self.lock().as_mut()
-            && owns
             && term.sessions.get(&key.node).is_some_and(|outbox| outbox.serial == key.serial)
         {
-            term.observed.shard_released(shard, epoch);
+            let reading =
+                Reading { epoch, instance: key.instance, counters, errors: 0, released: true };
+            term.activity.record_reading(&state, &shard, reading);
+            if state.owns(&key.node, key.instance, &shard, epoch) {
+                term.observed.shard_released(shard, epoch);
+            }
         }
         self.wake();
         Ok(())

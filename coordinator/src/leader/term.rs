@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_coordinator_core::activity::Activity;
 use tidewire_coordinator_core::alert::AlertEvaluator;
-use tidewire_coordinator_core::{ClusterState, Observed, Timing};
+use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timing};
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::{Fault, NodeName, ShardId, TaskId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
+use super::observation::lag;
 use super::work::PendingOrder;
 
-/// Sessions, reports and pending work orders. Starts empty in each term and is not replicated.
+/// Sessions, reports and pending work orders. Except for `activity`, it starts empty in each term
+/// and is not replicated.
 #[derive(Debug)]
 pub(crate) struct Term {
     /// The Raft term.
@@ -36,6 +39,10 @@ pub(crate) struct Term {
     pub(crate) lost: BTreeMap<TaskId, Fault>,
     /// Tracks how long each alert condition has held.
     pub(crate) alerts: AlertEvaluator,
+    /// The replicated totals and logs at the start of the term, plus everything reported since.
+    pub(crate) activity: Activity,
+    /// Notifies the clients that follow a log.
+    pub(crate) logs_appended: watch::Sender<()>,
     /// Counter for session, work stream and work order IDs. IDs are unique across terms, so a late
     /// response cannot be matched to the wrong order.
     serial: u64,
@@ -53,7 +60,7 @@ pub(super) struct Outbox<T> {
 }
 
 impl Term {
-    pub(super) fn new(number: u64, timing: Timing, now_ms: u64) -> Self {
+    pub(super) fn new(number: u64, state: &ClusterState, timing: Timing, now_ms: u64) -> Self {
         Self {
             number,
             observed: Observed::new(timing, now_ms),
@@ -66,6 +73,8 @@ impl Term {
             idle_wal_at_ms: BTreeMap::new(),
             lost: BTreeMap::new(),
             alerts: AlertEvaluator::default(),
+            activity: state.activity().clone(),
+            logs_appended: watch::Sender::new(()),
             serial: number << 32,
         }
     }
@@ -93,6 +102,17 @@ impl Term {
     pub(crate) fn report(&self, node: &NodeName, shard: &ShardId) -> Option<&ShardReport> {
         self.reports.get(node)?.get(shard)
     }
+
+    /// Returns a task's lag in WAL bytes or source offsets, if live owners report it for every shard.
+    pub(crate) fn lag(&self, task: &Task, now_ms: u64) -> Option<u64> {
+        task.shards().try_fold(0_u64, |sum, (id, shard)| {
+            let node = &shard.assignment()?.node;
+            let is_live = self.observed.liveness(node, now_ms) == NodeLiveness::Live;
+            let report =
+                self.report(node, &id).filter(|it| is_live && it.epoch == shard.epoch().0)?;
+            Some(sum.saturating_add(lag(report)?))
+        })
+    }
 }
 
 #[cfg(test)]
@@ -102,7 +122,7 @@ mod tests {
     use super::*;
 
     fn term(number: u64) -> Term {
-        Term::new(number, Timing::default(), 0)
+        Term::new(number, &ClusterState::default(), Timing::default(), 0)
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::Command;
 use super::supervisor::{NodeContext, Supervisor};
 use crate::runtime::assignment::Assignment;
+use crate::runtime::meter::Meter;
 
 /// Capacity of the queue of leader commands, of which each shard gets a few.
 pub(crate) const COMMAND_CAPACITY: usize = 256;
@@ -29,6 +30,7 @@ struct RunningShard {
     /// Cancelled once the shard has stopped and has no writes in flight.
     ended: CancellationToken,
     revoked: bool,
+    meter: Meter,
 }
 
 impl RunningShard {
@@ -80,19 +82,22 @@ impl Manager {
         if self.running.get(&shard).is_some_and(|running| running.epoch >= epoch) {
             return;
         }
-        let previous = self.running.remove(&shard).map(|running| running.stop());
+        let previous = self.running.remove(&shard).inspect(|running| running.stop.cancel());
         tracing::info!(%shard, %epoch, task = %assignment.spec.name(), "assigned");
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
         let supervisor = Supervisor::new(assignment, self.context.clone(), stop.clone());
+        let (meter, outbox, id) = (supervisor.meter().clone(), self.outbox.clone(), shard.clone());
         let done = ended.clone().drop_guard();
         actix_rt::spawn(async move {
             if let Some(previous) = previous {
-                previous.cancelled().await;
+                previous.ended.cancelled().await;
+                // Only the totals depend on this message, so a full queue must not delay the start.
+                drop(outbox.try_send(released(&id, previous.epoch, Some(&previous.meter))));
             }
             supervisor.run().await;
             drop(done);
         });
-        self.running.insert(shard, RunningShard { epoch, stop, ended, revoked: false });
+        self.running.insert(shard, RunningShard { epoch, stop, ended, revoked: false, meter });
     }
 
     /// Stops the shard and sends `Released` once it has no writes in flight.
@@ -106,15 +111,25 @@ impl Manager {
             _ => None,
         };
         let (outbox, board) = (self.outbox.clone(), self.context.board.clone());
-        let released =
-            pb::Released { task_id: shard.task.to_string(), shard: shard.index, epoch: epoch.0 };
+        let meter =
+            self.running.get(&shard).filter(|it| it.epoch == epoch).map(|it| it.meter.clone());
         actix_rt::spawn(async move {
             if let Some(ended) = stopping {
                 ended.cancelled().await;
                 board.remove(&shard, epoch);
             }
             tracing::info!(%shard, %epoch, "released");
-            drop(outbox.send(pb::from_node::Message::Released(released)).await);
+            drop(outbox.send(released(&shard, epoch, meter.as_ref())).await);
         });
     }
+}
+
+/// Reports that a shard has stopped, with its final counters if it ran here under this epoch.
+fn released(shard: &ShardId, epoch: Epoch, meter: Option<&Meter>) -> pb::from_node::Message {
+    pb::from_node::Message::Released(pb::Released {
+        task_id: shard.task.to_string(),
+        shard: shard.index,
+        epoch: epoch.0,
+        counters: meter.map(|meter| meter.report().counters.into()),
+    })
 }

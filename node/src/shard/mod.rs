@@ -43,6 +43,8 @@ impl Command {
             spec: assign.spec.ok_or_else(missing)?.try_into().map_err(|error| bad(&error))?,
             ordinal: assign.ordinal,
             record: assign.record,
+            lineage: assign.lineage,
+            backup_at_ms: assign.backup_at_ms,
             resumed_over: assign.resumed_over,
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))
@@ -74,6 +76,11 @@ impl ReportBoard {
     /// Returns a snapshot of every report.
     pub(crate) fn reports(&self) -> Vec<ShardReport> {
         self.meters().values().map(Meter::report).collect()
+    }
+
+    /// Returns the meter of every shard.
+    pub(crate) fn all(&self) -> Vec<Meter> {
+        self.meters().values().cloned().collect()
     }
 
     pub(crate) fn put(&self, shard: ShardId, meter: Meter) {

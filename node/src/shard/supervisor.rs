@@ -17,6 +17,7 @@ use crate::copy::end_offsets;
 use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
+use crate::runtime::lineage::LineageChecker;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::task_log::{RepeatLimiter, TaskLog};
@@ -32,6 +33,7 @@ pub(crate) struct NodeContext {
     pub(crate) arbiters: Arbiters,
     pub(crate) lease: Lease,
     pub(crate) log: TaskLog,
+    pub(crate) lineage: LineageChecker,
 }
 
 impl NodeContext {
@@ -71,9 +73,13 @@ impl Supervisor {
         stop: CancellationToken,
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
-        let meter =
-            Meter::new(ShardReport::initial(assignment.shard.clone(), assignment.epoch), log);
+        let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
+        let meter = Meter::new(assignment.spec.name().clone(), report, log);
         Self { assignment, context, stop, meter }
+    }
+
+    pub(crate) fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     pub(crate) async fn run(self) {

@@ -15,6 +15,7 @@ fn synchronizing() -> pb::Task {
             node: "node-2".into(),
             epoch: 7,
             committed_lsn: 0x16B_3700,
+            totals: None,
             report: Some(wire::ShardReport {
                 phase: wire::ShardPhase::Synchronizing.into(),
                 source_lsn: 0x16B_3748,
@@ -60,6 +61,7 @@ fn task_json_is_stable() {
             r#""shards":[{"id":"orders/0","node":"node-2","epoch":7,"phase":"Synchronizing","#,
             r#""position":{"source":"0/16B3748","durable":"0/16B3748","committed":"0/16B3700","confirmed":null},"#,
             r#""delayMs":12,"records":9,"bytes":90,"recordsPerSecond":5012.2,"restarts":1,"retry":null}],"#,
+            r#""records":9,"bytes":90,"failovers":null,"#,
             r#""counters":{"insert":7,"update":0,"delete":0,"truncate":0,"transactions":0,"filtered":0,"deadLetters":0},"#,
             r#""walRetainedBytes":1048576,"wal":{"retainedBytes":1048576,"warnBytes":10737418240,"#,
             r#""limitBytes":53687091200,"state":"ok"},"predictedFailoverMs":4200,"error":null,"#,
@@ -68,6 +70,16 @@ fn task_json_is_stable() {
             r#""waiver":null}]},"modification":null,"alerts":[]}"#,
         )
     );
+}
+
+#[test]
+fn totals_replace_the_counters_of_the_current_owner() {
+    let totals = |records| Some(wire::Counters { records, insert: records, ..Default::default() });
+    let mut task = pb::Task { totals: totals(500), ..synchronizing() };
+    task.shards[0].totals = totals(200);
+    let view = TaskView::try_from(task).expect("a task");
+    assert_eq!((view.records, view.counters.insert, view.shards[0].records), (500, 500, 200));
+    assert!(task_list(&[view], false).contains(" 500 "));
 }
 
 #[test]

@@ -1,0 +1,155 @@
+//! Keeps the most recent log lines of every task within one memory budget.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidewire_shared::{Epoch, NodeName, ShardId, TaskId};
+
+/// Maximum number of lines per task.
+pub(super) const LINES_MAX: usize = 300;
+/// The budget for all lines. Every task that has lines gets an equal share.
+pub(super) const TOTAL_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of the lines in one update.
+pub(super) const UPDATE_BYTES_MAX: usize = 32 << 10;
+/// Errors can include long remedies.
+const TEXT_BYTES_MAX: usize = 2_000;
+const LEVEL_BYTES_MAX: usize = 8;
+/// The approximate memory that a line needs in addition to its text.
+const LINE_OVERHEAD_BYTES: usize = 200;
+/// Maximum number of nodes tracked for deduplication.
+const NODES_MAX: usize = 1_000;
+
+/// A line that a node logged for a shard. It never contains row values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLine {
+    /// The node's clock, in Unix milliseconds.
+    pub at_ms: i64,
+    /// The node.
+    pub node: NodeName,
+    /// The instance ID of the node process.
+    pub instance: u64,
+    /// The number of the line within that process. A resent line keeps its number.
+    pub serial: u64,
+    /// The shard.
+    pub shard: ShardId,
+    /// The node's epoch for the shard.
+    pub epoch: Epoch,
+    /// `info`, `warn` or `error`.
+    pub level: String,
+    /// The message.
+    pub text: String,
+}
+
+impl LogLine {
+    pub(super) fn size(&self) -> usize {
+        self.text.len() + LINE_OVERHEAD_BYTES
+    }
+}
+
+/// A line with its sequence number, which orders the lines of all tasks.
+type Entry = (u64, Arc<LogLine>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Logs {
+    last_sequence: u64,
+    tasks: BTreeMap<TaskId, Arc<TaskLog>>,
+    /// Each node's last line. Nodes resend their recent lines whenever they reconnect.
+    received: BTreeMap<NodeName, Received>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Received {
+    sequence: u64,
+    instance: u64,
+    serial: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct TaskLog {
+    lines: VecDeque<Entry>,
+    bytes: usize,
+}
+
+impl Logs {
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &TaskId> {
+        self.tasks.keys()
+    }
+
+    pub(super) fn of_task(&self, task: &TaskId) -> impl Iterator<Item = &Entry> {
+        self.tasks.get(task).into_iter().flat_map(|log| &log.lines)
+    }
+
+    pub(super) fn retain_tasks(&mut self, keep: impl Fn(&TaskId) -> bool) {
+        self.tasks.retain(|task, _| keep(task));
+    }
+
+    /// Gives a line from a node the next sequence number, unless it is a duplicate.
+    pub(super) fn append(&mut self, mut line: LogLine) {
+        let last = self.received.get(&line.node);
+        if last.is_some_and(|last| last.instance == line.instance && line.serial <= last.serial) {
+            return;
+        }
+        for (text, limit) in [(&mut line.text, TEXT_BYTES_MAX), (&mut line.level, LEVEL_BYTES_MAX)]
+        {
+            text.truncate(text.floor_char_boundary(limit));
+            text.shrink_to_fit();
+        }
+        self.insert(self.last_sequence + 1, Arc::new(line));
+    }
+
+    /// Adds a numbered line, unless that number has been passed, and evicts old lines.
+    pub(super) fn insert(&mut self, sequence: u64, line: Arc<LogLine>) {
+        if sequence <= self.last_sequence {
+            return;
+        }
+        self.last_sequence = sequence;
+        let received = Received { sequence, instance: line.instance, serial: line.serial };
+        self.received.insert(line.node.clone(), received);
+        if self.received.len() > NODES_MAX {
+            let oldest = self.received.values().map(|it| it.sequence).min();
+            self.received.retain(|_, it| Some(it.sequence) != oldest);
+        }
+        let is_new_task = !self.tasks.contains_key(&line.shard.task);
+        let share = TOTAL_BYTES_MAX / (self.tasks.len() + usize::from(is_new_task));
+        if is_new_task {
+            for log in self.tasks.values_mut().filter(|log| log.exceeds(share)) {
+                Arc::make_mut(log).trim(share);
+            }
+        }
+        let log = Arc::make_mut(self.tasks.entry(line.shard.task.clone()).or_default());
+        log.bytes += line.size();
+        log.lines.push_back((sequence, line));
+        log.trim(share);
+    }
+
+    /// Returns the oldest lines that `stored` is missing, as many as fit into one update.
+    pub(super) fn next_update(&self, stored: &Self) -> Vec<Entry> {
+        let is_missing = |(sequence, _): &&Entry| *sequence > stored.last_sequence;
+        let missing =
+            self.tasks.values().flat_map(|log| log.lines.iter().rev().take_while(is_missing));
+        let mut missing: Vec<_> = missing.collect();
+        missing.sort_unstable_by_key(|(sequence, _)| *sequence);
+        let mut bytes = 0;
+        let fits = |(_, line): &&Entry| {
+            bytes += line.size();
+            bytes <= UPDATE_BYTES_MAX
+        };
+        missing.into_iter().take_while(fits).cloned().collect()
+    }
+}
+
+impl TaskLog {
+    /// The newest line is always kept, however small the share.
+    fn exceeds(&self, share: usize) -> bool {
+        self.lines.len() > LINES_MAX || (self.bytes > share && self.lines.len() > 1)
+    }
+
+    fn trim(&mut self, share: usize) {
+        while self.exceeds(share)
+            && let Some((_, line)) = self.lines.pop_front()
+        {
+            self.bytes = self.bytes.saturating_sub(line.size());
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Receives the log lines of tasks, and writes them and the tasks' totals to the Raft log.
+
+use std::time::Duration;
+
+use tidewire_coordinator_core::activity::{ActivityUpdate, LogLine};
+use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_proto::node::v1 as pb;
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Epoch, NodeName, ShardId};
+
+use super::Leader;
+use crate::clock;
+
+/// Together with the size limits of an update, this bounds the Raft traffic for any cluster size.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Leader {
+    /// Appends a node's log lines to their tasks.
+    pub(super) fn append_logs(&self, node: &NodeName, instance: u64, lines: Vec<pb::LogLine>) {
+        let state = self.handle.state();
+        let mut term = self.lock();
+        let Some(term) = term.as_mut() else { return };
+        for pb::LogLine { serial, at_ms, task_id, shard, epoch, level, text } in lines {
+            let Ok(task) = task_id.parse() else { continue };
+            let (node, shard, epoch) = (node.clone(), ShardId { task, index: shard }, Epoch(epoch));
+            let line = LogLine { at_ms, node, instance, serial, shard, epoch, level, text };
+            term.activity.record_line(&state, line);
+        }
+        term.logs_appended.send_replace(());
+    }
+
+    /// Replicates totals and log lines until the coordinator stops. Idle while this coordinator is
+    /// not the leader.
+    pub(crate) async fn replicate_activity(self) {
+        let mut cursor = None;
+        loop {
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+            let Some(update) = self.next_update(&mut cursor) else { continue };
+            let command =
+                Command::internal(clock::wall_ms(), CommandKind::RecordActivity { update });
+            if let Err(error) = self.handle.propose(command).await {
+                tracing::debug!(%error, "could not replicate task totals and logs");
+            }
+        }
+    }
+
+    fn next_update(&self, cursor: &mut Option<ShardId>) -> Option<ActivityUpdate> {
+        let number = self.quorum_term()?;
+        let mut term = self.lock();
+        let activity = &mut term.as_mut().filter(|term| term.number == number)?.activity;
+        // Read the state under the lock, so that it has every task that a node has reported.
+        let state = self.handle.state();
+        activity.retain_tasks(|task| state.task(task).is_some());
+        if state.cluster_version() < Feature::ACTIVITY.version {
+            return None;
+        }
+        activity.next_update(state.activity(), cursor)
+    }
+}
