@@ -36,9 +36,18 @@ impl<'a, T> Table<'a, T> {
     }
 
     pub(super) fn render(self) -> String {
+        self.arranged(ContentArrangement::Dynamic)
+    }
+
+    /// Renders one line per row, however narrow the terminal is.
+    pub(super) fn render_unwrapped(self) -> String {
+        self.arranged(ContentArrangement::Disabled)
+    }
+
+    fn arranged(self, arrangement: ContentArrangement) -> String {
         comfy_table::Table::new()
             .load_preset(presets::NOTHING)
-            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_content_arrangement(arrangement)
             .set_header(self.header)
             .add_rows(self.rows)
             .trim_fmt()

@@ -1,0 +1,56 @@
+//! Implements `tidewire top`.
+
+use std::time::Duration;
+
+use console::Term;
+use tidewire_proto::admin::v1 as pb;
+
+use crate::args::top::{Sort, TopArgs};
+use crate::client::{Admin, Client};
+use crate::failure::{Exit, Failure};
+use crate::output::top::{TopView, frame};
+use crate::output::{Format, print, write};
+use crate::process::Signals;
+
+/// How long an outdated sample stays on the screen before the error replaces it.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(client: &Client, args: TopArgs, format: Format) -> Result<(), Failure> {
+    let first = sample(client, args.sort).await?;
+    let can_redraw =
+        Term::stdout().is_term() && std::env::var_os("TERM").is_none_or(|it| it != "dumb");
+    if args.once || !can_redraw || matches!(format, Format::Json | Format::Yaml) {
+        return print(format, &first, |_| first.render(usize::MAX));
+    }
+    let mut signals = Signals::listen()?;
+    tokio::select! {
+        () = signals.recv() => Ok(()),
+        result = refresh(client, &args, first) => result,
+    }
+}
+
+/// Redraws the screen at every interval, also while the cluster is unreachable.
+async fn refresh(client: &Client, args: &TopArgs, first: TopView) -> Result<(), Failure> {
+    let mut latest: Result<TopView, Failure> = Ok(first);
+    loop {
+        let (height, width) = Term::stdout().size();
+        // The cursor occupies the last row.
+        let height = usize::from(height).saturating_sub(1);
+        let text = match latest {
+            Ok(view) => view.render(height),
+            Err(failure) if failure.exit == Exit::Unreachable => {
+                format!("{}\n\nretrying; press Ctrl-C to quit", failure.lines())
+            }
+            Err(failure) => return Err(failure),
+        };
+        write(&frame(&text, width.into(), height))?;
+        tokio::time::sleep(args.interval.duration()).await;
+        latest = sample(&client.with_default_timeout(REFRESH_TIMEOUT), args.sort).await;
+    }
+}
+
+async fn sample(client: &Client, sort: Sort) -> Result<TopView, Failure> {
+    let cluster = super::cluster::status(client).await?;
+    let tasks = client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?.tasks;
+    Ok(TopView::new(jiff::Timestamp::now().as_millisecond(), cluster, &tasks, sort))
+}

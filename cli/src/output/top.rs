@@ -1,0 +1,269 @@
+//! One sample of `tidewire top`, as JSON and as a screen of text.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::task::v1::ShardReport;
+
+use super::task::{delay_ms, totals, wal_retained_bytes};
+use super::{Table, duration, or_dash, size, time};
+use crate::args::top::Sort;
+
+/// Rows of the summary, the two table headers and the gaps before them.
+const FIXED_ROWS: usize = 6;
+
+/// The load of the cluster at one moment. Unknown values are null.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TopView {
+    at: Option<String>,
+    leader: String,
+    coordinators: usize,
+    healthy_coordinators: usize,
+    tasks: Vec<TaskRow>,
+    nodes: Vec<NodeRow>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TaskRow {
+    name: String,
+    phase: String,
+    nodes: BTreeSet<String>,
+    delay_ms: Option<u64>,
+    lag_bytes: Option<u64>,
+    lag_offsets: Option<u64>,
+    records_per_second: Option<f64>,
+    records: u64,
+    bytes: u64,
+    wal_retained_bytes: Option<u64>,
+    failovers: Option<u64>,
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeRow {
+    name: String,
+    state: String,
+    shards: u32,
+    capacity: u32,
+    records_per_second: Option<f64>,
+}
+
+impl TaskRow {
+    fn new(task: &pb::Task, live_nodes: &BTreeSet<&str>) -> Self {
+        let is_copy = task.kind == "kafka_to_kafka";
+        let live = task.shards.iter().filter(|shard| live_nodes.contains(shard.node.as_str()));
+        let totals = totals(task);
+        Self {
+            name: task.name.clone(),
+            phase: task.phase.clone(),
+            nodes: task
+                .shards
+                .iter()
+                .map(|it| it.node.clone())
+                .filter(|it| !it.is_empty())
+                .collect(),
+            delay_ms: delay_ms(task),
+            lag_bytes: task.lag.filter(|_| !is_copy),
+            lag_offsets: task.lag.filter(|_| is_copy),
+            records_per_second: rate(live.flat_map(|shard| &shard.report)),
+            records: totals.records,
+            bytes: totals.bytes,
+            wal_retained_bytes: (!is_copy && !task.wal_stale).then(|| wal_retained_bytes(task)),
+            failovers: task.failovers,
+            error: task.error.as_ref().map(|it| format!("{}: {}", it.object, it.message)),
+        }
+    }
+
+    fn compare(&self, other: &Self, sort: Sort) -> Ordering {
+        let urgency = |it: &Self| (it.error.is_some(), it.delay_ms);
+        let rate = |it: &Self| it.records_per_second.unwrap_or_default();
+        let order = match sort {
+            Sort::Delay => urgency(other).cmp(&urgency(self)),
+            Sort::Rate => rate(other).total_cmp(&rate(self)),
+            Sort::Wal => other.wal_retained_bytes.cmp(&self.wal_retained_bytes),
+            Sort::Name => Ordering::Equal,
+        };
+        order.then_with(|| self.name.cmp(&other.name))
+    }
+}
+
+fn rate<'a>(reports: impl Iterator<Item = &'a ShardReport>) -> Option<f64> {
+    reports.map(|report| report.records_per_second).reduce(|a, b| a + b)
+}
+
+impl TopView {
+    pub(crate) fn new(
+        at_ms: i64,
+        cluster: pb::ClusterStatusResponse,
+        tasks: &[pb::Task],
+        sort: Sort,
+    ) -> Self {
+        let is_live = |node: &&pb::Node| !matches!(node.state.as_str(), "silent" | "gone");
+        let live_nodes = cluster.nodes.iter().filter(is_live).map(|it| it.name.as_str()).collect();
+        let mut rows: Vec<_> = tasks.iter().map(|task| TaskRow::new(task, &live_nodes)).collect();
+        rows.sort_by(|a, b| a.compare(b, sort));
+        let node_row = |node: &pb::Node| {
+            let shards =
+                tasks.iter().flat_map(|task| &task.shards).filter(|it| it.node == node.name);
+            let rate = rate(shards.flat_map(|shard| &shard.report)).unwrap_or_default();
+            NodeRow {
+                name: node.name.clone(),
+                state: node.state.clone(),
+                shards: node.tasks,
+                capacity: node.capacity,
+                records_per_second: is_live(&node).then_some(rate),
+            }
+        };
+        let mut nodes: Vec<_> = cluster.nodes.iter().map(node_row).collect();
+        nodes.sort_by_key(|node| node.state == "ready");
+        Self {
+            at: time(at_ms),
+            leader: cluster.leader,
+            coordinators: cluster.members.len(),
+            healthy_coordinators: cluster.members.iter().filter(|it| it.healthy).count(),
+            tasks: rows,
+            nodes,
+        }
+    }
+
+    /// Renders the sample for `height` rows. Nodes get a third of them if not everything fits, and
+    /// error messages come last.
+    pub(crate) fn render(&self, height: usize) -> String {
+        let rows = height.saturating_sub(FIXED_ROWS);
+        let node_rows = self.nodes.len().min(rows.saturating_sub(self.tasks.len()).max(rows / 3));
+        let errors = self
+            .tasks
+            .iter()
+            .filter_map(|it| Some(format!("\n{}: {}", it.name, it.error.as_ref()?)));
+        format!(
+            "{}  leader {}, {}/{} coordinators healthy\n\
+             nodes: {}/{} ready  tasks: {}, {} with errors  records/s: {}\n\n{}\n\n{}\n{}",
+            self.at.as_deref().unwrap_or_default(),
+            self.leader,
+            self.healthy_coordinators,
+            self.coordinators,
+            self.nodes.iter().filter(|it| it.state == "ready").count(),
+            self.nodes.len(),
+            self.tasks.len(),
+            errors.clone().count(),
+            rounded(self.nodes.iter().filter_map(|it| it.records_per_second).reduce(|a, b| a + b)),
+            first_rows(&self.tasks, rows - node_rows, task_table),
+            first_rows(&self.nodes, node_rows, node_table),
+            errors.collect::<String>(),
+        )
+    }
+}
+
+fn first_rows<T>(items: &[T], rows: usize, table: fn(&[T]) -> String) -> String {
+    if items.len() <= rows {
+        return table(items);
+    }
+    let (shown, hidden) = items.split_at(rows.saturating_sub(1));
+    format!("{}\n ... and {} more", table(shown), hidden.len())
+}
+
+fn task_table(tasks: &[TaskRow]) -> String {
+    Table::of(tasks)
+        .column("TASK", |it| &it.name)
+        .column("PHASE", |it| &it.phase)
+        .column("DELAY", |it| or_dash(it.delay_ms.map(duration)))
+        .column("LAG", |it| it.lag_bytes.map_or_else(|| or_dash(it.lag_offsets), size))
+        .column("RECORDS/S", |it| rounded(it.records_per_second))
+        .column("RECORDS", |it| it.records)
+        .column("WAL", |it| or_dash(it.wal_retained_bytes.map(size)))
+        .column("NODE", |it| match it.nodes.len() {
+            0 | 1 => or_dash(it.nodes.first()),
+            count => format!("({count})"),
+        })
+        .column("FAILOVERS", |it| or_dash(it.failovers))
+        .render_unwrapped()
+}
+
+fn node_table(nodes: &[NodeRow]) -> String {
+    Table::of(nodes)
+        .column("NODE", |it| &it.name)
+        .column("STATE", |it| &it.state)
+        .column("SHARDS", |it| format!("{}/{}", it.shards, it.capacity))
+        .column("RECORDS/S", |it| rounded(it.records_per_second))
+        .render_unwrapped()
+}
+
+fn rounded(rate: Option<f64>) -> String {
+    or_dash(rate.map(f64::round))
+}
+
+/// Returns the ANSI sequence that replaces the screen with `text`, cut to the given size. It
+/// overwrites line by line, because clearing the screen first would flicker.
+pub(crate) fn frame(text: &str, width: usize, height: usize) -> String {
+    const HOME: &str = "\x1b[H";
+    const ERASE_LINE_END: &str = "\x1b[K";
+    const ERASE_SCREEN_END: &str = "\x1b[J";
+    let cut = |line: &str| {
+        line.chars().filter(|it| !it.is_control()).take(width.saturating_sub(1)).collect()
+    };
+    let lines: Vec<String> = text.lines().take(height).map(cut).collect();
+    format!("{HOME}{}{ERASE_SCREEN_END}", lines.join(&format!("{ERASE_LINE_END}\n")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tidewire_proto::task::v1::Fault;
+
+    use super::*;
+
+    fn task(name: &str, node: &str, delay_ms: u64, records_per_second: f64) -> pb::Task {
+        let report = Some(ShardReport { delay_ms, records_per_second, ..ShardReport::default() });
+        let shards = vec![pb::Shard { node: node.into(), report, ..pb::Shard::default() }];
+        pb::Task { name: name.into(), shards, ..pb::Task::default() }
+    }
+
+    fn view(tasks: &[pb::Task], sort: Sort) -> TopView {
+        let node = |(name, state): (&str, &str)| pb::Node {
+            name: name.into(),
+            state: state.into(),
+            ..pb::Node::default()
+        };
+        let nodes = [("n1", "ready"), ("n2", "gone")].map(node).into();
+        TopView::new(1, pb::ClusterStatusResponse { nodes, ..Default::default() }, tasks, sort)
+    }
+
+    #[test]
+    fn tasks_are_sorted_by_the_chosen_key() {
+        let failed = pb::Task { error: Some(Fault::default()), ..task("c", "n1", 0, 5.0) };
+        let slow = pb::Task { idle_wal_bytes: 1, ..task("b", "n1", 900, 1.0) };
+        let tasks = [slow, task("a", "n1", 10, 50.0), failed];
+        let order =
+            |sort| view(&tasks, sort).tasks.into_iter().map(|it| it.name).collect::<String>();
+        assert_eq!(
+            [Sort::Delay, Sort::Rate, Sort::Wal, Sort::Name].map(order),
+            ["cba", "acb", "bac", "abc"]
+        );
+    }
+
+    #[test]
+    fn last_values_of_a_dead_node_are_unknown() {
+        let tasks = [pb::Task { wal_stale: true, ..task("orders", "n2", 0, 50.0) }];
+        let view = json!(view(&tasks, Sort::Name));
+        for key in
+            ["/tasks/0/recordsPerSecond", "/tasks/0/walRetainedBytes", "/nodes/0/recordsPerSecond"]
+        {
+            assert_eq!(view.pointer(key), Some(&json!(null)), "{key} in {view}");
+        }
+    }
+
+    #[test]
+    fn screen_fits_the_terminal_and_counts_hidden_rows() {
+        let view = view(&vec![task("orders", "n1", 0, 1.0); 100], Sort::Name);
+        let screen = view.render(23);
+        assert_eq!(screen.lines().count(), 23, "{screen}");
+        assert!(screen.contains("... and 86 more") && screen.contains("gone"), "{screen}");
+        assert_eq!(view.render(usize::MAX).matches("orders").count(), 100);
+        assert_eq!(frame(&view.render(2), 5, 2), "\x1b[H1970\x1b[K\nnode\x1b[J");
+    }
+}
