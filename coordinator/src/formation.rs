@@ -15,18 +15,18 @@ use tidewire_proto::convert::{LEADER_METADATA, detail_of};
 use tidewire_proto::raft::v1::JoinRequest;
 use tidewire_proto::transport::raft_client;
 use tidewire_shared::{ClusterId, Fault, FaultKind, version};
+use tidewire_tls::{Dialer, handshake_fault};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
 use crate::config::Config;
 use crate::raft::Identity;
-use crate::raft::network::channel;
 use crate::raft::start::FIRST_ID;
 use crate::random_id;
 
 /// Pause between rounds of join requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
-/// Timeout for one join request. The leader commits two log entries before it responds.
+/// Timeout for one join request. The leader commits three log entries before it responds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on leader redirects in one join attempt.
 const REDIRECTS_MAX: usize = 3;
@@ -36,8 +36,8 @@ enum JoinOutcome {
     Admitted(Identity),
     /// The peer does not belong to a cluster. Holds the newest version that it supports.
     NoCluster(u32),
-    /// The peer is unreachable, or its cluster cannot admit members at the moment.
-    Unavailable,
+    /// The peer is unreachable, or its cluster cannot admit members at the moment. Holds the cause.
+    Unavailable(String),
 }
 
 /// Returns the newest cluster version that the sender of a request or an error supports.
@@ -59,6 +59,7 @@ pub(crate) async fn join_or_create(
     config: &Config,
     address: &str,
     contacted_by: &OnceLock<ClusterId>,
+    dialer: &Dialer,
 ) -> Result<(Identity, u32), Fault> {
     let others: Vec<&String> = if config.peers.is_empty() {
         config.join.iter().collect()
@@ -79,12 +80,12 @@ pub(crate) async fn join_or_create(
         tracing::info!(?wait, "checking for an existing cluster before creating one");
     }
     for round in 0_u64.. {
-        let mut without_cluster = Vec::new();
+        let (mut without_cluster, mut errors) = (Vec::new(), Vec::new());
         for other in &others {
-            match try_join(config, address, other).await? {
+            match try_join(config, address, other, dialer).await? {
                 JoinOutcome::Admitted(identity) => return Ok((identity, version::OLDEST)),
                 JoinOutcome::NoCluster(version) => without_cluster.push(version),
-                JoinOutcome::Unavailable => {}
+                JoinOutcome::Unavailable(cause) => errors.push(cause),
             }
         }
         if first && without_cluster.len() == others.len() {
@@ -96,7 +97,7 @@ pub(crate) async fn join_or_create(
                 return Ok((create_cluster(config)?, version));
             }
         } else if round % 40 == 39 {
-            tracing::warn!(asked = ?others, "still waiting to join a cluster");
+            tracing::warn!(asked = ?others, ?errors, "still waiting to join a cluster");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -127,10 +128,15 @@ fn create_cluster(config: &Config) -> Result<Identity, Fault> {
     Ok(Identity { id: FIRST_ID, name: config.name.clone(), cluster })
 }
 
-async fn try_join(config: &Config, address: &str, other: &str) -> Result<JoinOutcome, Fault> {
+async fn try_join(
+    config: &Config,
+    address: &str,
+    other: &str,
+    dialer: &Dialer,
+) -> Result<JoinOutcome, Fault> {
     let mut at = other.to_owned();
     for redirects in 0..REDIRECTS_MAX {
-        let status = match request(config, address, &at).await {
+        let status = match request(config, address, &at, dialer).await {
             Ok(identity) => return Ok(JoinOutcome::Admitted(identity)),
             Err(status) => status,
         };
@@ -139,7 +145,7 @@ async fn try_join(config: &Config, address: &str, other: &str) -> Result<JoinOut
             Code::NotFound if redirects == 0 => {
                 return Ok(JoinOutcome::NoCluster(supported_version(status.metadata())));
             }
-            Code::AlreadyExists => {
+            Code::AlreadyExists | Code::PermissionDenied | Code::Unauthenticated => {
                 return Err(Fault::new(
                     FaultKind::Configuration,
                     format!("coordinator {}", config.name),
@@ -154,15 +160,22 @@ async fn try_join(config: &Config, address: &str, other: &str) -> Result<JoinOut
             Some(leader) if leader != at => leader.clone_into(&mut at),
             Some(_) | None => {
                 tracing::debug!(asked = at, %status, "join attempt failed");
-                return Ok(JoinOutcome::Unavailable);
+                let cause =
+                    handshake_fault(&status).map_or_else(|| status.message(), |it| &it.message);
+                return Ok(JoinOutcome::Unavailable(format!("{at}: {cause}")));
             }
         }
     }
-    Ok(JoinOutcome::Unavailable)
+    Ok(JoinOutcome::Unavailable(format!("{other}: too many redirects")))
 }
 
-async fn request(config: &Config, address: &str, at: &str) -> Result<Identity, Status> {
-    let channel = channel(at).map_err(|error| Status::unavailable(error.to_string()))?;
+async fn request(
+    config: &Config,
+    address: &str,
+    at: &str,
+    dialer: &Dialer,
+) -> Result<Identity, Status> {
+    let channel = dialer.channel(at).map_err(|error| Status::unavailable(error.to_string()))?;
     let mut join =
         Request::new(JoinRequest { address: address.to_owned(), name: config.name.clone() });
     join.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());

@@ -2,20 +2,21 @@
 
 use tidewire_proto::admin::v1 as pb;
 
-use crate::args::ClusterCommand;
+use super::{backup, membership, setup};
+use crate::args::{ClusterCommand, Common};
 use crate::client::{Admin, Client, request_id};
 use crate::failure::Failure;
 use crate::output::cluster::{ClusterView, cluster_table};
 use crate::output::{Format, print};
 
-pub(super) async fn run(
-    client: &Client,
-    command: ClusterCommand,
-    format: Format,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: ClusterCommand, common: &Common) -> Result<(), Failure> {
+    let (client, format) = (|| Client::connect(common), common.output);
     match command {
-        ClusterCommand::Status => show_status(client, format).await,
-        ClusterCommand::FinalizeUpgrade => finalize_upgrade(client, format).await,
+        ClusterCommand::Setup(command) => setup::run(command, common).await,
+        ClusterCommand::Status => show_status(&client()?, format).await,
+        ClusterCommand::Membership(command) => membership::run(&client()?, command, format).await,
+        ClusterCommand::Backup(command) => backup::run(command, common).await,
+        ClusterCommand::FinalizeUpgrade => finalize_upgrade(&client()?, format).await,
     }
 }
 
@@ -37,12 +38,17 @@ async fn finalize_upgrade(client: &Client, format: Format) -> Result<(), Failure
 }
 
 async fn show_status(client: &Client, format: Format) -> Result<(), Failure> {
-    let view = tokio::select! {
-        status = status(client) => ClusterView::from(status?),
-        // An explicit timeout is how scripts wait for a cluster to come back.
-        failure = client.quorum_lost(), if !client.timeout_is_explicit => return Err(failure),
-    };
+    let view = view(client).await?;
     print(format, &view, |wide| cluster_table(&view, wide))
+}
+
+/// Fetches the cluster status for display. Fails early if the cluster has no quorum.
+pub(super) async fn view(client: &Client) -> Result<ClusterView, Failure> {
+    tokio::select! {
+        status = status(client) => Ok(status?.into()),
+        // An explicit timeout is how scripts wait for a cluster to come back.
+        failure = client.quorum_lost(), if !client.timeout_is_explicit => Err(failure),
+    }
 }
 
 /// Fetches the cluster status.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_tls::{TlsMode, insecure_warning};
 
 use super::{Table, duration, or_dash};
 
@@ -19,20 +20,35 @@ pub(crate) struct ClusterView {
     /// Null, like the other version keys, if release 0.1.0 answered.
     cluster_version: Option<u32>,
     finalization_pending: Option<bool>,
-    members: Vec<MemberView>,
+    pub(crate) members: Vec<MemberView>,
     nodes: Vec<NodeView>,
     tasks: BTreeMap<String, u32>,
+    warnings: Vec<String>,
 }
 
+/// JSON view of a coordinator.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct MemberView {
-    id: String,
-    address: String,
-    role: String,
-    healthy: bool,
-    lag: u64,
+pub(crate) struct MemberView {
+    pub(crate) id: String,
+    pub(crate) address: String,
+    pub(crate) role: String,
+    pub(crate) healthy: bool,
+    pub(crate) lag: u64,
     supported_version: Option<u32>,
+    /// Null if unknown.
+    tls_mode: Option<String>,
+}
+
+impl MemberView {
+    pub(crate) fn is_voter(&self) -> bool {
+        self.role != "learner"
+    }
+
+    /// Returns `None` unless the coordinator is known to have TLS configured.
+    pub(crate) fn tls_mode(&self) -> Option<TlsMode> {
+        self.tls_mode.as_ref()?.parse().ok()
+    }
 }
 
 /// JSON view of a node.
@@ -76,6 +92,7 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             healthy: member.healthy,
             lag: member.lag,
             supported_version: member.supported_version,
+            tls_mode: member.tls_mode,
         };
         let mut members: Vec<_> = status.members.into_iter().map(member).collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
@@ -88,6 +105,7 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             finalization_pending: status
                 .cluster_version
                 .map(|version| members.iter().any(|it| it.supported_version > Some(version))),
+            warnings: security_warnings(&members),
             members,
             nodes: status.nodes.into_iter().map(Into::into).collect(),
             tasks: status.tasks.into_iter().collect(),
@@ -95,15 +113,37 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
     }
 }
 
-pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
-    let members = Table::of(&view.members)
+/// Names the reachable coordinators that accept plaintext connections.
+fn security_warnings(members: &[MemberView]) -> Vec<String> {
+    let mut affected: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in members.iter().filter(|member| member.healthy) {
+        if let Some(warning) = insecure_warning(member.tls_mode()) {
+            affected.entry(warning).or_default().push(&member.id);
+        }
+    }
+    affected.iter().map(|(warning, names)| format!("{}: {warning}", names.join(", "))).collect()
+}
+
+pub(crate) fn quorum_summary(members: &[MemberView]) -> String {
+    let voters = members.iter().filter(|member| member.is_voter());
+    let (all, healthy) = (voters.clone().count(), voters.filter(|it| it.healthy).count());
+    format!("{healthy} of {all} voters healthy; the quorum is {}", all / 2 + 1)
+}
+
+pub(crate) fn member_table(members: &[MemberView]) -> String {
+    Table::of(members)
         .column("COORDINATOR", |it| &it.id)
         .column("ADDRESS", |it| &it.address)
         .column("ROLE", |it| &it.role)
         .column("HEALTHY", |it| if it.healthy { "yes" } else { "no" })
         .column("LAG", |it| &it.lag)
         .column("SUPPORTS", |it| version(it.supported_version))
-        .render();
+        .column("TLS", |it| it.tls_mode.as_deref().unwrap_or("unknown"))
+        .render()
+}
+
+pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
+    let warnings: Vec<_> = view.warnings.iter().map(|it| format!("\nwarning: {it}")).collect();
     let tasks: Vec<_> =
         view.tasks.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
     let tasks = if tasks.is_empty() { "none".to_owned() } else { tasks.join(", ") };
@@ -115,13 +155,14 @@ pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
         _ => "",
     };
     format!(
-        "cluster {}, leader {}, term {}, version {}\n\n{}\n\n{}\n\ntasks: {tasks}{upgrade}",
+        "cluster {}, leader {}, term {}, version {}\n\n{}\n\n{}\n\ntasks: {tasks}{upgrade}{}",
         view.cluster_id,
         view.leader.as_deref().unwrap_or("unknown"),
         view.term,
         version(view.cluster_version),
-        members,
+        member_table(&view.members),
         node_table(&view.nodes, wide),
+        warnings.concat(),
     )
 }
 

@@ -1,4 +1,4 @@
-//! Coordinators stay one cluster through lost data, address changes and quorum loss.
+//! Coordinators stay one cluster through lost data, disk failures, address changes and quorum loss.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ fn start(coordinators: usize) -> Cluster {
     Cluster::start(ClusterOptions { coordinators, nodes: 1, ..Default::default() }).unwrap()
 }
 
-fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
@@ -28,7 +28,7 @@ fn address(cluster: &Cluster, name: &str) -> String {
     cluster.endpoints[index].trim_start_matches("http://").to_owned()
 }
 
-fn free_address() -> String {
+pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port().unwrap())
 }
 
@@ -119,20 +119,47 @@ fn wiped_coordinator_refuses_to_bootstrap_a_second_cluster() {
 }
 
 #[test]
-fn leader_on_a_new_address_is_always_refused_and_can_rejoin() {
+fn leader_moves_to_a_new_address_with_its_data() {
     let cluster = start(3);
-    let (id, old, new) = (cluster_id(&cluster), address(&cluster, "c1"), free_address());
+    let (id, new) = (cluster_id(&cluster), free_address());
     kill(&cluster, "c1");
-    // Repeated, because a check that races with Raft's startup passes some of the time.
-    for _ in 0..10 {
-        let mut moved = spawn_coordinator(&cluster, "c1", &new, &[]);
-        wait_for("the refusal", || !moved.is_running());
-        assert_mentions(&log(&cluster, "c1"), &[&format!("at {old}, not at {new}"), "--join"]);
-    }
-    assert_ne!(cluster.leader().unwrap().name, "c1");
-    wipe(&cluster, "c1");
-    let _c1 = spawn_coordinator(&cluster, "c1", &new, &["--join", &address(&cluster, "c2")]);
+    let _c1 = spawn_coordinator(&cluster, "c1", &new, &[]);
+    wait_for("the new address", || status_at(&cluster, &new)["members"][0]["address"] == new);
     wait_until_rejoined(&cluster, &new, &id);
+}
+
+#[test]
+#[ignore = "long"]
+fn leader_that_cannot_write_stops_with_the_cause_and_restarts_intact() {
+    let cluster = start(3);
+    let (id, listen) = (cluster_id(&cluster), address(&cluster, "c2"));
+    kill(&cluster, "c2");
+    // With SIGXFSZ ignored, the kernel fails every write beyond the file size limit.
+    let mut command = Command::new("sh");
+    command.args(["-c", "trap \"\" XFSZ; exec \"$@\"", "sh"]).arg(binary().unwrap());
+    command.args(["coordinator", "--name", "c2", "--listen", &listen, "--data-dir"]);
+    command.arg(cluster.folder().join("data/c2"));
+    let mut c2 = Process::spawn("c2", &mut command, &cluster.folder().join("c2.log")).unwrap();
+    let lead = || cluster.cli_ok(&["cluster", "transfer-leader", "c2"]).is_ok();
+    wait_for("c2 to lead", lead);
+    let limit = format!("--fsize={}", log(&cluster, "c2").len() + 16_384);
+    process::run(Command::new("prlimit").arg(limit).arg(format!("--pid={}", c2.pid()))).unwrap();
+
+    let mut acknowledged = 0;
+    wait_for("c2 to stop", || {
+        cluster.cli_ok(&["nodes", "drain", "node-1"]).unwrap();
+        acknowledged += 1;
+        !c2.is_running()
+    });
+    let expected = ["stepping down", "log.redb", "File too large", "free space on the disk"];
+    assert_mentions(&log(&cluster, "c2"), &expected);
+    assert_ne!(cluster.leader().unwrap().name, "c2");
+
+    let _c2 = spawn_coordinator(&cluster, "c2", &listen, &[]);
+    wait_until_rejoined(&cluster, &listen, &id);
+    wait_for("c2 to lead again", lead);
+    let audit = cluster.cli_ok(&["audit", "node", "node-1", "--last", "1000"]).unwrap();
+    assert_eq!(audit.matches("drain").count(), acknowledged, "{audit}");
 }
 
 #[test]

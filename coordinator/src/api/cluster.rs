@@ -31,6 +31,7 @@ pub(super) async fn status(
         healthy: member.healthy,
         lag: member.lag,
         supported_version: member.supported_version,
+        tls_mode: member.tls_mode,
     });
     Ok(pb::ClusterStatusResponse {
         cluster_id: leader.handle().identity().cluster.to_string(),
@@ -116,8 +117,5 @@ pub(super) async fn remove_node(
 }
 
 fn view_nodes(leader: &Leader, state: &ClusterState) -> Result<Vec<pb::Node>, Status> {
-    let now_ms = clock::mono_ms();
-    with_term(leader, |term| {
-        state.nodes().map(|node| view::node(state, &term.observed, node, now_ms)).collect()
-    })
+    with_term(leader, |term| view::nodes(state, &term.observed, clock::mono_ms()))
 }

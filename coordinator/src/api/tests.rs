@@ -22,7 +22,10 @@ async fn sole_leader(directory: &Path) -> Leader {
     let identity = Identity { id: FIRST_ID, name: "c1".into(), cluster: "c1".parse().expect("ID") };
     let timing = TimingConfig::default();
     let stores = Stores::open(directory).expect("opened");
-    let handle = stores.start(identity, "127.0.0.1:0", &timing).await.expect("started");
+    let handle = stores
+        .start(identity, "127.0.0.1:0", &timing, &tidewire_tls::Dialer::plaintext())
+        .await
+        .expect("started");
     tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), version::OLDEST));
     let leader = Leader::new(handle, timing.timing(), Vault::default());
     tokio::spawn(leader.clone().run());

@@ -16,6 +16,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
 
 use super::codec::CodecError;
+use super::disk_health::DiskHealth;
 
 /// Capacity of the write queue. openraft has at most one append and one snapshot in flight.
 const JOBS_MAX: usize = 16;
@@ -32,6 +33,7 @@ pub(crate) type DiskError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Disk {
     database: Arc<Database>,
     jobs: mpsc::Sender<Job>,
+    health: DiskHealth,
 }
 
 impl std::fmt::Debug for Disk {
@@ -58,7 +60,7 @@ impl Disk {
                 }
             })
             .map_err(|error| Fault::new(FaultKind::Internal, object(path), error))?;
-        Ok(Self { database, jobs })
+        Ok(Self { database, jobs, health: DiskHealth::new(path) })
     }
 
     /// Runs `change` in one transaction on the writer thread. Returns once the commit is durable.
@@ -87,8 +89,16 @@ impl Disk {
             // The write takes effect even if the caller has stopped waiting.
             drop(done.send(transact(database, durability, change)));
         });
-        self.jobs.send(job).await.map_err(|_| "the database writer thread has stopped")?;
-        result.await.map_err(|_| "the database writer thread has stopped")?
+        let write = async {
+            self.jobs.send(job).await.map_err(|_| "the database writer thread has stopped")?;
+            result.await.map_err(|_| "the database writer thread has stopped")?
+        };
+        self.health.observe(write).await
+    }
+
+    /// Returns a view of failed and stalled writes that does not keep the file open.
+    pub(super) fn health(&self) -> DiskHealth {
+        self.health.clone()
     }
 
     /// Returns a weak reference that shows when the file has been closed.

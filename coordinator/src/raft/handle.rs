@@ -12,8 +12,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
 };
 use tidewire_coordinator_core::{ClusterState, Command, Outcome, Rejection};
-use tokio::sync::watch;
+use tidewire_shared::{Fault, FaultKind};
+use tidewire_tls::Dialer;
+use tokio::sync::{Mutex, RwLock, watch};
 
+use super::disk_health::DiskHealth;
 use super::identity::Identity;
 use super::network::{InstallResult, PeerContacts};
 use super::types::{Applied, Member, MemberId, Metrics, Proposal, Raft, TypeConfig};
@@ -58,6 +61,8 @@ pub(crate) struct MemberStatus {
     pub(crate) lag: u64,
     /// The newest cluster version that the member supports, if it answered a probe.
     pub(crate) supported_version: Option<u32>,
+    /// `off`, `allow`, `prefer` or `require`, if the member answered a probe.
+    pub(crate) tls_mode: Option<String>,
 }
 
 /// The Raft group as one coordinator sees it.
@@ -77,6 +82,13 @@ pub(crate) struct Handle {
     pub(super) identity: Arc<Identity>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
     pub(super) contacts: PeerContacts,
+    pub(super) dialer: Dialer,
+    /// Held for the duration of a membership change or leadership transfer.
+    pub(super) changes: Arc<Mutex<()>>,
+    /// Shared by proposals in flight. A leadership transfer takes it to stop the log from growing.
+    pub(super) proposals: Arc<RwLock<()>>,
+    pub(super) log_health: DiskHealth,
+    pub(super) snapshot_health: DiskHealth,
     /// Weak references to the database files, used to wait until they are closed.
     pub(super) files: Vec<Weak<redb::Database>>,
     /// How long to wait for a proposal before reporting an unknown outcome.
@@ -99,7 +111,10 @@ impl Handle {
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         let allowed = self.state().check_version(&command.kind);
         allowed.map_err(|rejection| ProposeError::Rejected(Box::new(rejection)))?;
-        let write = self.raft.client_write(Proposal::Command(Box::new(command)));
+        let write = async {
+            let _in_flight = self.proposals.read().await;
+            self.raft.client_write(Proposal::Command(Box::new(command))).await
+        };
         let result = tokio::time::timeout(self.propose_timeout, write).await;
         match result {
             Ok(Ok(response)) => match response.data {
@@ -145,6 +160,16 @@ impl Handle {
         &self.identity
     }
 
+    /// Returns the dialer for connections to other coordinators.
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Describes a failed or stalled write to the data directory, if there is one.
+    pub(crate) fn disk_fault(&self) -> Option<Fault> {
+        self.log_health.fault().or_else(|| self.snapshot_health.fault())
+    }
+
     /// Returns a receiver for the Raft metrics.
     pub(crate) fn watch_raft(&self) -> watch::Receiver<Metrics> {
         self.raft.metrics()
@@ -156,6 +181,10 @@ impl Handle {
     /// and therefore all earlier committed entries. Before that, its state may be older than what
     /// nodes have already received.
     pub(crate) fn leader_term(&self) -> Option<u64> {
+        // While openraft waits for the log, it neither sends heartbeats nor notices a new leader.
+        if self.log_health.fault().is_some() {
+            return None;
+        }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let applied = metrics.last_applied.map(|log_id| log_id.leader_id.term);
@@ -218,6 +247,7 @@ impl Handle {
                 || self.contacts.age(*id).is_some_and(|age| age < self.health_timeout),
             lag: matched(id).map_or(0, |index| last.saturating_sub(index)),
             supported_version: None,
+            tls_mode: None,
         });
         GroupStatus {
             leader: leader.map(|(_, member)| member.name),
@@ -255,25 +285,30 @@ impl Handle {
         }
     }
 
-    /// Waits until Raft stops or fails fatally, and returns the reason.
-    pub(crate) async fn failed(&self) -> String {
+    /// Waits until a write fails or Raft stops, and returns the reason.
+    pub(crate) async fn failed(&self) -> Fault {
         let mut metrics = self.raft.metrics();
-        loop {
-            if let Err(fatal) = &metrics.borrow_and_update().running_state {
-                return fatal.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "raft stopped".to_owned();
-            }
+        tokio::select! {
+            () = self.log_health.failed() => {}
+            () = self.snapshot_health.failed() => {}
+            _ = metrics.wait_for(|it| it.running_state.is_err()) => {}
         }
+        let fault = self.disk_fault().unwrap_or_else(|| {
+            let fatal = metrics.borrow().running_state.clone().err().unwrap_or(Fatal::Stopped);
+            Fault::new(FaultKind::Internal, "raft", format!("fatal error: {fatal}")).remedy(
+                "check the disk that holds the data directory, then restart the coordinator",
+            )
+        });
+        tracing::error!(error = %fault, "this coordinator is stepping down and stopping");
+        fault
     }
 
     /// Stops Raft and closes its files. Later proposals and linearizable reads fail.
     pub(crate) async fn shut_down(&self) {
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not shut down cleanly");
-        }
         let closed = async {
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::warn!(%error, "raft did not shut down cleanly");
+            }
             while self.files.iter().any(|file| file.strong_count() > 0) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

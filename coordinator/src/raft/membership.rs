@@ -1,154 +1,269 @@
-//! Raft membership changes: admits new coordinators and replaces those that lost their disk.
+//! Raft membership changes: admits, replaces, moves and removes coordinators.
 //!
 //! A new member's ID is the index of a log entry, so IDs are never reused. It starts as a learner.
 //! Once it has caught up, the current leader promotes it and, in the same change, removes any older
 //! member with the same name. No other state is kept between the two steps.
+//!
+//! Every change goes through a [`Change`], of which only one exists at a time. Two changes that are
+//! each safe alone therefore cannot lose the quorum together.
+
+mod maintain;
+mod quorum;
+mod registration;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::fmt::Display;
 
 use openraft::ChangeMembers;
-use tidewire_coordinator_core::{Command, CommandKind, Outcome};
-use tidewire_shared::version;
+use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, RequestId};
+use tokio::sync::MutexGuard;
 
-use super::handle::{Handle, MemberStatus, ProposeError, is_leader};
-use super::types::{Member, MemberId, Metrics, Proposal};
+pub(super) use registration::check_not_running;
+
+use super::handle::{Handle, ProposeError};
+use super::types::{Member, MemberId, Membership, Proposal};
 use crate::clock;
 
-/// A learner this close to the end of the log is promoted.
-const LAG_MAX: u64 = 64;
-/// How often the leader checks for learners to promote.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Limit on the coordinators of one cluster, including learners.
+const MEMBERS_MAX: usize = 15;
 
-/// An error admitting a coordinator.
+/// A membership change was not made, or its outcome is unknown.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JoinError {
-    /// Only the leader admits members. Holds the leader's address if known.
+pub(crate) enum ChangeError {
+    /// Only the leader changes the membership. Holds the leader's address if known.
     #[error("not the leader")]
     NotLeader(Option<String>),
-    /// A healthy coordinator at another address has this name.
-    #[error("a coordinator named {name} is running at {address}")]
-    NameTaken {
-        /// The requested name.
-        name: String,
-        /// The existing coordinator's address.
-        address: String,
-    },
-    /// The coordinator could not read the log.
-    #[error("its release is too old for cluster version {0}; upgrade it before it joins")]
-    TooOld(u32),
-    /// The membership change did not commit in time. Retrying is safe.
+    /// The change is invalid or unsafe.
+    #[error(transparent)]
+    Refused(Box<Rejection>),
+    /// The change did not commit in time. Retrying is safe.
     #[error("could not commit the membership change: {0}")]
     NotCommitted(String),
 }
 
+fn rejected(code: RejectionCode, name: &str, message: &str, remedy: &str) -> ChangeError {
+    let rejection = Rejection::new(code, format!("coordinator {name}"), message);
+    ChangeError::Refused(Box::new(rejection.with_remedy(remedy)))
+}
+
+fn refused(name: &str, message: &str, remedy: &str) -> ChangeError {
+    rejected(RejectionCode::Refused, name, message, remedy)
+}
+
+/// A refusal on which a starting coordinator exits. Release 0.1.0 retries after any other code.
+fn conflict(name: &str, message: &str, remedy: &str) -> ChangeError {
+    rejected(RejectionCode::AlreadyExists, name, message, remedy)
+}
+
+/// The leader's exclusive permit to change the membership or transfer the leadership.
+#[derive(Debug)]
+pub(crate) struct Change<'a> {
+    handle: &'a Handle,
+    /// The caller's name for the audit log; empty for the cluster's own changes.
+    by: &'a str,
+    _exclusive: MutexGuard<'a, ()>,
+}
+
 impl Handle {
-    /// Adds a coordinator as a learner and returns its member ID.
+    /// Waits until no other change is in progress. `by` names the caller in the audit log.
+    pub(crate) async fn begin_change<'a>(&'a self, by: &'a str) -> Result<Change<'a>, ChangeError> {
+        let change = Change { handle: self, by, _exclusive: self.changes.lock().await };
+        if self.leader_term().is_none() {
+            return Err(self.not_leader());
+        }
+        // openraft leaves a joint configuration in place if the leader dies, or the caller stops
+        // waiting, between the two steps of a change.
+        if let [_, goal] = self.membership().get_joint_config().as_slice() {
+            change.commit(ChangeMembers::ReplaceAllVoters(goal.clone())).await?;
+        }
+        Ok(change)
+    }
+
+    /// Adds a starting coordinator as a learner and returns its member ID.
     pub(crate) async fn admit(
         &self,
         member: Member,
         supported_version: u32,
-    ) -> Result<MemberId, JoinError> {
-        if self.leader_term().is_none() {
-            return Err(JoinError::NotLeader(self.leader().map(|leader| leader.address)));
+    ) -> Result<MemberId, ChangeError> {
+        let change = self.begin_change("").await?;
+        if self.leader().is_none_or(|leader| leader.address.is_empty()) {
+            // A restored leader must record its address first.
+            return Err(ChangeError::NotLeader(None));
         }
-        let cluster_version = self.state().cluster_version();
-        if supported_version < cluster_version {
-            return Err(JoinError::TooOld(cluster_version));
+        let (name, version) = (&member.name, self.state().cluster_version());
+        if supported_version < version {
+            let message = format!(
+                "its release is too old for cluster version {version}; upgrade it before it joins"
+            );
+            let remedy = "install the release that the other coordinators run";
+            return Err(conflict(name, &message, remedy));
         }
-        let taken = self.status().members.into_iter().find(|other: &MemberStatus| {
-            other.name == member.name && other.address != member.address && other.healthy
-        });
-        if let Some(other) = taken {
-            return Err(JoinError::NameTaken { name: other.name, address: other.address });
+        let mut elsewhere = self.status().members;
+        elsewhere.retain(|other| other.name == *name && other.address != member.address);
+        if let Some(other) = elsewhere.iter().find(|other| other.healthy) {
+            let message = format!("a coordinator named {name} is running at {}", other.address);
+            let remedy = "choose another name, or stop the other coordinator first";
+            return Err(conflict(name, &message, remedy));
         }
-        let not_committed =
-            |error: &dyn std::fmt::Display| JoinError::NotCommitted(error.to_string());
-        let steps = async {
-            let taken = self.raft.client_write(Proposal::TakeMemberId).await;
-            let id = taken.map_err(|error| not_committed(&error))?.log_id.index;
-            let added = self.raft.add_learner(id, member, false).await;
-            added.map_err(|error| not_committed(&error))?;
-            Ok(id)
-        };
-        let result = tokio::time::timeout(self.propose_timeout, steps).await;
-        result.unwrap_or_else(|_| Err(not_committed(&"timed out waiting for a quorum")))
+        change.add_learner(member, "join").await
     }
 
-    /// Maintains the membership whenever this coordinator is the leader. `address` is its
-    /// advertised address. A cluster without an ID is bootstrapped at `initial_version`.
-    pub(crate) async fn maintain_membership(self, address: String, initial_version: u32) {
-        let mut period = tokio::time::interval(CHECK_INTERVAL);
-        period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            period.tick().await;
-            let metrics = self.raft.metrics().borrow().clone();
-            if !is_leader(&metrics) {
-                continue;
-            }
-            if self.state().cluster_id().is_none()
-                && let Err(error) = self.bootstrap(initial_version).await
-            {
-                tracing::warn!(%error, "could not record the cluster ID; will retry");
-            }
-            if let Some((changes, retain)) = next_change(&metrics, &address) {
-                tracing::info!(?changes, "changing the Raft membership");
-                let change = self.raft.change_membership(changes, retain);
-                match tokio::time::timeout(self.propose_timeout, change).await {
-                    Ok(Ok(_)) => {}
-                    Ok(Err(error)) => tracing::warn!(%error, "membership change failed"),
-                    Err(_) => tracing::warn!("membership change timed out"),
-                }
-            }
-        }
+    /// Returns the newest membership in the local log, which may be uncommitted.
+    fn membership(&self) -> Membership {
+        self.raft.metrics().borrow().membership_config.membership().clone()
     }
 
-    async fn bootstrap(&self, version: u32) -> Result<Outcome, ProposeError> {
-        let propose = |kind| self.propose(Command::internal(clock::wall_ms(), kind));
-        if version > version::OLDEST {
-            propose(CommandKind::RaiseClusterVersion { version }).await?;
+    fn not_leader(&self) -> ChangeError {
+        ChangeError::NotLeader(self.leader().map(|leader| leader.address))
+    }
+
+    /// Waits for a Raft operation that needs a quorum.
+    async fn in_time<T, E: Display>(
+        &self,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, ChangeError> {
+        match tokio::time::timeout(self.propose_timeout, operation).await {
+            Ok(result) => result.map_err(|error| ChangeError::NotCommitted(error.to_string())),
+            Err(_) => Err(ChangeError::NotCommitted("timed out waiting for a quorum".to_owned())),
         }
-        propose(CommandKind::Bootstrap { cluster: self.identity.cluster.clone() }).await
     }
 }
 
-/// Returns the next membership change, if one is needed.
-fn next_change(
-    metrics: &Metrics,
-    address: &str,
-) -> Option<(ChangeMembers<MemberId, Member>, bool)> {
-    let membership = metrics.membership_config.membership();
-    if membership.get_joint_config().len() > 1 {
-        return None;
-    }
-    // Only a sole voter gets here with a new address: any other refuses to start.
-    if let Some(stored) = membership.get_node(&metrics.id).filter(|me| me.address != address) {
-        let moved = Member { name: stored.name.clone(), address: address.to_owned() };
-        return Some((ChangeMembers::SetNodes(BTreeMap::from([(metrics.id, moved)])), true));
-    }
-    let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
-    let last = metrics.last_log_index?;
-    let caught_up = |id: &MemberId| {
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-        matched.is_some_and(|log_id| last.saturating_sub(log_id.index) <= LAG_MAX)
-    };
-    let replaced_members = |id: MemberId, member: &Member| -> BTreeSet<MemberId> {
-        let same =
-            membership.nodes().filter(|(other, node)| **other < id && node.name == member.name);
-        same.map(|(other, _)| *other).collect()
-    };
-    let learners = membership.nodes().filter(|(id, _)| !voters.contains(id));
-    for (id, member) in learners {
-        let successor =
-            membership.nodes().any(|(other, node)| other > id && node.name == member.name);
-        if successor {
-            return Some((ChangeMembers::RemoveNodes(BTreeSet::from([*id])), true));
-        }
-        if caught_up(id) {
-            let mut next = &voters - &replaced_members(*id, member);
-            next.insert(*id);
-            return Some((ChangeMembers::ReplaceAllVoters(next), false));
+impl Change<'_> {
+    /// Registers a coordinator that has yet to start. Returns false if it is already registered.
+    ///
+    /// The learner reserves the name and address. The process replaces it when it joins, so that no
+    /// member ID is ever given out twice.
+    pub(crate) async fn add(&self, member: Member) -> Result<bool, ChangeError> {
+        let membership = self.handle.membership();
+        match membership.nodes().filter(|(_, other)| other.name == member.name).last() {
+            None => self.add_learner(member, "add").await.map(|_| true),
+            Some((_, other)) if *other == member => Ok(false),
+            Some((_, other)) => Err(conflict(
+                &member.name,
+                &format!("it is already a member at {}", other.address),
+                "choose another name; to move a coordinator, restart it with the new --advertise",
+            )),
         }
     }
-    None
+
+    /// Removes every member with this name. The leader does not remove itself: it transfers the
+    /// leadership and returns [`ChangeError::NotLeader`].
+    pub(crate) async fn remove(&self, name: &str, request: RequestId) -> Result<(), ChangeError> {
+        let ids = match self.ids_of(name) {
+            Err(_) if self.handle.state().outcome_of(&request).is_some() => return Ok(()),
+            ids => ids?,
+        };
+        let voters: BTreeSet<MemberId> = self.handle.membership().voter_ids().collect();
+        let (remaining, learners) = (&voters - &ids, &ids - &voters);
+        if remaining.is_empty() {
+            return Err(refused(name, "it is the only voter", "add another coordinator first"));
+        }
+        self.check_quorum(name, &remaining).await?;
+        if ids.contains(&self.handle.identity.id) {
+            self.transfer_leadership(None).await?;
+            return Err(self.handle.not_leader());
+        }
+        self.record(Some(request), name, "remove", None).await?;
+        if !learners.is_empty() {
+            self.commit(ChangeMembers::RemoveNodes(learners)).await?;
+        }
+        if remaining != voters {
+            self.commit(ChangeMembers::ReplaceAllVoters(remaining)).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a failed request to the audit log, if the cluster can still commit.
+    pub(crate) async fn audit_failure(&self, name: &str, action: &str, error: &ChangeError) {
+        let reason = match error {
+            ChangeError::NotLeader(_) => return,
+            ChangeError::Refused(rejection) => rejection.message.clone(),
+            ChangeError::NotCommitted(_) => error.to_string(),
+        };
+        if let Err(error) = self.record(None, name, action, Some(reason)).await {
+            tracing::warn!(%error, "could not audit the failure to {action}: coordinator {name}");
+        }
+    }
+
+    /// Writes a change to the audit log. Call it first, so that a crash leaves no change unaudited.
+    async fn audit(&self, name: &str, action: &str) -> Result<(), ChangeError> {
+        self.record(None, name, action, None).await
+    }
+
+    async fn record(
+        &self,
+        request_id: Option<RequestId>,
+        name: &str,
+        action: &str,
+        refused: Option<String>,
+    ) -> Result<(), ChangeError> {
+        let object = format!("coordinator {name}");
+        tracing::info!(by = self.by, refused, "{object}: {action}");
+        let kind = CommandKind::RecordAction { object, action: action.to_owned(), refused };
+        let command = Command { request_id, ..Command::internal(clock::wall_ms(), kind) };
+        match self.handle.propose(command.requested_by(self.by)).await {
+            // Cluster version 1 rejects the entry. The change must still be possible, because a
+            // dead member prevents finalizing the upgrade.
+            Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+            Err(ProposeError::NotLeader(leader)) => Err(ChangeError::NotLeader(leader)),
+            Err(error) => Err(ChangeError::NotCommitted(error.to_string())),
+        }
+    }
+
+    async fn add_learner(&self, member: Member, verb: &str) -> Result<MemberId, ChangeError> {
+        self.check_address_is_free(&member)?;
+        let mut names = self.names();
+        if names.insert(member.name.clone()) && names.len() > MEMBERS_MAX {
+            let message =
+                format!("the cluster has reached the limit of {MEMBERS_MAX} coordinators");
+            let remedy = "remove one with `tidewire cluster remove-member`";
+            return Err(conflict(&member.name, &message, remedy));
+        }
+        self.audit(&member.name, &format!("{verb} at {}", member.address)).await?;
+        let taken = self.handle.raft.client_write(Proposal::TakeMemberId);
+        let id = self.handle.in_time(taken).await?.log_id.index;
+        self.commit(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await?;
+        Ok(id)
+    }
+
+    fn check_address_is_free(&self, member: &Member) -> Result<(), ChangeError> {
+        let Member { name, address } = member;
+        let membership = self.handle.membership();
+        let mut others = membership.nodes().map(|(_, it)| it).filter(|it| it.name != *name);
+        match others.find(|other| other.address.eq_ignore_ascii_case(address)) {
+            None => Ok(()),
+            Some(Member { name: owner, .. }) => Err(conflict(
+                name,
+                &format!("the address {address} belongs to coordinator {owner}"),
+                &format!("use another address, or run `tidewire cluster remove-member {owner}`"),
+            )),
+        }
+    }
+
+    fn names(&self) -> BTreeSet<String> {
+        self.handle.membership().nodes().map(|(_, member)| member.name.clone()).collect()
+    }
+
+    /// Returns the IDs of a coordinator. It has several while it is being replaced.
+    fn ids_of(&self, name: &str) -> Result<BTreeSet<MemberId>, ChangeError> {
+        let membership = self.handle.membership();
+        let named = membership.nodes().filter(|(_, member)| member.name == name);
+        let ids: BTreeSet<MemberId> = named.map(|(id, _)| *id).collect();
+        if ids.is_empty() {
+            let remedy = format!("choose one of {}", Vec::from_iter(self.names()).join(", "));
+            return Err(rejected(RejectionCode::NotFound, name, "not a member", &remedy));
+        }
+        Ok(ids)
+    }
+
+    /// Commits a change, and waits until [`Handle::membership`] includes it.
+    async fn commit(&self, changes: ChangeMembers<MemberId, Member>) -> Result<(), ChangeError> {
+        tracing::debug!(?changes, "changing the Raft membership");
+        let (handle, raft) = (self.handle, &self.handle.raft);
+        let index = handle.in_time(raft.change_membership(changes, false)).await?.log_id.index;
+        handle.in_time(raft.wait(None).applied_index_at_least(Some(index), "membership")).await?;
+        Ok(())
+    }
 }

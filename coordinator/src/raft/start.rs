@@ -4,14 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage;
-use openraft::{Membership, SnapshotPolicy, StorageHelper};
+use openraft::{SnapshotPolicy, StorageHelper};
 use tidewire_coordinator_core::ClusterState;
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_tls::Dialer;
 
 use super::disk::damaged;
 use super::handle::Handle;
 use super::identity::Identity;
 use super::log_store::LogStore;
+use super::membership::check_not_running;
 use super::network::{Network, PeerContacts};
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::state_machine::StateMachine;
@@ -87,23 +89,30 @@ impl Stores {
     /// Starts Raft as the given member.
     ///
     /// # Errors
-    /// Fails if a file cannot be written, or this coordinator is registered at another address.
+    /// Fails if a file cannot be written, or this coordinator is already running at another address.
     pub(crate) async fn start(
         self,
         identity: Identity,
         address: &str,
         timing: &TimingConfig,
+        dialer: &Dialer,
     ) -> Result<Handle, Fault> {
         let id = identity.id;
         let me = Member { name: identity.name.clone(), address: address.to_owned() };
         let contacts = PeerContacts::default();
-        let network = Network { cluster: identity.cluster.clone(), contacts: contacts.clone() };
+        let network = Network::new(identity.cluster.clone(), contacts.clone(), dialer.clone());
+        let (log_health, snapshot_health) =
+            (self.log.disk().health(), self.snapshots.disk().health());
         let files = vec![self.log.disk().downgrade(), self.snapshots.disk().downgrade()];
         let mut log = self.log.backed_by(&self.snapshots).await?;
         let (mut machine, state) = StateMachine::new(self.snapshots, self.newest);
         // Check before Raft starts: a former leader resumes leading immediately.
         let stored = StorageHelper::new(&mut log, &mut machine).get_membership().await;
-        check_address(stored.map_err(stopped)?.effective().membership(), id, &me)?;
+        if let Some(registered) = stored.map_err(stopped)?.effective().membership().get_node(&id)
+            && registered.address != address
+        {
+            check_not_running(dialer, &identity, &registered.address).await?;
+        }
         let pristine = log.get_log_state().await.map_err(stopped)?.last_log_id.is_none();
         let raft = Raft::new(id, Arc::new(settings(timing)?), network, log, machine)
             .await
@@ -117,33 +126,16 @@ impl Stores {
             identity: Arc::new(identity),
             state,
             contacts,
+            dialer: dialer.clone(),
+            changes: Arc::default(),
+            proposals: Arc::default(),
+            log_health,
+            snapshot_health,
             files,
             propose_timeout: timing.propose_timeout.duration(),
             health_timeout: timing.election_max.duration(),
         })
     }
-}
-
-/// Rejects an address that the other voters do not know. A sole voter may move, because it can commit
-/// its new address alone.
-fn check_address(
-    membership: &Membership<MemberId, Member>,
-    id: MemberId,
-    me: &Member,
-) -> Result<(), Fault> {
-    let Some(registered) = membership.get_node(&id) else { return Ok(()) };
-    if registered.address == me.address || membership.voter_ids().eq([id]) {
-        return Ok(());
-    }
-    Err(Fault::new(
-        FaultKind::Configuration,
-        format!("coordinator {}", me.name),
-        format!("it is registered at {}, not at {}", registered.address, me.address),
-    )
-    .remedy(
-        "start it at the registered address; to move it, start it with an empty data directory \
-         and --join while a majority of the coordinators is running",
-    ))
 }
 
 fn settings(timing: &TimingConfig) -> Result<openraft::Config, Fault> {

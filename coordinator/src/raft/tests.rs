@@ -2,6 +2,7 @@
 
 mod crash;
 mod fixtures;
+mod membership;
 mod slow_link;
 mod upgrade;
 mod variants;
@@ -14,6 +15,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader};
 use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind};
+use tidewire_tls::Dialer;
 
 use super::codec;
 use super::log_store::LogStore;
@@ -47,7 +49,9 @@ async fn start(directory: &Path, id: u64) -> Result<Handle, tidewire_shared::Fau
     let identity = Identity { id, name: format!("c{id}"), cluster };
     let mut stores = Stores::open(directory)?;
     stores.become_member(identity.clone()).await?;
-    stores.start(identity, "127.0.0.1:0", &crate::TimingConfig::default()).await
+    stores
+        .start(identity, "127.0.0.1:0", &crate::TimingConfig::default(), &Dialer::plaintext())
+        .await
 }
 
 fn entry(index: u64) -> Entry {

@@ -52,6 +52,7 @@ pub(crate) type LogId = openraft::LogId<MemberId>;
 pub(crate) type Vote = openraft::Vote<MemberId>;
 pub(crate) type StorageError = openraft::StorageError<MemberId>;
 pub(crate) type StorageIOError = openraft::StorageIOError<MemberId>;
+pub(crate) type Membership = openraft::Membership<MemberId, Member>;
 pub(crate) type StoredMembership = openraft::StoredMembership<MemberId, Member>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<MemberId, Member>;
 pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;

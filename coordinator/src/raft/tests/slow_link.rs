@@ -218,7 +218,9 @@ async fn repeated_call_acknowledges_only_the_entries_that_were_sent() {
     let cluster = pair.leader.identity().cluster.clone();
     let member = Member { name: "c2".to_owned(), address: pair.address.to_string() };
     let mut peer =
-        Network { cluster, contacts: PeerContacts::default() }.new_client(2, &member).await;
+        Network::new(cluster, PeerContacts::default(), tidewire_tls::Dialer::plaintext())
+            .new_client(2, &member)
+            .await;
     let request = |count| AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: None,

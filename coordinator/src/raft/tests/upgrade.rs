@@ -42,7 +42,7 @@ async fn gated_command_is_proposed_only_after_the_version_rises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_learner_prevents_finalization() {
+async fn silent_learner_prevents_finalization_until_it_is_removed() {
     let directory = TempDir::new().expect("directory");
     let leader = leader(&directory).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -53,6 +53,10 @@ async fn silent_learner_prevents_finalization() {
     assert!(refused.message.contains("coordinator c2 is unknown"), "{refused}");
     let members = leader.probed_status().await.members;
     assert!(members.iter().map(|member| member.supported_version).eq([Some(NEWEST), None]));
+
+    let change = leader.begin_change("").await.expect("leader");
+    change.remove("c2", "r1".parse().expect("request ID")).await.expect("removed at version 1");
+    assert_eq!(leader.upgrade_target().await, Ok(NEWEST));
 }
 
 #[tokio::test]

@@ -1,0 +1,123 @@
+//! Implements `tidewire cluster members`, `add-member`, `remove-member` and `transfer-leader`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tidewire_proto::membership::v1 as pb;
+use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
+use tidewire_shared::NodeName;
+use tonic::transport::Channel;
+
+use super::cluster::view;
+use crate::args::membership::{AddMemberArgs, MembershipCommand};
+use crate::client::{Client, request_id};
+use crate::failure::Failure;
+use crate::output::cluster::{MemberView, member_table, quorum_summary};
+use crate::output::{Format, print, progress, warn};
+
+/// Default timeout of `add-member --wait`, which includes the time to start the coordinator.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+type Membership = MembershipServiceClient<Channel>;
+crate::client::service!(Membership);
+
+pub(super) async fn run(
+    client: &Client,
+    command: MembershipCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    match command {
+        MembershipCommand::Members => {
+            let members = view(client).await?.members;
+            print(format, &members, |_| {
+                format!("{}\n\n{}", member_table(&members), quorum_summary(&members))
+            })
+        }
+        MembershipCommand::AddMember(args) => add(client, &args, format).await,
+        MembershipCommand::RemoveMember { name } => remove(client, &name, format).await,
+        MembershipCommand::TransferLeader { name, to } => {
+            transfer(client, name.or(to), format).await
+        }
+    }
+}
+
+async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<(), Failure> {
+    let (name, object) = (args.name.as_str(), format!("coordinator {}", args.name));
+    let address = args.address.trim_start_matches("http://").trim_start_matches("https://");
+    let address = address.trim_end_matches('/');
+    let request = pb::AddMemberRequest { name: name.to_owned(), address: address.to_owned() };
+    let added = client.call(&object, request, Membership::add_member).await?.added;
+    let deadline = client.with_default_timeout(JOIN_TIMEOUT).deadline();
+    let mut reported = String::new();
+    loop {
+        let members = view(client).await?.members;
+        let member = members.iter().rfind(|member| member.id == name);
+        let member = member.ok_or_else(|| Failure::failed(&object, "it was removed meanwhile"))?;
+        let state = match (member.is_voter(), member.healthy) {
+            (true, true) => "is a voter".to_owned(),
+            (true, false) => "is a voter, but is unreachable".to_owned(),
+            (false, true) => format!("is catching up: {} entries behind", member.lag),
+            (false, false) => format!("is registered; {}", start_instructions(member, &members)),
+        };
+        if !args.wait || (member.is_voter() && member.healthy) {
+            let view =
+                json!({"name": name, "address": address, "added": added, "role": member.role});
+            return print(format, &view, |_| format!("{object} {state}"));
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::failed(object, "timed out waiting for it to become a voter")
+                .remedy(format!("check its log, or run `tidewire cluster remove-member {name}`")));
+        }
+        if state != reported {
+            progress(format, &format!("{object} {state}"));
+            reported = state;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
+    let MemberView { id, address, .. } = member;
+    let port = address.rsplit(':').next().unwrap_or_default();
+    let wildcard = if address.starts_with('[') { "[::]" } else { "0.0.0.0" };
+    let running: Vec<_> = members.iter().filter(|it| it.healthy).map(|it| &*it.address).collect();
+    let credentials = if members.iter().any(|it| it.tls_mode().is_some()) {
+        " --join-token TOKEN\nget TOKEN from `tidewire cluster join-token --role coordinator`, or \
+         use --ca, --cert and --key instead"
+    } else {
+        ""
+    };
+    format!(
+        "start it with an empty data directory:\n  tidewire coordinator --name {id} --listen \
+         {wildcard}:{port} --advertise {address} --data-dir DIR --join {}{credentials}",
+        running.join(",")
+    )
+}
+
+async fn remove(client: &Client, name: &NodeName, format: Format) -> Result<(), Failure> {
+    let object = format!("coordinator {name}");
+    let request = pb::RemoveMemberRequest { request_id: request_id(), name: name.to_string() };
+    let voters = client.call(&object, request, Membership::remove_member).await?.voters;
+    progress(format, "remember to update --coordinators on the nodes and the endpoints of clients");
+    if voters.len() < 3 {
+        warn(format, "with fewer than three voters, the cluster tolerates no coordinator failure");
+    }
+    print(format, &json!({"name": name, "voters": voters}), |_| {
+        format!("{object} removed; voters: {}", voters.join(", "))
+    })
+}
+
+async fn transfer(client: &Client, to: Option<NodeName>, format: Format) -> Result<(), Failure> {
+    let request =
+        pb::TransferLeaderRequest { name: to.map(|it| it.to_string()).unwrap_or_default() };
+    let pb::TransferLeaderResponse { previous_leader, leader } =
+        client.call_once("cluster", request, Membership::transfer_leader).await?;
+    print(format, &json!({"previousLeader": previous_leader, "leader": leader}), |_| {
+        if leader == previous_leader {
+            format!("coordinator {leader} is already the leader")
+        } else {
+            format!("leadership transferred from {previous_leader} to {leader}")
+        }
+    })
+}

@@ -1,0 +1,125 @@
+//! `MembershipService`: adds and removes coordinators and transfers the leadership.
+
+use std::net::SocketAddr;
+
+use http::uri::Authority;
+use tidewire_proto::convert::parsed;
+use tidewire_proto::membership::v1 as pb;
+use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
+use tidewire_proto::membership::v1::membership_service_server::MembershipService;
+use tidewire_shared::NodeName;
+use tonic::Status;
+
+use super::context::request_id;
+use super::{ApiContext, error};
+use crate::leader::Leader;
+use crate::raft::{Change, ChangeError, Member};
+
+/// The length of the longest DNS name with a port.
+const ADDRESS_BYTES_MAX: usize = 259;
+
+/// The `MembershipService` implementation.
+#[derive(Debug)]
+pub(crate) struct Service(pub(crate) ApiContext);
+
+super::relay::leader_service! {
+    MembershipService via MembershipServiceClient;
+    unary {
+        Write add_member(pb::AddMemberRequest) -> pb::AddMemberResponse = add;
+        Write remove_member(pb::RemoveMemberRequest) -> pb::RemoveMemberResponse = remove;
+        Write transfer_leader(pb::TransferLeaderRequest) -> pb::TransferLeaderResponse = transfer;
+    }
+}
+
+async fn add(
+    leader: Leader,
+    request: pb::AddMemberRequest,
+) -> Result<pb::AddMemberResponse, Status> {
+    let name: NodeName = parsed("name", &request.name)?;
+    if !can_be_advertised(&request.address) {
+        let message = "not a HOST:PORT that other coordinators can connect to";
+        return Err(error::invalid("address", message, "use an address like c4.example:7400"));
+    }
+    let change = begin(&leader).await?;
+    let added = change.add(Member { name: request.name, address: request.address }).await;
+    Ok(pb::AddMemberResponse { added: finish(change, name.as_str(), "add", added).await? })
+}
+
+async fn remove(
+    leader: Leader,
+    request: pb::RemoveMemberRequest,
+) -> Result<pb::RemoveMemberResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let name: NodeName = parsed("name", &request.name)?;
+    let change = begin(&leader).await?;
+    let removed = change.remove(name.as_str(), request_id).await;
+    finish(change, name.as_str(), "remove", removed).await?;
+    let members = leader.handle().status().members.into_iter();
+    let mut voters: Vec<_> = members.filter(|it| it.role != "learner").map(|it| it.name).collect();
+    voters.sort();
+    Ok(pb::RemoveMemberResponse { voters })
+}
+
+async fn transfer(
+    leader: Leader,
+    request: pb::TransferLeaderRequest,
+) -> Result<pb::TransferLeaderResponse, Status> {
+    let named = Some(request.name.as_str()).filter(|name| !name.is_empty());
+    let to: Option<NodeName> = named.map(|name| parsed("name", name)).transpose()?;
+    let previous_leader = leader.handle().identity().name.clone();
+    let change = begin(&leader).await?;
+    let elected = change.transfer_leadership(to.as_ref().map(NodeName::as_str)).await;
+    let action = format!("transfer leadership to {}", named.unwrap_or("another voter"));
+    let elected = finish(change, &previous_leader, &action, elected).await?;
+    Ok(pb::TransferLeaderResponse { previous_leader, leader: elected })
+}
+
+async fn begin(leader: &Leader) -> Result<Change<'_>, Status> {
+    leader.handle().begin_change(leader.caller()).await.map_err(change_failed)
+}
+
+/// Ends a change, and audits it if it failed.
+async fn finish<T>(
+    change: Change<'_>,
+    name: &str,
+    action: &str,
+    result: Result<T, ChangeError>,
+) -> Result<T, Status> {
+    if let Err(error) = &result {
+        change.audit_failure(name, action, error).await;
+    }
+    result.map_err(change_failed)
+}
+
+/// Converts a failed membership change to a status.
+pub(super) fn change_failed(error: ChangeError) -> Status {
+    match error {
+        ChangeError::NotLeader(_) => {
+            error::unavailable("cluster", "a leader change is in progress", "retry the request")
+        }
+        ChangeError::Refused(rejection) => error::rejected(&rejection),
+        ChangeError::NotCommitted(_) => error::unknown_outcome("cluster"),
+    }
+}
+
+fn can_be_advertised(address: &str) -> bool {
+    let wildcard = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+    let complete = |it: Authority| !it.host().is_empty() && it.port_u16() > Some(0);
+    let plain = address.len() <= ADDRESS_BYTES_MAX && !address.contains('@');
+    plain && !wildcard && address.parse().is_ok_and(complete)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_needs_a_specific_host_and_port() {
+        for valid in ["c4.example:7400", "192.0.2.4:1", "[::1]:7400"] {
+            assert!(can_be_advertised(valid), "{valid}");
+        }
+        for invalid in ["", "c4", ":7400", "c4:0", "c4:70000", "0.0.0.0:1", "a b:1", "me@c4:1"] {
+            assert!(!can_be_advertised(invalid), "{invalid}");
+        }
+    }
+}

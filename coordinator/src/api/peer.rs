@@ -1,0 +1,44 @@
+//! `PeerService`: announcements and leadership transfer between coordinators.
+
+use tidewire_proto::peer::v1 as pb;
+use tidewire_proto::peer::v1::peer_service_server::PeerService;
+use tonic::{Request, Response, Status};
+
+use super::ApiContext;
+use super::membership::change_failed;
+use crate::raft::ChangeError;
+
+/// The `PeerService` implementation. It must be served behind the cluster ID check.
+#[derive(Debug)]
+pub(crate) struct Service(pub(crate) ApiContext);
+
+#[tonic::async_trait]
+impl PeerService for Service {
+    async fn announce(
+        &self,
+        request: Request<pb::AnnounceRequest>,
+    ) -> Result<Response<pb::AnnounceResponse>, Status> {
+        let pb::AnnounceRequest { member_id, address } = request.into_inner();
+        let leader = self.0.leader()?;
+        let (removed, redirect) = match leader.handle().register(member_id, &address).await {
+            Ok(is_member) => (!is_member, None),
+            Err(ChangeError::NotLeader(Some(leader))) => (false, Some(leader)),
+            Err(error) => return Err(change_failed(error)),
+        };
+        Ok(Response::new(pb::AnnounceResponse { removed, redirect }))
+    }
+
+    async fn end_term(
+        &self,
+        request: Request<pb::EndTermRequest>,
+    ) -> Result<Response<pb::EndTermResponse>, Status> {
+        let pb::EndTermRequest { member_id, term, campaign } = request.into_inner();
+        let leader = self.0.leader()?;
+        if member_id != leader.handle().identity().id {
+            return Err(Status::failed_precondition("the address belongs to another member"));
+        }
+        let ended = leader.handle().end_term(term, campaign).await;
+        ended.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::EndTermResponse {}))
+    }
+}

@@ -1,0 +1,120 @@
+//! Detects failed and hung writes to a database file.
+//!
+//! A failure is permanent. After a failed fsync the page cache no longer shows what is on the disk,
+//! so the coordinator stops, and its next start verifies the files.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::watch;
+
+use super::disk::DiskError;
+
+/// Seconds after which a pending write is reported.
+const STALLED_SECONDS: u32 = 5;
+/// Seconds after which a pending write counts as failed.
+const HUNG_SECONDS: u32 = 30;
+
+#[derive(Debug)]
+enum Condition {
+    Working,
+    Stalled,
+    Failed(String),
+}
+
+/// The condition of one file. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct DiskHealth {
+    path: Arc<Path>,
+    condition: watch::Sender<Condition>,
+}
+
+impl DiskHealth {
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.into(), condition: watch::Sender::new(Condition::Working) }
+    }
+
+    /// Waits for a write and records how it ends.
+    pub(super) async fn observe<T>(
+        &self,
+        write: impl Future<Output = Result<T, DiskError>>,
+    ) -> Result<T, DiskError> {
+        let result = tokio::select! {
+            biased;
+            result = write => result,
+            error = self.watchdog() => Err(error),
+        };
+        self.set(match &result {
+            Ok(_) => Condition::Working,
+            Err(error) => Condition::Failed(error.to_string()),
+        });
+        result
+    }
+
+    /// Counts separate sleeps, so that a process that was suspended does not blame its disk.
+    async fn watchdog(&self) -> DiskError {
+        for seconds in 1..=HUNG_SECONDS {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if seconds == STALLED_SECONDS {
+                tracing::warn!(file = %self.path.display(), seconds, "a disk write is stalled");
+                self.set(Condition::Stalled);
+            }
+        }
+        format!("the disk did not respond for {HUNG_SECONDS} s").into()
+    }
+
+    fn set(&self, next: Condition) {
+        self.condition.send_modify(|condition| {
+            if !matches!(condition, Condition::Failed(_)) {
+                *condition = next;
+            }
+        });
+    }
+
+    /// Describes the failed or stalled write, if there is one.
+    pub(super) fn fault(&self) -> Option<Fault> {
+        let message = match &*self.condition.borrow() {
+            Condition::Working => return None,
+            Condition::Stalled => format!("a write has been pending for over {STALLED_SECONDS} s"),
+            Condition::Failed(cause) => format!("cannot write: {cause}"),
+        };
+        let object = format!("file {}", self.path.display());
+        Some(Fault::new(FaultKind::Internal, object, message).remedy(
+            "free space on the disk or repair it, then restart the coordinator with the same data \
+             directory",
+        ))
+    }
+
+    /// Waits until a write has failed.
+    pub(super) async fn failed(&self) {
+        drop(self.condition.subscribe().wait_for(|it| matches!(it, Condition::Failed(_))).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_write_is_reported_until_it_completes() {
+        let health = DiskHealth::new(Path::new("log.redb"));
+        let write = async {
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            Ok(health.fault())
+        };
+        let during = health.observe(write).await.expect("written").expect("reported");
+        assert!(during.message.contains("pending"), "{during}");
+        assert_eq!(health.fault(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_write_fails_permanently() {
+        let health = DiskHealth::new(Path::new("log.redb"));
+        health.observe::<()>(std::future::pending()).await.expect_err("hung");
+        health.observe(async { Ok(()) }).await.expect("written");
+        health.failed().await;
+        assert!(health.fault().expect("failed").message.contains("did not respond for 30 s"));
+    }
+}

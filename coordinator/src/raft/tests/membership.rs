@@ -1,0 +1,81 @@
+//! Tests an interrupted membership change, and the openraft behaviour that membership relies on.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::time::Duration;
+
+use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use serde_json::json;
+use tempfile::TempDir;
+use tidewire_proto::admin::v1::ClusterStatusRequest;
+use tidewire_proto::transport::admin_client;
+use tidewire_testbed::servers::free_port;
+use tidewire_tls::Dialer;
+
+use super::{entry, start};
+use crate::raft::log_store::LogStore;
+use crate::raft::start::Stores;
+use crate::raft::types::{Entry, Membership, Vote};
+use crate::raft::{Identity, Member};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_completes_the_joint_configuration_of_a_dead_one() {
+    let member = |id| Member {
+        name: format!("c{id}"),
+        address: format!("127.0.0.1:{}", free_port().expect("port")),
+    };
+    let members = BTreeMap::from([1, 2, 3].map(|id| (id, member(id))));
+    let _dead = TcpListener::bind(&members[&1].address).expect("bind");
+    let joint = Membership::new(vec![[1, 2, 3].into(), [2, 3].into()], members.clone());
+    let survivors = [2, 3].map(|id| (id, TempDir::new().expect("directory")));
+    for (id, directory) in &survivors {
+        let (Member { name, address }, path) = (&members[id], directory.path());
+        let identity = Identity { id: *id, name: name.clone(), cluster: "c1".parse().expect("ID") };
+        Stores::open(path).expect("open").become_member(identity).await.expect("identity");
+        let mut log = LogStore::open(&path.join("log.redb")).expect("open");
+        log.save_vote(&Vote::new(1, 1)).await.expect("vote");
+        let payload = EntryPayload::Membership(joint.clone());
+        log.blocking_append([entry(0), Entry { payload, ..entry(1) }]).await.expect("append");
+        drop(log);
+        let config = json!({"name": name, "listen": address, "dataDir": path});
+        let config = serde_json::from_value(config).expect("config");
+        tokio::spawn(crate::run(config, std::future::pending()));
+    }
+    let mut client =
+        admin_client(Dialer::plaintext().channel(&members[&2].address).expect("channel"));
+    let completed = async {
+        loop {
+            let status = client.cluster_status(ClusterStatusRequest {}).await;
+            if status.is_ok_and(|it| it.get_ref().members.iter().map(|it| &it.id).eq(["c2", "c3"]))
+            {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), completed).await.expect("c1 is removed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ending_a_term_frees_the_vote_only_for_a_candidate_with_the_whole_log() {
+    let directory = TempDir::new().expect("directory");
+    let voter = start(directory.path(), 2).await.expect("start");
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: None,
+        entries: vec![entry(0), entry(1)],
+        leader_commit: None,
+    };
+    assert!(voter.append_entries(append).await.expect("append").is_success());
+    let vote_after_request = async |term, last| {
+        let request = VoteRequest::new(Vote::new(term, 3), Some(entry(last).log_id));
+        voter.vote(request).await.expect("vote").vote
+    };
+    voter.end_term(1, false).await.expect("ended");
+    assert_eq!(vote_after_request(99, 0).await, Vote::new(2, 0), "like a removed member");
+    assert_eq!(vote_after_request(2, 1).await, Vote::new(2, 3));
+    voter.end_term(1, true).await.expect("ignored");
+    assert_eq!(vote_after_request(99, 0).await, Vote::new(2, 3), "a late call keeps the vote");
+}
