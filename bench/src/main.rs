@@ -21,6 +21,7 @@ mod interruption;
 mod latency;
 mod peers;
 mod report;
+mod scale;
 mod task;
 mod transaction;
 mod usage;
@@ -42,6 +43,8 @@ enum Measurement {
     CopyInterruption,
     /// Overhead of a copy task with a thousand idle topics and one busy topic.
     Idle,
+    /// CPU and memory of the leader with 20 and with 200 simulated nodes.
+    Scale,
 }
 
 #[derive(Parser)]
@@ -117,6 +120,9 @@ fn main() -> Result<()> {
     }
     if wanted(Measurement::Idle) {
         report::print(&idle::measure(1_000)?);
+    }
+    if wanted(Measurement::Scale) {
+        report::print(&scale::measure()?);
     }
     Ok(())
 }
