@@ -6,6 +6,7 @@
 pub mod alert;
 pub mod channel;
 pub mod connection;
+pub mod drill;
 pub mod epoch;
 pub mod fault;
 pub mod filter;
@@ -31,7 +32,7 @@ pub use epoch::Epoch;
 pub use fault::{Fault, FaultKind, RetryClass};
 pub use id::{
     AlertName, ChannelName, ClusterId, ConnectionName, NodeName, SecretName, ShardId, TaskId,
-    TaskName,
+    TaskName, TokenName,
 };
 pub use lsn::Lsn;
 pub use phase::{Desired, Phase};

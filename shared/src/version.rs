@@ -27,11 +27,23 @@ pub struct Feature {
 }
 
 impl Feature {
+    /// The checks that a node runs before it continues a task after a restore.
+    pub const RESTORE: Self = Self { version: 2, name: "restored clusters" };
+    /// The command that encrypts stored secrets with another key.
+    pub const RESEAL: Self = Self { version: 2, name: "`tidewire secret reseal`" };
     /// The key of that name in Kafka security settings.
     pub const SKIP_HOSTNAME_VERIFICATION: Self =
         Self { version: 2, name: "skipHostnameVerification" };
+    /// API tokens and join tokens.
+    pub const TOKENS: Self = Self { version: 2, name: "storing tokens" };
+    /// The command that only writes an audit entry.
+    pub const RECORD_ACTION: Self = Self { version: 2, name: "auditing cluster operations" };
     /// The work order that reads the end of a task's source.
     pub const READ_SOURCE_END: Self = Self { version: 2, name: "reading the end of a source" };
+    /// The command and the work orders of failover drills.
+    pub const DRILLS: Self = Self { version: 2, name: "`tidewire drill`" };
+    /// The command that replicates the totals and log lines of tasks.
+    pub const ACTIVITY: Self = Self { version: 2, name: "replicating task totals and logs" };
     /// The work order that reads a task's delivered records.
     pub const TAIL: Self = Self { version: 2, name: "`tidewire task tail`" };
 }

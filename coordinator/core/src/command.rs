@@ -15,10 +15,13 @@ use tidewire_shared::{
     SecretName, ShardId, TaskId, TaskSpec,
 };
 
+use crate::activity::ActivityUpdate;
 use crate::alert::{AlertTransition, PushStatus};
+use crate::drill::Drill;
 use crate::indicators::Indicators;
 use crate::lifecycle::TaskAction;
-use crate::vault::Sealed;
+use crate::token::TokenCommand;
+use crate::vault::{Resealed, Sealed};
 
 /// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +30,7 @@ pub struct Command {
     pub at_ms: i64,
     /// Set for client requests. Commands with the same ID are applied only once.
     pub request_id: Option<RequestId>,
-    /// The requester's self-reported name. Empty for internal commands or if none was given.
+    /// The requester: `token:NAME`, or a self-reported name. Empty for internal commands.
     pub by: String,
     /// The operation.
     pub kind: CommandKind,
@@ -302,6 +305,36 @@ pub enum CommandKind {
         task: TaskId,
         /// The cluster IDs.
         clusters: ClusterIds,
+    },
+    /// Creates, imports, revokes or redeems a token.
+    Token {
+        /// The operation.
+        command: TokenCommand,
+    },
+    /// Audits an action that does not change this state, such as a Raft membership change.
+    RecordAction {
+        /// The affected object, such as `coordinator c2`.
+        object: String,
+        /// What was requested.
+        action: String,
+        /// Why the action failed, if it did.
+        refused: Option<String>,
+    },
+    /// Records the latest totals and log lines of tasks.
+    RecordActivity {
+        /// What has changed.
+        update: ActivityUpdate,
+    },
+    /// Replaces the ciphertexts of stored secrets during a key rotation.
+    ResealSecrets {
+        /// At most one per secret.
+        secrets: Vec<Resealed>,
+    },
+    /// Starts a drill, or moves the running one to a later stage.
+    RecordDrill {
+        /// The drill's complete new state.
+        #[serde(with = "crate::spec_text")]
+        drill: Arc<Drill>,
     },
 }
 

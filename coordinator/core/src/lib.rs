@@ -28,10 +28,12 @@ mod slot;
 mod spec_text;
 mod upgrade;
 
+pub mod activity;
 pub mod alert;
 pub mod apply;
 pub mod command;
 pub mod connection;
+pub mod drill;
 pub mod generation;
 pub mod health;
 pub mod indicators;
@@ -41,10 +43,12 @@ pub mod liveness;
 pub mod observed;
 pub mod outcome;
 pub mod reconcile;
+pub mod restore;
 pub mod revision;
 pub mod schedule;
 pub mod state;
 pub mod stored;
+pub mod token;
 pub mod vault;
 
 pub use alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};

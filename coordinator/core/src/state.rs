@@ -13,14 +13,18 @@ use tidewire_shared::{
     TaskName, TaskSpec,
 };
 
+use crate::activity::Activity;
 use crate::alert::Alerts;
 use crate::command::{Checkpoint, DrainCause, RequestId};
 use crate::connection::{Registered, SpecRevisions};
+use crate::drill::Drills;
 use crate::generation::Generation;
 use crate::indicators::Indicators;
 use crate::outcome::{Outcome, Rejection};
+use crate::restore::Restored;
 use crate::revision::{Document, Draft, Revision, TaskHistoryEntry};
 use crate::ring::Ring;
+use crate::token::Tokens;
 use crate::vault::Sealed;
 
 /// A task is quarantined after a shard crashes on this many different nodes.
@@ -53,6 +57,10 @@ pub struct ClusterState {
     pub(crate) alerts: Alerts,
     pub(crate) secrets: BTreeMap<SecretName, Registered<Sealed>>,
     pub(crate) clusters: BTreeMap<TaskId, ClusterIds>,
+    pub(crate) activity: Activity,
+    pub(crate) tokens: Tokens,
+    pub(crate) drills: Drills,
+    pub(crate) restored: Option<Restored>,
 }
 
 impl ClusterState {
@@ -547,7 +555,7 @@ pub struct AuditEntry {
     pub at_ms: i64,
     /// The ID of the client request. `None` for the cluster's own actions.
     pub request_id: Option<RequestId>,
-    /// The requester's self-reported name. Empty for the cluster's own actions.
+    /// `token:NAME`, or a self-reported name. Empty for the cluster's own actions.
     pub by: String,
     /// The affected object, such as `task orders` or `node node-1`.
     pub object: String,

@@ -18,8 +18,12 @@ use tidewire_shared::{
     ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName, TaskId, TaskSpec,
 };
 
+use crate::activity::Activity;
+use crate::drill::Drills;
+use crate::restore::Restored;
 use crate::ring::Ring;
 use crate::state::Requests;
+use crate::token::Tokens;
 use crate::{
     Alerts, Assignment, AuditEntry, Checkpoint, ClusterState, Draft, Failure, Generation,
     Indicators, Leftovers, Node, PrecheckState, Registered, RemovedTask, Revision, Sealed, Shard,
@@ -81,6 +85,14 @@ struct ClusterStateV5 {
     secrets: BTreeMap<SecretName, Registered<Sealed>>,
     #[serde(skip)]
     clusters: BTreeMap<TaskId, ClusterIds>,
+    #[serde(skip)]
+    activity: Activity,
+    #[serde(skip)]
+    tokens: Tokens,
+    #[serde(skip)]
+    drills: Drills,
+    #[serde(skip)]
+    restored: Option<Restored>,
 }
 
 #[derive(Serialize, Deserialize)]

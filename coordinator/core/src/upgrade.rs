@@ -21,7 +21,12 @@ impl CommandKind {
     fn newest_feature(&self) -> Option<Feature> {
         match self {
             Self::CreateTask { spec, .. } | Self::ModifyTask { spec, .. } => spec.newest_feature(),
+            Self::RecordDrill { .. } => Some(Feature::DRILLS),
             Self::ApplyConnection { connection } => connection.newest_feature(),
+            Self::Token { .. } => Some(Feature::TOKENS),
+            Self::RecordAction { .. } => Some(Feature::RECORD_ACTION),
+            Self::RecordActivity { .. } => Some(Feature::ACTIVITY),
+            Self::ResealSecrets { .. } => Some(Feature::RESEAL),
             Self::Bootstrap { .. }
             | Self::RaiseClusterVersion { .. }
             | Self::RegisterNode { .. }
@@ -77,11 +82,11 @@ impl ClusterState {
             .with_remedy("upgrade all coordinators, then run `tidewire cluster finalize-upgrade`"))
     }
 
-    /// Returns the newest feature that a spec or one of its connections uses.
+    /// Returns the newest feature that a node needs to run a spec, with its connections, in this cluster.
     pub(crate) fn newest_feature(&self, spec: &TaskSpec) -> Option<Feature> {
         let names = connection_names(spec).into_iter().flatten();
         let features = names.filter_map(|name| self.connection(name)?.document().newest_feature());
-        features.chain(spec.newest_feature()).max()
+        features.chain(spec.newest_feature()).chain(self.restored.map(|_| Feature::RESTORE)).max()
     }
 }
 

@@ -59,7 +59,10 @@ pub(super) fn prepare_entry(state: &ClusterState, command: &Command) -> Option<A
         by: command.by.clone(),
         object,
         action,
-        refused: None,
+        refused: match &command.kind {
+            CommandKind::RecordAction { refused, .. } => refused.clone(),
+            _ => None,
+        },
     })
 }
 
@@ -106,6 +109,7 @@ fn describe_reshard(state: &ClusterState, id: &TaskId) -> String {
     format!("reshard from {old} to {new}")
 }
 
+#[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
 fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)> {
     let task = |id: &TaskId| match state.task(id) {
         Some(task) => format!("task {}", task.name()),
@@ -142,6 +146,11 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         }
         CommandKind::DeleteChannel { name } => (format!("channel {name}"), "delete".into()),
         CommandKind::SetSecret { name, .. } => (format!("secret {name}"), "set".into()),
+        CommandKind::Token { command } => super::token::describe(&state.tokens, command)?,
+        CommandKind::ResealSecrets { secrets } => {
+            ("secrets".into(), format!("reseal {}", secrets.len()))
+        }
+        CommandKind::RecordDrill { drill } => super::drill::describe(drill)?,
         CommandKind::DeleteSecret { name } => (format!("secret {name}"), "delete".into()),
         CommandKind::ClearFault { task: id } => (task(id), "clear fault".into()),
         CommandKind::RemoveTask { task: id, .. } => (task(id), "remove".into()),
@@ -164,6 +173,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (task(id), format!("{REWIND_PREFIX}{}", describe_rewind(moved)))
         }
         CommandKind::Reshard { task: id } => (task(id), describe_reshard(state, id)),
+        CommandKind::RecordAction { object, action, .. } => (object.clone(), action.clone()),
         CommandKind::RegisterNode { .. }
         | CommandKind::RecordLeftovers { .. }
         | CommandKind::RecordPrecheck { .. }
@@ -173,6 +183,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         | CommandKind::Release { .. }
         | CommandKind::MoveAlerts { .. }
         | CommandKind::RecordPush { .. }
+        | CommandKind::RecordActivity { .. }
         | CommandKind::RecordIndicators { .. }
         | CommandKind::Checkpoints { .. } => return None,
     };

@@ -10,6 +10,7 @@ mod channel;
 mod checkpoint;
 mod cluster;
 mod connection;
+mod drill;
 mod indicators;
 mod leftovers;
 mod modify;
@@ -17,6 +18,7 @@ mod node;
 mod reshard;
 mod secrets;
 mod task;
+mod token;
 mod vault;
 
 use crate::command::{Command, CommandKind};
@@ -119,9 +121,14 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::RecordRewind { shard, .. } => assignment::record_rewind(state, shard),
         CommandKind::RecordMove { task, .. } => task::record_partition_rewind(state, task),
         CommandKind::RecordIndicators { minutes } => Ok(indicators::record(state, minutes)),
+        CommandKind::RecordActivity { update } => Ok(update.apply(state)),
         CommandKind::Reshard { task } => reshard::reshard(state, task, at_ms),
         CommandKind::SetSecret { name, sealed } => vault::set(state, name, sealed, at_ms),
+        CommandKind::Token { command } => token::apply(&mut state.tokens, command, at_ms),
+        CommandKind::ResealSecrets { secrets } => Ok(vault::reseal(state, secrets)),
+        CommandKind::RecordDrill { drill } => drill::record(state, drill),
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
+        CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {
             task::record_clusters(state, task, clusters)
         }

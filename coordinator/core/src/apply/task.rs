@@ -310,6 +310,7 @@ pub(super) fn remove(
         RemovedTask { id: id.clone(), name: task.name().clone(), left: left.to_vec(), at_ms };
     state.removed.push(removed, MAX_REMOVED_TASKS);
     state.clusters.remove(id);
+    state.activity.retain_tasks(|task| task != id);
     if let Some(task) = state.tasks.remove(id) {
         leftovers::insert(state, &task, left, at_ms);
     }

@@ -41,12 +41,16 @@ macro_rules! variants_by_name {
 
 #[test]
 fn variants_of_stored_enums_are_only_appended() {
-    use control::alert;
+    use control::{alert, drill, token};
+    use shared::drill as shared_drill;
     let current = variants_by_name! {
         control::{
             PrecheckState, CommandKind, DrainCause, TaskAction, Outcome, RejectionCode, RevisionVerdict
         },
         alert::{ResolveReason, MessageKind, PushStatus, TransitionKind},
+        drill::{DrillStage, Victim},
+        shared_drill::{DrillFault},
+        token::{Role, TokenCommand},
         shared::{Desired, FaultKind, Phase, SecretRef, TaskSpec},
         precheck::{CheckResult, WaiverKind},
         channel::{MailSecurity, Shape, ChannelTransport},
