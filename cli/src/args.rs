@@ -2,15 +2,23 @@
 
 pub(crate) mod alert;
 pub(crate) mod apply;
+pub(crate) mod backup;
 pub(crate) mod connection;
+pub(crate) mod drill;
 pub(crate) mod goal;
+pub(crate) mod membership;
+pub(crate) mod profile;
 #[cfg(test)]
 mod reference;
 pub(crate) mod rewind;
 pub(crate) mod secret;
 pub(crate) mod server;
+pub(crate) mod setup;
 pub(crate) mod tail;
 pub(crate) mod task;
+pub(crate) mod tls;
+pub(crate) mod token;
+pub(crate) mod top;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,6 +28,7 @@ use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use tidewire_shared::{NodeName, Period, TaskName};
 
 use crate::output::Format;
+use crate::target::Target;
 
 /// Replicate PostgreSQL changes and Kafka topics into Kafka, exactly once, on a cluster.
 #[derive(Debug, Parser)]
@@ -108,12 +117,23 @@ pub(crate) enum Command {
     /// Manage stored secrets, which documents reference by name.
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+    /// Manage the tokens that grant access to a secure cluster.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
     /// List and drain nodes.
     #[command(subcommand)]
     Nodes(NodesCommand),
     /// Inspect the cluster and finalize upgrades.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Show a live view of the delay and throughput of tasks and nodes.
+    Top(top::TopArgs),
+    /// Store the endpoints and credentials of several clusters.
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// Run failover drills and show their reports.
+    #[command(subcommand)]
+    Drill(drill::DrillCommand),
     /// Show the audit log: changes, rejected requests and task failures.
     #[command(after_help = "Examples:
   tidewire audit
@@ -123,6 +143,13 @@ pub(crate) enum Command {
     /// Read task positions directly from the target Kafka cluster, even without coordinators.
     #[command(subcommand)]
     Positions(PositionsCommand),
+    /// Write a man page for every command.
+    #[command(after_help = "Example:
+  tidewire man ~/.local/share/man/man1")]
+    Man {
+        /// Directory for the pages; created if missing.
+        dir: PathBuf,
+    },
     /// Print a shell completion script.
     #[command(after_help = "Example:
   tidewire completion bash > /etc/bash_completion.d/tidewire")]
@@ -142,16 +169,12 @@ impl Command {
 /// Options shared by all commands that contact the coordinators.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Common {
-    /// Coordinator endpoints; the next one is tried if one does not respond.
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        value_name = "URL[,URL]",
-        env = "TIDEWIRE_ENDPOINT",
-        default_value = "http://127.0.0.1:7400"
-    )]
-    pub(crate) endpoint: Vec<String>,
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Profile with the cluster's endpoints and credentials. Defaults to TIDEWIRE_PROFILE, then the
+    /// current profile.
+    #[arg(long, global = true, value_name = "NAME", help_heading = crate::target::HELP_HEADING)]
+    pub(crate) profile: Option<String>,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     pub(crate) output: Format,
@@ -197,10 +220,16 @@ pub(crate) enum NodesCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    #[command(flatten)]
+    Setup(setup::SetupCommand),
     /// Show coordinators, nodes and tasks.
     #[command(after_help = "Example:
   tidewire cluster status -o json")]
     Status,
+    #[command(flatten)]
+    Membership(membership::MembershipCommand),
+    #[command(flatten)]
+    Backup(backup::BackupCommand),
     /// Enable the features of this release after all coordinators are upgraded.
     ///
     /// Raises the cluster version. Coordinators cannot be rolled back to the previous release
@@ -264,7 +293,7 @@ mod tests {
         for argv in orders {
             let args = Args::parse_from(argv);
             assert_eq!(args.format(), Format::Json);
-            assert_eq!(args.common.endpoint, ["http://a:1"]);
+            assert_eq!(args.common.target.endpoints, ["http://a:1"]);
         }
     }
 

@@ -8,14 +8,19 @@
 //! * [`failure`] defines errors and exit codes.
 
 mod args;
+mod cert_dir;
 mod client;
 mod command;
 mod failure;
 mod input;
+mod join_token;
 mod logs;
 mod output;
 mod parent_watchdog;
+mod private_file;
 mod process;
+mod profile;
+mod target;
 
 use std::process::ExitCode;
 

@@ -3,6 +3,7 @@
 
 pub mod chaos;
 pub mod copy;
+pub mod deployment;
 pub mod fault_target;
 pub mod faults;
 pub mod recovery;

@@ -1,11 +1,13 @@
 //! Coordinator configuration, from command-line flags or a file.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidewire_coordinator_core::Timing;
+use tidewire_coordinator_core::token::TokenHash;
 use tidewire_shared::{Fault, FaultKind, NodeName, Period};
 
 /// Configuration of one coordinator. File keys are camelCase, and unknown keys are rejected.
@@ -21,6 +23,9 @@ pub struct Config {
     /// `host:port` at which others can reach this coordinator. Defaults to the listen address.
     #[serde(default)]
     pub advertise: Option<String>,
+    /// `host:port` on which to serve `/metrics`, `/healthz` and `/readyz` over plain HTTP.
+    #[serde(default)]
+    pub http_listen: Option<String>,
     /// Dedicated directory for the Raft log and state. Created if missing.
     pub data_dir: PathBuf,
     /// Create a new cluster with this coordinator as its only member. Ignored once the data
@@ -43,6 +48,36 @@ pub struct Config {
     /// Without it, stored secrets cannot be set or used.
     #[serde(default)]
     pub secret_key_file: Option<PathBuf>,
+    /// File containing the CA's private key. The leader needs it to enroll new members.
+    #[serde(default)]
+    pub ca_key_file: Option<PathBuf>,
+    /// File containing a join token, read only if `certDir` has no valid certificate.
+    /// `--join-token` and `TIDEWIRE_JOIN_TOKEN` take the token itself.
+    #[serde(default)]
+    pub join_token_file: Option<PathBuf>,
+    /// Directory for enrolled credentials, from which the command fills in `tls`, `caKeyFile` and
+    /// `secretKeyFile`. Defaults to `tls` in the data directory.
+    #[serde(default)]
+    pub cert_dir: Option<PathBuf>,
+    /// Files and directories that alert channels may read. See [`tidewire_secret::AllowList::new`].
+    #[serde(default)]
+    pub allow_files: Option<Vec<PathBuf>>,
+    /// Environment variables that alert channels may read, as names or `PREFIX*`.
+    #[serde(default)]
+    pub allow_env: Option<Vec<String>>,
+    /// Certificates for TLS. Without them, all traffic is plaintext.
+    #[serde(default)]
+    pub tls: Option<tidewire_tls::TlsConfig>,
+    /// Maximum number of client connections. Nodes and coordinators are counted separately.
+    #[serde(default = "Config::default_max_connections")]
+    pub max_connections: NonZeroUsize,
+    /// Hash of an admin token, from `tidewire token generate`. The leader imports each hash once,
+    /// so a revoked token stays revoked. Give all coordinators the same hash.
+    #[serde(default)]
+    pub admin_token_hash: Option<TokenHash>,
+    /// Allow drills to kill this process while it is the leader.
+    #[serde(default)]
+    pub allow_drills: bool,
     /// Control plane timeouts and intervals.
     #[serde(default)]
     pub timing: TimingConfig,
@@ -129,6 +164,10 @@ impl TimingConfig {
 }
 
 impl Config {
+    fn default_max_connections() -> NonZeroUsize {
+        const { NonZeroUsize::new(1_024).unwrap() }
+    }
+
     /// Returns `bootstrap_wait` or its default. Followers of a lost leader stay silent for the leader
     /// lease plus an election timeout, each at most `election_max`; the heartbeats are the margin.
     pub(crate) fn effective_bootstrap_wait(&self) -> Duration {
@@ -200,18 +239,8 @@ mod tests {
     use super::*;
 
     fn config() -> Config {
-        Config {
-            name: "c1".to_owned(),
-            listen: "127.0.0.1:0".to_owned(),
-            advertise: None,
-            data_dir: PathBuf::from("/nowhere"),
-            bootstrap: true,
-            bootstrap_wait: None,
-            join: Vec::new(),
-            peers: BTreeMap::new(),
-            secret_key_file: None,
-            timing: TimingConfig::default(),
-        }
+        let text = r#"{"name":"c1","listen":"127.0.0.1:0","dataDir":"/nowhere","bootstrap":true}"#;
+        serde_json::from_str(text).expect("config")
     }
 
     #[test]

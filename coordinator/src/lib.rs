@@ -11,15 +11,23 @@
 
 mod alert;
 mod api;
+mod auth;
+mod backup;
 mod clock;
 pub mod config;
 mod formation;
+mod grpc;
 mod leader;
+mod metrics;
 mod raft;
 mod random_id;
+pub mod restore;
 mod server;
 mod vault;
 
+pub use auth::{generate_token, hash_token};
+pub use backup::MAGIC as BACKUP_MAGIC;
 pub use config::{Config, TimingConfig};
 pub use server::run;
+pub use tidewire_coordinator_core::token::TokenHash;
 pub use vault::create_key_file;

@@ -6,31 +6,26 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_proto::FILE_DESCRIPTOR_SET;
 use tidewire_proto::admin::v1::admin_service_server::AdminServiceServer;
 use tidewire_proto::node::v1::node_service_server::NodeServiceServer;
-use tidewire_proto::raft::v1::member_service_server::MemberServiceServer;
 use tidewire_proto::raft::v1::raft_service_server::RaftServiceServer;
-use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::{Fault, FaultKind, version};
+use tidewire_tls::{Dialer, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use tonic_health::server::HealthReporter;
 
-use crate::api::{ApiContext, StartupState, admin, member, node, raft};
+use crate::api::{ApiContext, StartupState, admin, node, raft};
+use crate::auth::import_initial_token;
 use crate::config::Config;
 use crate::formation;
+use crate::grpc;
 use crate::leader::Leader;
 use crate::raft::start::Stores;
 use crate::vault::Vault;
 
-/// HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
-const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Time allowed for in-flight calls to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,16 +36,19 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// the cluster rejects this coordinator.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), Fault> {
     config.validate()?;
-    let vault = Vault::new(config.secret_key_file.as_deref())?;
+    let dialer = Dialer::for_member(config.tls.as_ref(), Role::Coordinator, &config.name)?;
+    let vault = Vault::for_config(&config)?;
     let listener = listen(&config.listen).await?;
     let address = advertised(&config, &listener)?;
     tracing::info!(name = config.name, listen = config.listen, %address, "coordinator starting");
     let (startup_state, watcher) = watch::channel(StartupState::Opening);
+    let _http = crate::metrics::listen(&config, &dialer, startup_state.subscribe()).await?;
     let stop = CancellationToken::new();
-    let (mut server, health) = serve(listener, ApiContext::new(watcher), stop.clone())?;
+    let (mut server, health) =
+        grpc::serve(listener, &config, &dialer, ApiContext::new(watcher), stop.clone())?;
     let outcome = tokio::select! {
-        () = shutdown => Ok(()),
-        result = run_member(&config, &address, vault, &startup_state, health) => result,
+        () = hand_over_after(shutdown, &startup_state) => Ok(()),
+        result = run_member(&config, &dialer, &address, vault, &startup_state, health) => result,
         result = &mut server => Err(server_stopped(result)),
     };
     let last = startup_state.borrow().clone();
@@ -64,6 +62,15 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> R
     }
     tracing::info!(name = config.name, "coordinator stopped");
     outcome
+}
+
+/// Waits for `shutdown`, then transfers the leadership while the rest of the coordinator still runs.
+async fn hand_over_after(shutdown: impl Future<Output = ()>, state: &watch::Sender<StartupState>) {
+    shutdown.await;
+    let state = state.borrow().clone();
+    if let StartupState::Member(leader) = state {
+        leader.handle().hand_over().await;
+    }
 }
 
 async fn listen(address: &str) -> Result<TcpListener, Fault> {
@@ -100,9 +107,11 @@ fn advertised(config: &Config, listener: &TcpListener) -> Result<String, Fault> 
     Ok(local.to_string())
 }
 
-/// Opens storage, joins the cluster if necessary, and runs the background tasks until Raft fails.
+/// Opens storage, joins the cluster if necessary, and runs the background tasks until Raft fails or
+/// this coordinator is removed.
 async fn run_member(
     config: &Config,
+    dialer: &Dialer,
     address: &str,
     vault: Vault,
     startup_state: &watch::Sender<StartupState>,
@@ -117,7 +126,7 @@ async fn run_member(
             let contacted_by = Arc::default();
             startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
             let (identity, version) =
-                formation::join_or_create(config, address, &contacted_by).await?;
+                formation::join_or_create(config, address, &contacted_by, dialer).await?;
             stores.become_member(identity.clone()).await?;
             (identity, version)
         }
@@ -129,21 +138,27 @@ async fn run_member(
             .remedy("start the coordinator under that name, or use a separate data directory"));
     }
     tracing::info!(id = identity.id, cluster = %identity.cluster, "starting Raft as a cluster member");
-    let handle = stores.start(identity, address, &config.timing).await?;
-    let leader = Leader::new(handle.clone(), config.timing.timing(), vault);
+    let handle = stores.start(identity, address, &config.timing, dialer).await?;
+    let leader = Leader::new(handle.clone(), config.timing.timing(), vault)
+        .allowing_drills(config.allow_drills);
     startup_state.send_replace(StartupState::Member(Box::new(leader.clone())));
     // Dropping the set aborts these tasks when this function ends.
     let mut tasks = JoinSet::new();
     tasks.spawn(handle.clone().maintain_membership(address.to_owned(), initial_version));
+    tasks.spawn(import_initial_token(handle.clone(), config.admin_token_hash.clone()));
     tasks.spawn(leader.clone().run());
     tasks.spawn(leader.clone().monitor_idle_wal());
     tasks.spawn(leader.clone().record_indicators());
+    tasks.spawn(leader.clone().replicate_activity());
+    tasks.spawn(leader.clone().run_drills());
     tasks.spawn(leader.clone().watch_alerts());
     tasks.spawn(leader.clone().deliver_alerts());
     tasks.spawn(report_health(leader, health));
-    let reason = handle.failed().await;
-    Err(Fault::new(FaultKind::Internal, "raft", format!("fatal error: {reason}"))
-        .remedy("check the disk that holds the data directory, then restart the coordinator"))
+    let seeds: Vec<&String> = config.join.iter().chain(config.peers.values()).collect();
+    Err(tokio::select! {
+        fault = handle.failed() => fault,
+        fault = handle.stay_registered(address, &seeds) => fault,
+    })
 }
 
 /// Marks `NodeService` as serving only on the leader, so that nodes and load balancers can find it.
@@ -161,40 +176,6 @@ async fn report_health(leader: Leader, health: HealthReporter) {
             return;
         }
     }
-}
-
-type Serving = JoinHandle<Result<(), tonic::transport::Error>>;
-
-fn serve(
-    listener: TcpListener,
-    context: ApiContext,
-    stop: CancellationToken,
-) -> Result<(Serving, HealthReporter), Fault> {
-    let (health, health_service) = tonic_health::server::health_reporter();
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| Fault::new(FaultKind::Internal, "reflection", error))?;
-    let raft = RaftServiceServer::new(raft::Service(context.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let node = NodeServiceServer::new(node::Service(context.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = AdminServiceServer::new(admin::Service::new(context.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let cluster_id_check = member::ClusterIdCheck(context.clone());
-    let router = Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_service(health_service)
-        .add_service(reflection)
-        .add_service(raft)
-        .add_service(MemberServiceServer::new(member::Service(context)))
-        .add_service(InterceptedService::new(node, cluster_id_check.clone()))
-        .add_service(InterceptedService::new(admin, cluster_id_check));
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let serving = router.serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
-    Ok((tokio::spawn(serving), health))
 }
 
 fn server_stopped(

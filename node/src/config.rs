@@ -11,12 +11,35 @@ pub struct NodeConfig {
     pub name: tidewire_shared::NodeName,
     /// Coordinator endpoints, as `http://host:port`. One reachable coordinator is enough.
     pub coordinators: Vec<String>,
+    /// `host:port` on which to serve `/metrics`, `/healthz` and `/readyz` over plain HTTP.
+    #[serde(default)]
+    pub http_listen: Option<String>,
     /// Maximum number of shards on this node.
     #[serde(default = "NodeConfig::default_capacity")]
     pub capacity: u32,
     /// How long a graceful shutdown waits for shards to be handed over to other nodes.
     #[serde(default = "NodeConfig::default_drain")]
     pub drain: Period,
+    /// File containing a join token, read only if `certDir` has no valid certificate.
+    /// `--join-token` and `TIDEWIRE_JOIN_TOKEN` take the token itself.
+    #[serde(default)]
+    pub join_token_file: Option<std::path::PathBuf>,
+    /// Directory for enrolled credentials, from which the command fills in `tls`. Required with a
+    /// join token.
+    #[serde(default)]
+    pub cert_dir: Option<std::path::PathBuf>,
+    /// Files and directories that documents may read. See [`tidewire_secret::AllowList::new`].
+    #[serde(default)]
+    pub allow_files: Option<Vec<std::path::PathBuf>>,
+    /// Environment variables that documents may read, as names or `PREFIX*`.
+    #[serde(default)]
+    pub allow_env: Option<Vec<String>>,
+    /// Certificates for TLS. Without them, all traffic is plaintext.
+    #[serde(default)]
+    pub tls: Option<tidewire_tls::TlsConfig>,
+    /// Allow drills to kill or freeze this process.
+    #[serde(default)]
+    pub allow_drills: bool,
 }
 
 impl NodeConfig {

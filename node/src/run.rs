@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
+use tidewire_secret::{AllowList, restrict_node};
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_tls::{Dialer, Role};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -14,6 +16,7 @@ use crate::arbiters::Arbiters;
 use crate::config::NodeConfig;
 use crate::leader::Leader;
 use crate::lease::Lease;
+use crate::runtime::lineage::LineageChecker;
 use crate::shard::ReportBoard;
 use crate::shard::manager::{COMMAND_CAPACITY, Manager};
 use crate::shard::supervisor::NodeContext;
@@ -29,6 +32,10 @@ const WORKERS: usize = 2;
 /// # Errors
 /// If the node cannot start.
 pub fn run_blocking(config: NodeConfig) -> Result<(), Fault> {
+    let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
+    let allowed = AllowList::new(files, variables, config.tls.is_some())?;
+    let tls_key = config.tls.iter().map(|tls| tls.key.clone());
+    restrict_node(allowed.excluding(tls_key).excluding(config.join_token_file.clone()))?;
     let system = actix_rt::System::with_tokio_rt(|| {
         let built = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKERS)
@@ -49,12 +56,14 @@ async fn run(config: NodeConfig) -> Result<(), Fault> {
         )
         .remedy("specify at least one coordinator as http://host:port"));
     }
+    let dialer = Dialer::for_member(config.tls.as_ref(), Role::Node, config.name.as_str())?;
     let (commands, command_rx) = mpsc::channel(COMMAND_CAPACITY);
     let (events, outbox) = mpsc::channel(OUTBOX_CAPACITY);
     let (cluster, cluster_rx) = watch::channel(None);
     let (leaving, ended) = (CancellationToken::new(), CancellationToken::new());
-    let (board, leader) = (ReportBoard::default(), Leader::new());
+    let (board, leader) = (ReportBoard::default(), Leader::new(dialer.clone()));
     let (instance, lease) = (rand::rng().random(), Lease::default());
+    let _http = crate::metrics::listen(&config, &dialer, &board, &lease, &leaving).await?;
     let log = TaskLog::new();
     let context = NodeContext {
         node: config.name.clone(),
@@ -63,6 +72,7 @@ async fn run(config: NodeConfig) -> Result<(), Fault> {
         leader: leader.clone(),
         board: board.clone(),
         arbiters: Arbiters::start(),
+        lineage: LineageChecker::default(),
         lease: lease.clone(),
         log: log.clone(),
     };

@@ -28,16 +28,28 @@ packages! {
     alert,
     /// Registered connections, with their test and discovery results.
     connection,
+    /// Failover drills and their reports.
+    drill,
+    /// Changes to the set of coordinators.
+    membership,
+    /// Join tokens and certificates for new members.
+    enroll,
     /// The protocol between nodes and coordinators.
     node,
+    /// Calls between coordinators that complement Raft.
+    peer,
     /// Records of the positions topic.
     position,
     /// The protocol between coordinators.
     raft,
+    /// Backups and rotation of the seal key.
+    recovery,
     /// Records read back from a task's target topics.
     tail,
     /// Task specs, errors, prechecks and reports, shared by several services.
     task,
+    /// API tokens and join tokens.
+    token,
 }
 
 /// Descriptors of all services, for reflection.

@@ -3,6 +3,8 @@
 //! * [`authority`]: server and client certificates.
 //! * [`servers`]: real PostgreSQL, Kafka and mail servers, downloaded once and run as processes.
 //! * [`cluster`]: a local Tidewire cluster and its CLI.
+//! * [`network`]: separate hosts in network namespaces, and partitions between them.
+//! * [`tools`]: external programs that long tests need.
 //! * [`previous_release`]: the binary that upgrade tests start from.
 //! * [`corpus`]: sample values of every PostgreSQL type.
 //! * [`workload`], [`variety`]: seeded, reproducible PostgreSQL workloads.
@@ -39,3 +41,5 @@ pub mod writer;
 
 mod guard;
 mod json_lines;
+pub mod network;
+pub mod tools;

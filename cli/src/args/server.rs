@@ -8,6 +8,8 @@ use clap::Args as ClapArgs;
 use serde::{Serialize, Serializer};
 use tidewire_shared::{NodeName, Period};
 
+use super::tls::TlsArgs;
+
 #[derive(Debug, ClapArgs, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CoordinatorArgs {
@@ -20,6 +22,9 @@ pub(crate) struct CoordinatorArgs {
     /// Address that other processes use to reach this coordinator; defaults to --listen.
     #[arg(long, value_name = "HOST:PORT", env = "TIDEWIRE_COORDINATOR_ADVERTISE")]
     pub(crate) advertise: Option<String>,
+    /// Address on which to serve /metrics, /healthz and /readyz over plain HTTP; off by default.
+    #[arg(long, value_name = "HOST:PORT", env = "TIDEWIRE_COORDINATOR_HTTP_LISTEN")]
+    pub(crate) http_listen: Option<String>,
     /// Dedicated directory for the Raft log and state.
     #[arg(long, value_name = "DIR", env = "TIDEWIRE_COORDINATOR_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
@@ -46,6 +51,28 @@ pub(crate) struct CoordinatorArgs {
     /// File with the encryption key for stored secrets; all coordinators need the same key.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_SECRET_KEY_FILE")]
     pub(crate) secret_key_file: Option<PathBuf>,
+    /// File with the CA's private key, with which the leader enrolls new members.
+    #[arg(long, value_name = "FILE", env = "TIDEWIRE_CA_KEY_FILE")]
+    pub(crate) ca_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) enroll: super::setup::EnrollArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) allow: super::secret::AllowListArgs,
+    #[command(flatten)]
+    #[serde(skip_serializing_if = "TlsArgs::is_empty")]
+    pub(crate) tls: TlsArgs,
+    /// Maximum number of client connections; 1024 by default. Members are counted separately.
+    #[arg(long, value_name = "COUNT", env = "TIDEWIRE_COORDINATOR_MAX_CONNECTIONS")]
+    pub(crate) max_connections: Option<std::num::NonZeroUsize>,
+    /// Hash of an admin token to import once, from `tidewire token generate`.
+    #[arg(long, value_name = "HASH", env = "TIDEWIRE_ADMIN_TOKEN_HASH")]
+    pub(crate) admin_token_hash: Option<String>,
+    /// Allow `tidewire drill` to kill this process while it is the leader.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_drills: bool,
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) process: ProcessArgs,
@@ -75,12 +102,28 @@ pub(crate) struct NodeArgs {
     )]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) coordinators: Vec<String>,
+    /// Address on which to serve /metrics, /healthz and /readyz over plain HTTP; off by default.
+    #[arg(long, value_name = "HOST:PORT", env = "TIDEWIRE_NODE_HTTP_LISTEN")]
+    pub(crate) http_listen: Option<String>,
     /// Maximum number of shards to run.
     #[arg(long, env = "TIDEWIRE_NODE_CAPACITY")]
     pub(crate) capacity: Option<u32>,
     /// Maximum time to wait at shutdown for shards to move to other nodes.
     #[arg(long, value_name = "DURATION", env = "TIDEWIRE_NODE_DRAIN")]
     pub(crate) drain: Option<Period>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) enroll: super::setup::EnrollArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) allow: super::secret::AllowListArgs,
+    #[command(flatten)]
+    #[serde(skip_serializing_if = "TlsArgs::is_empty")]
+    pub(crate) tls: TlsArgs,
+    /// Allow `tidewire drill` to kill or freeze this process.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_drills: bool,
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) process: ProcessArgs,
@@ -111,6 +154,18 @@ pub(crate) struct DevArgs {
     /// Port of the first coordinator; the others use the following ports. 0 selects free ports.
     #[arg(long, default_value_t = 7400)]
     pub(crate) port: u16,
+    /// First port for metrics and health endpoints, one per process. 0 selects free ports.
+    #[arg(long, value_name = "PORT", default_value_t = 0, env = "TIDEWIRE_DEV_HTTP_PORT")]
+    pub(crate) http_port: u16,
+    /// Require TLS and tokens. The directory keeps its CA and admin token, and stays secure.
+    #[arg(long)]
+    pub(crate) secure: bool,
+    /// Additional argument for every coordinator; can be repeated.
+    #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
+    pub(crate) coordinator_arg: Vec<String>,
+    /// Additional argument for every node, such as `--allow-env=PGPASSWORD`; can be repeated.
+    #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
+    pub(crate) node_arg: Vec<String>,
     /// Print one line of JSON when the cluster is ready.
     #[arg(long)]
     pub(crate) json: bool,

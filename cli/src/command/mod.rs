@@ -3,16 +3,24 @@
 mod alert;
 mod apply;
 mod audit;
+mod backup;
 mod cluster;
 mod confirm;
 mod connection;
 mod dev;
+mod drill;
+mod man;
+mod membership;
 mod nodes;
 mod positions;
+mod profile;
 mod secret;
 mod server;
+mod setup;
 mod tail;
 mod task;
+mod token;
+mod top;
 mod wait;
 
 use clap::CommandFactory;
@@ -20,6 +28,7 @@ use tidewire_document::schema_of;
 use tokio::runtime::Builder;
 
 use crate::args::task::TaskCommand;
+use crate::args::token::TokenCommand;
 use crate::args::{Args, Command, Common, PositionsCommand};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -40,10 +49,16 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Connection(args) => with_client(connection::run, args, common),
         Command::Alert(args) => with_client(alert::run, args, common),
         Command::Secret(args) => with_client(secret::run, args, common),
+        Command::Token(TokenCommand::Generate) => token::generate(format),
+        Command::Token(args) => with_client(token::run, args, common),
         Command::Nodes(args) => with_client(nodes::run, args, common),
-        Command::Cluster(args) => with_client(cluster::run, args, common),
+        Command::Cluster(args) => block_on(cluster::run(args, common)),
+        Command::Top(args) => with_client(top::run, args, common),
+        Command::Profile(args) => block_on(profile::run(args, common)),
+        Command::Drill(args) => with_client(drill::run, args, common),
         Command::Audit(args) => with_client(audit::run, args, common),
         Command::Positions(PositionsCommand::Show(args)) => block_on(positions::run(args, common)),
+        Command::Man { dir } => man::run(&dir, common.output),
         Command::Completion { shell } => completion(shell),
     }
 }
@@ -53,9 +68,7 @@ fn with_client<A>(
     args: A,
     common: &Common,
 ) -> Result<(), Failure> {
-    block_on(async {
-        command(&Client::new(&common.endpoint, common.timeout())?, args, common.output).await
-    })
+    block_on(async { command(&Client::connect(common)?, args, common.output).await })
 }
 
 /// Runs `command` to completion on a single-threaded runtime.

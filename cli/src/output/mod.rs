@@ -3,18 +3,23 @@
 pub(crate) mod alert;
 pub(crate) mod apply;
 pub(crate) mod audit;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod drill;
 pub(crate) mod history;
 pub(crate) mod indicators;
 pub(crate) mod leftovers;
 pub(crate) mod positions;
 pub(crate) mod precheck;
+pub(crate) mod profile;
 mod retry;
 pub(crate) mod secret;
 mod table;
 pub(crate) mod tail;
 pub(crate) mod task;
+pub(crate) mod token;
+pub(crate) mod top;
 
 use std::io::{ErrorKind, Write};
 

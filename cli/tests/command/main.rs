@@ -2,9 +2,13 @@
 
 mod apply;
 mod coordinator;
+mod profile;
+mod setup;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
+
+use tidewire_testbed::cluster::isolated_command;
 
 const DOCUMENT: &str = "
 apiVersion: tidewire/v1
@@ -16,10 +20,14 @@ objects: [{tables: [public.orders], topic: orders}]
 format: {type: dts_avro}
 ";
 
+fn command() -> Command {
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_tidewire").as_ref());
+    command.env_remove("TIDEWIRE_LOG");
+    command
+}
+
 fn tidewire(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tidewire"));
-    command.env_remove("TIDEWIRE_ENDPOINT").env_remove("TIDEWIRE_LOG").args(arguments);
-    command.output().expect("the command runs")
+    command().args(arguments).output().expect("the command runs")
 }
 
 fn stdout(output: &Output) -> String {
@@ -136,7 +144,7 @@ fn wait_returns_when_phase_is_reached() {
 /// Runs the command in a pseudo-terminal and types `answer`.
 fn at_a_terminal(arguments: &[&str], answer: &str) -> (i32, String) {
     let command = format!("{} {}", env!("CARGO_BIN_EXE_tidewire"), arguments.join(" "));
-    let mut script = Command::new("script");
+    let mut script = isolated_command("script".as_ref());
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
     script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut script = script.spawn().expect("script, of util-linux");
@@ -208,7 +216,7 @@ fn secret_is_read_from_pipe_or_file_without_echo() {
     let set = ["secret", "set", "shop", "-o", "json", "--endpoint", &endpoint];
     let file = document("hunter2\n");
     let path = file.path().to_str().expect("a path");
-    let mut piped = Command::new(env!("CARGO_BIN_EXE_tidewire"));
+    let mut piped = command();
     piped.args(set).stdin(std::fs::File::open(path).expect("a file"));
     let by_file = tidewire(&[set.as_slice(), &["--file", path]].concat());
     for output in [piped.output().expect("the command runs"), by_file] {

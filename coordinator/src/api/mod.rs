@@ -10,12 +10,17 @@ mod cluster;
 mod connection;
 mod context;
 mod document;
-mod error;
+pub(crate) mod drill;
+pub(crate) mod enroll;
+pub(crate) mod error;
 mod inspect;
 mod lifecycle;
 pub(crate) mod member;
+pub(crate) mod membership;
 pub(crate) mod node;
+pub(crate) mod peer;
 pub(crate) mod raft;
+pub(crate) mod recovery;
 mod relay;
 mod rewind;
 mod secret;
@@ -29,3 +34,4 @@ pub(crate) use context::{ApiContext, StartupState};
 
 #[cfg(test)]
 mod tests;
+pub(crate) mod token;

@@ -4,6 +4,7 @@
 use tidewire_coordinator_core::{Action, ClusterState, Command, Directive, WorkKind};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, Revoke, ToNode};
+use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskId};
 
 use super::neighbours::WorkContext;
@@ -108,6 +109,13 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
             shard_count: *count,
             before: before.iter().map(wire_generation).collect(),
             resumed_over: resumed_over.clone(),
+            lineage: state.task(&shard.task).map(|task| Lineage {
+                restored_at_ms: state.restored().unwrap_or_default().at_ms,
+                task_created_at_ms: task.created_at_ms(),
+                revision: *revision,
+                shard_count: *count,
+            }),
+            backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
         }),
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
             task_id: shard.task.to_string(),

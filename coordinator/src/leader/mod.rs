@@ -11,8 +11,10 @@
 //!   clock, quorum ────────────────────────►┘
 //! ```
 
+mod activity;
 mod cluster_id_check;
 mod dispatch;
+mod drill;
 mod idle_wal;
 mod indicators;
 mod limits;
@@ -20,24 +22,24 @@ mod neighbours;
 mod observation;
 mod reconcile_loop;
 mod session;
-mod task_log;
 mod term;
 mod work;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_coordinator_core::Timing;
+use tidewire_coordinator_core::{Timing, may_renew};
 use tidewire_shared::NodeName;
 use tokio::sync::{Notify, Semaphore};
 
+pub(crate) use drill::DrillError;
 pub(crate) use limits::SizeError;
 pub(crate) use neighbours::target_topic_rules;
 pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
-pub(crate) use task_log::TaskLogs;
 pub(crate) use term::Term;
 pub(crate) use work::WorkError;
 
+use crate::clock;
 use crate::raft::Handle;
 use crate::vault::Vault;
 
@@ -50,11 +52,12 @@ pub(crate) struct Leader {
     term: Arc<Mutex<Option<Term>>>,
     /// Triggers a reconcile round before the next tick.
     wakeup: Arc<Notify>,
-    logs: Arc<TaskLogs>,
     /// Serializes the requests that count against the size limits.
     document_writes: Arc<Semaphore>,
-    /// Self-reported name of the API caller that uses this clone.
+    /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
+    /// Whether a drill may kill this process.
+    allow_drills: bool,
 }
 
 impl Leader {
@@ -66,9 +69,9 @@ impl Leader {
             vault,
             term: Arc::default(),
             wakeup: Arc::default(),
-            logs: Arc::default(),
             document_writes: Arc::new(Semaphore::new(1)),
             caller: Arc::default(),
+            allow_drills: false,
         }
     }
 
@@ -77,14 +80,9 @@ impl Leader {
         Self { caller: Arc::from(caller), ..self.clone() }
     }
 
-    /// Returns the caller's self-reported name, or an empty string.
+    /// Returns the caller's name for the audit log, or an empty string.
     pub(crate) fn caller(&self) -> &str {
         &self.caller
-    }
-
-    /// Returns the buffered task logs.
-    pub(crate) fn logs(&self) -> &TaskLogs {
-        &self.logs
     }
 
     /// Returns whether the node has an open session with this coordinator.
@@ -119,6 +117,12 @@ impl Leader {
     /// Returns whether this coordinator is the leader and has initialized its term.
     pub(crate) fn is_leader(&self) -> bool {
         self.handle.leader_term().is_some() && self.lock().is_some()
+    }
+
+    /// Returns the Raft term if this coordinator leads and a quorum has recently acknowledged it.
+    pub(crate) fn quorum_term(&self) -> Option<u64> {
+        let has_quorum = may_renew(self.handle.quorum_acked_ms(), &self.timing, clock::mono_ms());
+        self.handle.leader_term().filter(|_| has_quorum)
     }
 
     fn wake(&self) {

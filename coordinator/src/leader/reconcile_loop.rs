@@ -71,7 +71,7 @@ impl Leader {
         };
         if guard.as_ref().is_none_or(|term| term.number != number) {
             tracing::info!(term = number, "this coordinator is now the leader");
-            *guard = Some(Term::new(number, self.timing, now.mono_ms));
+            *guard = Some(Term::new(number, &state, self.timing, now.mono_ms));
         }
         let Some(term) = guard.as_mut() else { return Vec::new() };
         term.close_unknown(&state, now.mono_ms);

@@ -13,6 +13,7 @@
 
 pub(crate) mod codec;
 mod disk;
+mod disk_health;
 pub(crate) mod handle;
 mod identity;
 mod log_store;
@@ -20,6 +21,7 @@ mod membership;
 pub(crate) mod network;
 mod outage;
 mod peer;
+pub(crate) mod restore;
 mod snapshot;
 pub(crate) mod start;
 mod state_machine;
@@ -27,7 +29,7 @@ mod types;
 
 pub(crate) use handle::{Handle, ProposeError, ReadError};
 pub(crate) use identity::Identity;
-pub(crate) use membership::JoinError;
+pub(crate) use membership::{Change, ChangeError};
 pub(crate) use network::Addressed;
 pub(crate) use types::Member;
 

@@ -49,7 +49,7 @@ fn slot_error() -> task_pb::Fault {
 }
 
 impl Group {
-    async fn channel(&self, at: &str, request_id: &str, channel: pb::Channel) -> String {
+    async fn apply_channel(&self, at: &str, request_id: &str, channel: pb::Channel) -> String {
         let request_id = request_id.to_owned();
         let request = ApplyChannelRequest { request_id, channel: Some(channel) };
         let response = self.client(at).apply_channel(request).await.expect("applied");
@@ -108,7 +108,7 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
         (refused.code(), detail_of(&refused).expect("detail").object.as_str()),
         (Code::NotFound, "channel ops")
     );
-    assert_eq!(group.channel("c1", "wish-2", ops(&receiver)).await, "created");
+    assert_eq!(group.apply_channel("c1", "wish-2", ops(&receiver)).await, "created");
     group.apply_failing("c1", "wish-3").await.expect("applied");
     let request = GetChannelRequest { name: "ops".to_owned() };
     let shown = group.client("c1").get_channel(request).await.expect("shown").into_inner();
@@ -117,7 +117,7 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
     assert_eq!(shown.leads_to, format!("http://{}", receiver.address));
     let hidden = webhook("***", pb::Shape::Plain, Some("***"));
     assert_eq!(shown.channel.as_ref(), Some(&hidden));
-    assert_eq!(group.channel("c1", "wish-4", hidden).await, "unchanged");
+    assert_eq!(group.apply_channel("c1", "wish-4", hidden).await, "unchanged");
 
     let subject = Some(test_channel_request::Subject::Name("ops".to_owned()));
     let tested = group.client("c1").test_channel(TestChannelRequest { subject }).await;
@@ -137,7 +137,7 @@ async fn alert_fires_and_resolves_once_across_leader_change() {
     let mut group = Group::start(3);
     let leader = group.settled(3).await;
     let receiver = Receiver::http().await;
-    group.channel("c1", "wish-1", ops(&receiver)).await;
+    group.apply_channel("c1", "wish-1", ops(&receiver)).await;
     group.apply_failing("c2", "wish-2").await.expect("applied");
     let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
     group.start_task("c1", "orders").await.expect("started");
@@ -201,7 +201,7 @@ async fn fire(receiver: &Receiver, shape: pb::Shape, count: usize) -> Vec<String
     let group = Group::start(1);
     group.settled(1).await;
     let url = format!("http://{}/robot/send", receiver.address);
-    group.channel("c1", "channel", webhook(&url, shape, None)).await;
+    group.apply_channel("c1", "channel", webhook(&url, shape, None)).await;
     let alerts = (0..count).map(|number| task_pb::AlertRule {
         name: format!("r{number}"),
         phases: vec!["NotStarted".to_owned()],

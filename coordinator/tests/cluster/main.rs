@@ -1,5 +1,6 @@
 //! Black-box tests of coordinators, using real gRPC on loopback and real files.
 
+mod access;
 mod alerts;
 mod audit;
 mod channels;
@@ -8,8 +9,12 @@ mod documents;
 mod formation;
 mod group;
 mod lifecycle;
+mod membership;
 mod node_client;
 mod nodes;
 mod receiver;
+mod recovery;
 mod secrets;
 mod tasks;
+mod tokens;
+mod transport;

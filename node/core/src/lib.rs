@@ -13,6 +13,7 @@
 pub mod cdc;
 pub mod copy;
 pub mod delivery;
+pub mod drill;
 pub mod facts;
 pub mod precheck;
 pub mod record_merge;

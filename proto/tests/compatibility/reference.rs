@@ -18,6 +18,9 @@ const NESTED_MESSAGE: i32 = 3;
 /// A message's field, an enum's value or a service's method.
 const MEMBER: i32 = 2;
 
+/// The packages whose first service is for clients. Their other services are for members.
+const PUBLIC_PACKAGES: [&str; 6] = ["admin", "token", "enroll", "membership", "recovery", "drill"];
+
 /// The location of a declaration in its file.
 struct Location<'f>(&'f FileDescriptorProto, Vec<i32>);
 
@@ -119,6 +122,7 @@ impl Types {
 fn methods(file: &FileDescriptorProto) -> Section {
     let at = Location(file, vec![FILE_SERVICE, 0]);
     let mut section = Section::default();
+    section.text += &format!("\n### {}.{}\n\n", file.package(), file.service[0].name());
     section.text += "| Method | Request | Response | Description |\n|---|---|---|---|\n";
     for (index, method) in (0..).zip(&file.service[0].method) {
         let (name, comment) = (method.name(), at.cell(index));
@@ -144,15 +148,20 @@ fn admin_api_reference_is_current() {
             types.add_enum(&scope, item, &Location(file, vec![FILE_ENUM, index]));
         }
     }
-    let [admin, task] = ["tidewire.admin.v1", "tidewire.task.v1"]
-        .map(|package| set.file.iter().find(|file| file.package() == package).expect("package"));
-    let [calls, specs] = [admin, task].map(|file| Location(file, vec![FILE_SYNTAX]).comment());
-    let Section { text: methods, links: mut pending } = methods(admin);
+    let file = |name: &str| {
+        let package = format!("tidewire.{name}.v1");
+        set.file.iter().find(|file| file.package() == package).expect("package")
+    };
+    let [calls, specs] =
+        ["admin", "task"].map(|it| Location(file(it), vec![FILE_SYNTAX]).comment());
+    let services = PUBLIC_PACKAGES.map(|name| methods(file(name)));
+    let methods: String = services.iter().map(|service| service.text.as_str()).collect();
+    let mut pending: Vec<String> = services.into_iter().flat_map(|service| service.links).collect();
     let mut page = include_str!("reference_intro.md").to_owned();
     page += &format!("\n## Calls and errors\n\n{calls}\n\n## Specs and defaults\n\n{specs}\n");
-    page += &format!("\n## Methods\n\n{methods}\n## Messages and enums\n");
+    page += &format!("\n## Methods\n{methods}\n## Messages and enums\n");
 
-    // List only the types that a client of this service can meet.
+    // List only the types that a client can receive or send.
     pending.push(".tidewire.admin.v1.ErrorDetail".to_owned());
     let mut sections = BTreeSet::new();
     while let Some(name) = pending.pop() {
