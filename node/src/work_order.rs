@@ -1,8 +1,8 @@
-//! Executes work orders from the leader: prechecks, cleanups, rewinds, connection tests, and reads
-//! of a source or target.
+//! Executes work orders from the leader: prechecks, cleanups, rewinds, connection tests, drill
+//! steps, and reads of a source or target.
 
 mod connection;
-mod source_end;
+pub(crate) mod source_end;
 mod tail;
 
 use std::time::Duration;
@@ -18,6 +18,8 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, 
 
 use crate::cdc::work_order::parse_postgres;
 use crate::clock::now_ms;
+use crate::drill::DrillRoles;
+use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, parse};
 use crate::task_log::TaskLog;
@@ -31,6 +33,7 @@ pub(crate) async fn run(
     node: &NodeName,
     cluster: &ClusterId,
     log: &TaskLog,
+    drills: &DrillRoles,
     work: Option<pb::work_order::Work>,
 ) -> pb::work_done::Outcome {
     let task = work.as_ref().and_then(task_of);
@@ -68,6 +71,9 @@ pub(crate) async fn run(
         Some(pb::work_order::Work::Tail(order)) => {
             tail::read(order).await.map(pb::work_done::Outcome::Tail)
         }
+        Some(pb::work_order::Work::Drill(order)) => {
+            drills.run(cluster, order).await.map(pb::work_done::Outcome::Drill)
+        }
         None => Err(Fault::new(FaultKind::Internal, "work order", "is not supported by this node")
             .remedy("run the same release on all coordinators and nodes")),
     };
@@ -89,7 +95,7 @@ fn task_of(work: &pb::work_order::Work) -> Option<TaskName> {
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
         Work::Tail(order) => &order.spec,
-        Work::Test(_) | Work::Discover(_) => return None,
+        Work::Test(_) | Work::Discover(_) | Work::Drill(_) => return None,
     };
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
 }
@@ -99,6 +105,7 @@ async fn precheck(
     order: pb::Precheck,
 ) -> Result<tidewire_proto::task::v1::PrecheckReport, Fault> {
     let shard = first_shard(&order.task_id)?;
+    let origin = TaskOrigin { cluster, restored_at_ms: order.restored_at_ms, task: &shard.task };
     let other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
     let owners: Vec<_> = order.slot_owners.into_iter().map(slot_owner).collect();
     let known = order.position.map(|hint| (hint.topic_id_high, hint.topic_id_low));
@@ -112,7 +119,7 @@ async fn precheck(
             let context =
                 cdc::work_order::ClusterContext { other_tasks: &other_tasks, slot_owners: &owners };
             cdc::work_order::precheck(
-                cluster,
+                origin,
                 &task,
                 &shard,
                 (positions_in, previous.as_ref()),
@@ -122,7 +129,7 @@ async fn precheck(
         }
         TaskSpec::KafkaToKafka(task) => {
             let known = copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
-            copy::work_order::precheck(cluster, &task, positions_in, known, other_tasks).await?
+            copy::work_order::precheck(origin, &task, positions_in, known, other_tasks).await?
         }
     };
     for item in &mut items {

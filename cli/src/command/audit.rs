@@ -9,7 +9,8 @@ use crate::output::audit::{EntryView, audit_table};
 use crate::output::{Format, print};
 
 /// Object kinds that appear in the audit log.
-const KINDS: [&str; 6] = ["task", "node", "connection", "channel", "secret", "cluster"];
+const KINDS: [&str; 9] =
+    ["task", "node", "coordinator", "connection", "channel", "secret", "token", "drill", "cluster"];
 
 pub(super) async fn run(client: &Client, args: AuditArgs, format: Format) -> Result<(), Failure> {
     if let Some(unknown) = args.object.first().filter(|kind| !KINDS.contains(&kind.as_str())) {

@@ -37,14 +37,21 @@ pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Fai
 /// # Errors
 /// If the user declines or there is no terminal.
 pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), Failure> {
-    let effects = effects.join("; ");
+    required(&format!("task {name}"), &effects.join("; "), "Rewind")
+}
+
+/// Shows the effects of an action on `object` and asks for confirmation. Scripts must pass `--yes`.
+///
+/// # Errors
+/// If the user declines or there is no terminal.
+pub(super) fn required(object: &str, effects: &str, action: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        let question = format!("task {name}: {effects}. Rewind? [y/N] ");
+        let question = format!("{object}: {effects}. {action}? [y/N] ");
         if confirm(&question, &mut std::io::stdin().lock(), &mut std::io::stderr().lock()) {
             return Ok(());
         }
     }
-    Err(unconfirmed(name, &effects))
+    Err(Failure::invalid(object, effects).remedy("add --yes to confirm"))
 }
 
 /// Returns the error for a rewind that was not confirmed.

@@ -114,13 +114,16 @@ impl Leader {
     pub(crate) async fn work_done(&self, done: WorkDone) -> Result<(), ConvertError> {
         if let Some(Outcome::Log(log)) = done.outcome {
             let node: NodeName = tidewire_proto::convert::parsed("node", &done.node)?;
-            self.logs.append(&self.handle.state(), &node, done.instance, log.lines);
+            self.append_logs(&node, done.instance, log.lines);
             return Ok(());
         }
         let Some(outcome) = done.outcome else {
             return Err(ConvertError::new("outcome", "is missing"));
         };
-        let order = self.lock().as_mut().and_then(|term| term.orders.remove(&done.id));
+        let order = self.lock().as_mut().and_then(|term| {
+            term.orders.get(&done.id).filter(|order| order.node.as_str() == done.node)?;
+            term.orders.remove(&done.id)
+        });
         let Some(order) = order else { return Ok(()) };
         for command in self.handle_result(order.purpose, outcome)? {
             let command = Command::internal(clock::wall_ms(), command);
@@ -175,6 +178,7 @@ impl Leader {
                 | Outcome::WalWeighed(_)
                 | Outcome::SourceEnd(_)
                 | Outcome::Tail(_)
+                | Outcome::Drill(_)
                 | Outcome::Rewind(_)),
                 Purpose::Call(call),
             ) => {
@@ -301,6 +305,30 @@ impl Leader {
         }
     }
 
+    /// Runs a work order on one particular node and waits for the result.
+    pub(super) async fn run_work_on(
+        &self,
+        node: &NodeName,
+        work: Work,
+    ) -> Result<Outcome, WorkError> {
+        let (call, response) = oneshot::channel();
+        {
+            let mut term = self.lock();
+            let term = term.as_mut().ok_or(WorkError::NotLeader)?;
+            if let Some(feature) = newest_feature(&work)
+                && term.workers.contains_key(node)
+                && !term.observed.supports(node, Some(feature))
+            {
+                return Err(WorkError::Unsupported(feature));
+            }
+            if !term.send_order(node, work, Purpose::Call(call)) {
+                return Err(WorkError::NoNode);
+            }
+        }
+        let outcome = response.await.map_err(|_| WorkError::ResponseLost)?;
+        outcome.map_err(|fault| WorkError::Failed(Box::new(fault)))
+    }
+
     /// Returns the spec as sent to nodes, with connections and secrets resolved.
     ///
     /// # Errors
@@ -336,6 +364,7 @@ impl Leader {
                 .unwrap_or_default(),
             before: task.and_then(|(id, _)| running_spec(&self.handle.state(), id)),
             position: context.position,
+            restored_at_ms: context.restored_at_ms,
         };
         let invalid_response = |reason: &dyn std::fmt::Display| {
             WorkError::Failed(Box::new(Fault::new(FaultKind::Internal, "precheck", reason)))
@@ -398,6 +427,7 @@ impl Term {
                 shards: facts.copying.clone(),
                 before: facts.before.clone(),
                 position: facts.context.position,
+                restored_at_ms: facts.context.restored_at_ms,
             }),
             WorkKind::CleanUp | WorkKind::Sweep => {
                 let shards = facts
@@ -447,6 +477,7 @@ fn newest_feature(work: &Work) -> Option<Feature> {
         Work::RewindCopy(order) => (None, &order.spec),
         Work::ReadSourceEnd(order) => (Some(Feature::READ_SOURCE_END), &order.spec),
         Work::Tail(order) => (Some(Feature::TAIL), &order.spec),
+        Work::Drill(_) => return Some(Feature::DRILLS),
         Work::Test(order) | Work::Discover(order) => {
             return Connection::try_from(order.connection.clone()?).ok()?.newest_feature();
         }

@@ -8,7 +8,7 @@ use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify};
 use tidewire_shared::ClusterId;
 use tokio::task::JoinSet;
 
-use crate::leader::connect;
+use crate::leader::Leader;
 
 /// An endpoint that does not answer within this time is left out of the comparison.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +19,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If the endpoints disagree and no cluster has a majority of them.
-pub(super) async fn choose(endpoints: &[String]) -> Result<Option<ClusterId>, String> {
-    let clusters = identify_all(endpoints).await;
+pub(super) async fn choose(
+    leader: &Leader,
+    endpoints: &[String],
+) -> Result<Option<ClusterId>, String> {
+    let clusters = identify_all(leader, endpoints).await;
     match clusters.majority(endpoints.len()) {
         Some(cluster) => Ok(Some(cluster.clone())),
         None => Ok(clusters.unanimous()?.cloned()),
@@ -28,23 +31,26 @@ pub(super) async fn choose(endpoints: &[String]) -> Result<Option<ClusterId>, St
 }
 
 /// Logs an error periodically while the endpoints disagree. Never returns.
-pub(super) async fn monitor(endpoints: Vec<String>) {
+pub(super) async fn monitor(leader: Leader, endpoints: Vec<String>) {
     loop {
-        if let Err(mismatch) = identify_all(&endpoints).await.unanimous() {
+        if let Err(mismatch) = identify_all(&leader, &endpoints).await.unanimous() {
             tracing::error!(remedy = MISMATCH_REMEDY, "{mismatch}");
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn identify_all(endpoints: &[String]) -> EndpointClusters {
+async fn identify_all(leader: &Leader, endpoints: &[String]) -> EndpointClusters {
     if endpoints.len() < 2 {
         return EndpointClusters::default();
     }
-    let probes = endpoints.iter().cloned().map(|endpoint| async move {
-        let probe = async { identify(connect(&endpoint).await.ok()?).await };
-        let cluster = tokio::time::timeout(IDENTIFY_TIMEOUT, probe).await.ok()??;
-        Some((endpoint, cluster))
+    let probes = endpoints.iter().cloned().map(|endpoint| {
+        let leader = leader.clone();
+        async move {
+            let probe = async { identify(leader.connect(&endpoint).await.ok()?).await };
+            let cluster = tokio::time::timeout(IDENTIFY_TIMEOUT, probe).await.ok()??;
+            Some((endpoint, cluster))
+        }
     });
     probes.collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
 }

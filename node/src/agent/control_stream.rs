@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::{Agent, cluster_id, leader};
+use super::{Agent, cluster_id};
 use crate::clock::mono_ms;
 use crate::shard::Command;
 
@@ -36,11 +36,11 @@ const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Registers with a coordinator and runs the session until it ends or fails.
 pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<SessionEnd, String> {
-    let channel = leader::connect(endpoint).await?;
+    let channel = agent.leader.connect(endpoint).await?;
     let known = agent.cluster.borrow().clone();
     let expected_cluster = match known {
         Some(cluster) => Some(cluster),
-        None => cluster_id::choose(&agent.config.coordinators).await?,
+        None => cluster_id::choose(&agent.leader, &agent.config.coordinators).await?,
     };
     let (out, outgoing) = mpsc::channel(OUTGOING_CAPACITY);
     let sent = VecDeque::from([(0, mono_ms())]);

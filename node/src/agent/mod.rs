@@ -19,7 +19,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::NodeConfig;
-use crate::leader::{self, Leader};
+use crate::drill::DrillRoles;
+use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::shard::{Command, ReportBoard};
 use crate::task_log::TaskLog;
@@ -72,9 +73,10 @@ impl Agent {
             self.leader.clone(),
             Arc::clone(&self.cluster),
             self.log.clone(),
+            Arc::new(DrillRoles::new(self.config.allow_drills)),
             ended.clone(),
         ));
-        tokio::spawn(cluster_id::monitor(self.config.coordinators.clone()));
+        tokio::spawn(cluster_id::monitor(self.leader.clone(), self.config.coordinators.clone()));
         let mut next = 0;
         let mut errors = LoggedErrors::default();
         while !ended.is_cancelled() {

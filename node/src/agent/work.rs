@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::drill::DrillRoles;
 use crate::leader::Leader;
 use crate::task_log::TaskLog;
 use crate::work_order;
@@ -28,12 +29,13 @@ pub(crate) async fn serve(
     leader: Leader,
     cluster: Arc<watch::Sender<Option<ClusterId>>>,
     log: TaskLog,
+    drills: Arc<DrillRoles>,
     ended: CancellationToken,
 ) {
     loop {
         let streamed = tokio::select! {
             () = ended.cancelled() => return,
-            streamed = stream(&name, instance, &leader, &cluster, &log) => streamed,
+            streamed = stream(&name, instance, &leader, &cluster, &log, &drills) => streamed,
         };
         if let Err(status) = streamed {
             tracing::debug!(reason = status.message(), "the work stream failed");
@@ -48,6 +50,7 @@ async fn stream(
     leader: &Leader,
     cluster: &watch::Sender<Option<ClusterId>>,
     log: &TaskLog,
+    drills: &Arc<DrillRoles>,
 ) -> Result<(), tonic::Status> {
     let Some(channel) = leader.channel().await else { return Ok(()) };
     let (responses, outgoing) = mpsc::channel(RESPONSE_CAPACITY);
@@ -66,8 +69,10 @@ async fn stream(
         while in_progress.try_join_next().is_some() {}
         let (responses, node, log) = (responses.clone(), name.clone(), log.clone());
         let Some(cluster) = cluster.borrow().clone() else { continue };
+        let drills = Arc::clone(drills);
         in_progress.spawn(async move {
-            let outcome = Some(Box::pin(work_order::run(&node, &cluster, &log, order.work)).await);
+            let outcome =
+                Some(Box::pin(work_order::run(&node, &cluster, &log, &drills, order.work)).await);
             let done = pb::WorkDone { id: order.id, node: node.into(), instance, outcome };
             // The result is discarded if the stream has closed.
             drop(responses.send(done).await);
@@ -109,7 +114,6 @@ mod tests {
     use tonic::{Request, Response, Status, Streaming};
 
     use super::*;
-    use crate::leader::connect;
 
     type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
@@ -173,8 +177,8 @@ mod tests {
         let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
         let _serving = AbortOnDropHandle::new(tokio::spawn(serving));
 
-        let leader = Leader::new();
-        leader.set_connected(&endpoint, connect(&endpoint).await.expect("connects"));
+        let leader = Leader::new(tidewire_tls::Dialer::plaintext());
+        leader.set_connected(&endpoint, leader.connect(&endpoint).await.expect("connects"));
         let cluster = watch::Sender::new(Some("c1".parse().expect("an identity")));
         let (name, log) = ("node-1".parse().expect("a name"), TaskLog::new());
         orders.send(Ok(order(&silent))).await.expect("open");
@@ -183,7 +187,9 @@ mod tests {
             drop(orders);
             socket
         };
-        let (ended, mut socket) = tokio::join!(stream(&name, 1, &leader, &cluster, &log), accepted);
+        let drills = Arc::new(DrillRoles::new(false));
+        let (ended, mut socket) =
+            tokio::join!(stream(&name, 1, &leader, &cluster, &log, &drills), accepted);
         ended.expect("closed in order");
         let mut received = Vec::new();
         let end = timeout(Duration::from_secs(2), socket.read_to_end(&mut received)).await;

@@ -83,7 +83,7 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
 
 /// Returns the last stable offsets after waiting for pending transaction markers, and whether a
 /// transaction that is still open holds any of them back.
-pub(super) fn stable_ends(
+pub(crate) fn stable_ends(
     topics: &Topics,
     partitions: &[(&str, u32)],
 ) -> Result<(Vec<i64>, bool), Fault> {
@@ -101,7 +101,7 @@ pub(super) fn stable_ends(
 }
 
 /// Returns one offset per partition, or the first error.
-pub(super) fn offsets(
+pub(crate) fn offsets(
     topics: &Topics,
     partitions: &[(&str, u32)],
     at: OffsetSpec,

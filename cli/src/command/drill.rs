@@ -1,0 +1,105 @@
+//! Implements `tidewire drill`. The cluster runs a drill; this command starts it and polls.
+
+use std::time::{Duration, Instant};
+
+use tidewire_proto::drill::v1 as pb;
+use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
+use tidewire_shared::Period;
+use tonic::transport::Channel;
+
+use super::confirm;
+use crate::args::drill::{DrillCommand, RunArgs};
+use crate::client::{Client, request_id};
+use crate::failure::{Exit, Failure};
+use crate::output::drill::{DrillView, drill_table};
+use crate::output::{Format, print, progress};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Default of `--timeout`. The cluster ends a drill sooner.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long to wait for a killed leader to restart, if it was the only configured endpoint.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Drills = DrillServiceClient<Channel>;
+crate::client::service!(Drills);
+
+pub(super) async fn run(
+    client: &Client,
+    command: DrillCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    match command {
+        DrillCommand::Run(args) => follow(client, start(client, args).await?, format).await,
+        DrillCommand::Get { id, wait } => {
+            let drill = get(client, &id.unwrap_or_default()).await?;
+            if wait {
+                return follow(client, drill, format).await;
+            }
+            print(format, &drill, |_| drill.report())
+        }
+        DrillCommand::List => {
+            let listed =
+                client.call("drills", pb::ListDrillsRequest {}, Drills::list_drills).await?;
+            let drills: Vec<_> = listed.drills.into_iter().map(DrillView::from).collect();
+            print(format, &drills, |wide| drill_table(&drills, wide))
+        }
+    }
+}
+
+async fn start(client: &Client, args: RunArgs) -> Result<DrillView, Failure> {
+    let millis = |limit: Period| u64::try_from(limit.duration().as_millis()).unwrap_or(u64::MAX);
+    let mut request = pb::RunDrillRequest {
+        request_id: request_id(),
+        fault: args.fault.to_string(),
+        task: args.task.map(|name| name.to_string()).unwrap_or_default(),
+        max_interruption_ms: args.max_interruption.map(millis),
+        dry_run: false,
+    };
+    if !args.yes {
+        let dry_run = pb::RunDrillRequest { dry_run: true, ..request.clone() };
+        let pb::Drill { fault, victim, task, .. } =
+            client.call("drill", dry_run, Drills::run_drill).await?;
+        let effects = format!(
+            "would inject {fault} into {victim} and measure task {task}; every task that depends on \
+             {victim} is affected"
+        );
+        confirm::required("drill", &effects, "Continue")?;
+        request.task = task;
+    }
+    Ok(client.call("drill", request, Drills::run_drill).await?.into())
+}
+
+async fn get(client: &Client, id: &str) -> Result<DrillView, Failure> {
+    let request = pb::GetDrillRequest { id: id.to_owned() };
+    Ok(client.call("drill", request, Drills::get_drill).await?.into())
+}
+
+/// Shows each stage until the drill has finished, then prints the report.
+async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result<(), Failure> {
+    let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
+    let (id, mut shown, mut answered) = (drill.id.clone(), String::new(), Instant::now());
+    let object = format!("drill {id}");
+    let remedy =
+        format!("the drill continues; run `tidewire drill get {id} --wait` on any coordinator");
+    while drill.result.is_none() {
+        if shown != drill.headline() {
+            shown = drill.headline();
+            progress(format, &shown);
+        }
+        if Instant::now() >= deadline {
+            let reason = "did not finish within the timeout";
+            return Err(Failure::new(Exit::Unreachable, "timeout", object, reason).remedy(remedy));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match get(client, &id).await {
+            Ok(latest) => (drill, answered) = (latest, Instant::now()),
+            Err(error)
+                if error.exit == Exit::Unreachable && answered.elapsed() < RESTART_TIMEOUT => {}
+            Err(error) => return Err(error.remedy(remedy)),
+        }
+    }
+    print(format, &drill, |_| drill.report())?;
+    let Some(reason) = drill.failure() else { return Ok(()) };
+    Err(Failure::failed(object, reason)
+        .remedy(format!("see `tidewire task logs {}` for the takeover", drill.task)))
+}

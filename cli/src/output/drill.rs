@@ -1,0 +1,104 @@
+//! Drill reports, as JSON and as text.
+
+use serde::Serialize;
+use tidewire_proto::drill::v1 as pb;
+
+use super::{Table, duration, or_dash, time};
+
+/// JSON view of a drill.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DrillView {
+    pub(crate) id: String,
+    /// `passed` or `failed`, or `None` while the drill runs.
+    pub(crate) result: Option<String>,
+    stage: String,
+    fault: String,
+    victim: String,
+    pub(crate) task: String,
+    observer: String,
+    interruption_ms: Option<u64>,
+    max_interruption_ms: u64,
+    measured_from: Option<String>,
+    records: Option<u64>,
+    checks: Vec<CheckView>,
+    by: String,
+    started_at: Option<String>,
+    injected_at: Option<String>,
+    finished_at: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct CheckView {
+    name: String,
+    passed: bool,
+    detail: String,
+}
+
+impl From<pb::Drill> for DrillView {
+    fn from(drill: pb::Drill) -> Self {
+        let non_empty = |text: String| (!text.is_empty()).then_some(text);
+        let check = |pb::DrillCheck { name, passed, detail }| CheckView { name, passed, detail };
+        Self {
+            id: drill.id,
+            result: non_empty(drill.result),
+            stage: drill.stage,
+            fault: drill.fault,
+            victim: drill.victim,
+            task: drill.task,
+            observer: drill.observer,
+            interruption_ms: drill.interruption_ms,
+            max_interruption_ms: drill.max_interruption_ms,
+            measured_from: non_empty(drill.measured_from),
+            records: drill.records,
+            checks: drill.checks.into_iter().map(check).collect(),
+            by: drill.by,
+            started_at: time(drill.started_at_ms),
+            injected_at: time(drill.injected_at_ms),
+            finished_at: time(drill.finished_at_ms),
+        }
+    }
+}
+
+impl DrillView {
+    /// Returns the result, or the stage while there is none.
+    fn status(&self) -> &str {
+        self.result.as_deref().unwrap_or(&self.stage)
+    }
+
+    pub(crate) fn headline(&self) -> String {
+        let Self { id, fault, victim, task, .. } = self;
+        format!("drill {id} ({fault} {victim}, task {task}): {}", self.status())
+    }
+
+    pub(crate) fn report(&self) -> String {
+        let checks = Table::of(&self.checks)
+            .column("CHECK", |it| &it.name)
+            .column("RESULT", |it| if it.passed { "passed" } else { "failed" })
+            .column("DETAIL", |it| &it.detail)
+            .render_or("");
+        format!("{}\n{checks}", self.headline())
+    }
+
+    /// Describes the failed checks, unless the drill has passed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let failed = self.checks.iter().filter(|check| !check.passed);
+        let reasons: Vec<_> = failed.map(|it| format!("{}: {}", it.name, it.detail)).collect();
+        (self.status() != "passed").then(|| reasons.join("; "))
+    }
+}
+
+pub(crate) fn drill_table(drills: &[DrillView], wide: bool) -> String {
+    Table::of(drills)
+        .column("ID", |it| &it.id)
+        .column("STARTED", |it| or_dash(it.started_at.as_ref()))
+        .column("FAULT", |it| &it.fault)
+        .column("VICTIM", |it| &it.victim)
+        .column("TASK", |it| &it.task)
+        .column("RESULT", DrillView::status)
+        .column("INTERRUPTION", |it| or_dash(it.interruption_ms.map(duration)))
+        .column_if(wide, "RECORDS", |it| or_dash(it.records))
+        .column_if(wide, "OBSERVER", |it| &it.observer)
+        .column_if(wide, "BY", |it| &it.by)
+        .render_or("no drills")
+}

@@ -1,0 +1,213 @@
+//! `tidewire drill`: every fault against an independent consumer, sabotaged runs and refusals.
+
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use prost::Message;
+use serde_json::Value;
+use tidewire_cluster_tests::{Fixture, TASK, kafka};
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::fault_points::FaultPoints;
+use tidewire_testbed::oracle::Format;
+use tidewire_testbed::reader::Reader;
+use tidewire_testbed::task::CopyDocument;
+use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
+use tidewire_testbed::writer::{ProducerRecord, Writer};
+
+use crate::cluster_identity::wait_for;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Holds the next owner before it reads its position, while a test tampers with the target.
+const TAKEOVER: &str = "before_init_producer";
+
+/// Returns the exit code and the error of a drill without `--yes`, which starts nothing.
+fn rehearse(cluster: &Cluster, flags: &str) -> (i32, String) {
+    let arguments: Vec<_> = ["drill", "run"].into_iter().chain(flags.split(' ')).collect();
+    let output = cluster.cli(&arguments).unwrap();
+    (output.code, output.stderr)
+}
+
+/// Starts a drill as soon as the cluster has recovered from the previous one.
+fn start(cluster: &Cluster, flags: &str, limit: &str) -> Child {
+    wait_for("a drill is possible", || rehearse(cluster, flags).1.contains("add --yes"));
+    let mut command = cluster.command();
+    command.args(["drill", "run", "--yes", "-o", "json", "--max-interruption", limit]);
+    command.args(flags.split(' ')).stdout(Stdio::piped()).spawn().unwrap()
+}
+
+/// Returns the report, after asserting that exactly the `failed` checks failed.
+fn finish(run: Child, failed: &[&str]) -> Value {
+    let output = run.wait_with_output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    eprintln!("{report}");
+    let checks = report["checks"].as_array().unwrap().iter().filter(|it| it["passed"] != true);
+    assert_eq!(checks.map(|it| it["name"].as_str().unwrap()).collect::<Vec<_>>(), failed);
+    let (code, result) = if failed.is_empty() { (0, "passed") } else { (1, "failed") };
+    assert_eq!((output.status.code(), report["result"].as_str()), (Some(code), Some(result)));
+    report
+}
+
+/// Runs a drill that passes, and compares its interruption with the one that `consumer` sees.
+fn measure(cluster: &Cluster, flags: &str, consumer: &mut Reader) -> Value {
+    consumer.take_within(1, TIMEOUT).unwrap();
+    let mut run = start(cluster, flags, "1m");
+    let mut arrivals = Vec::new();
+    while run.try_wait().unwrap().is_none() {
+        let record = consumer.next_within(Duration::from_millis(100)).unwrap();
+        arrivals.extend(record.map(|record| record.received_at_micros / 1_000));
+    }
+    let report = finish(run, &[]);
+    let injected: jiff::Timestamp = report["injectedAt"].as_str().unwrap().parse().unwrap();
+    let pauses = arrivals.windows(2).filter(|pair| pair[1] >= injected.as_millisecond());
+    let seen = pauses.map(|pair| pair[1] - pair[0]).max().unwrap();
+    let reported = report["interruptionMs"].as_i64().unwrap();
+    eprintln!("{flags}: reported {reported} ms, the consumer saw {seen} ms");
+    assert!(reported.abs_diff(seen) <= 500);
+    assert_eq!(report["measuredFrom"], "records");
+    assert!(report["records"].as_u64() > Some(0));
+    report
+}
+
+/// Runs a drill and calls `tamper` while the shard has no active owner.
+fn sabotage(cluster: &Cluster, points: &FaultPoints, flags: &str, tamper: impl FnOnce()) -> Child {
+    points.arm(TAKEOVER).unwrap();
+    let run = start(cluster, flags, "1m");
+    points.wait_hit(TAKEOVER, TIMEOUT).unwrap();
+    tamper();
+    points.release(TAKEOVER).unwrap();
+    run
+}
+
+fn assert_refused(cluster: &Cluster, fault: &str, reason: &str) {
+    let output = cluster.cli(&["drill", "run", "--yes", "--fault", fault, "--task", TASK]).unwrap();
+    assert!(output.code == 4 && output.stderr.contains(reason), "{output:?}");
+}
+
+fn light_load(fixture: &Fixture<'_>) -> Workload {
+    let options = WorkloadOptions { rows_per_second: 300, ..WorkloadOptions::default() };
+    Workload::start(&fixture.address, &options).unwrap()
+}
+
+#[test]
+#[ignore = "long"]
+fn each_fault_reports_the_interruption_that_a_consumer_sees() {
+    let options = ClusterOptions { coordinators: 3, nodes: 2, ..ClusterOptions::default() };
+    let mut fixture =
+        Fixture::with_cluster("drills", options, kafka(), &TABLES, workload::create_tables)
+            .unwrap();
+    let mut consumer = Reader::follow(kafka(), &[&fixture.topic]).unwrap();
+    let load = light_load(&fixture);
+    let cluster = &mut fixture.cluster;
+    for fault in ["drain-node", "kill-node", "freeze-node", "kill-leader"] {
+        let victim = if fault == "kill-leader" { cluster.leader() } else { cluster.owner(TASK) };
+        let victim = victim.unwrap();
+        let report = measure(cluster, &format!("--fault {fault}"), &mut consumer);
+        assert_eq!(report["victim"], victim.name);
+        assert_eq!(
+            cluster.json(&["drill", "get", report["id"].as_str().unwrap()]).unwrap(),
+            report
+        );
+        wait_for("only a killed victim is a new process", || {
+            cluster.refresh().unwrap();
+            (cluster.member(&victim.name).unwrap().pid != victim.pid) == fault.starts_with("kill")
+        });
+    }
+    let count = |arguments| cluster.json(arguments).unwrap().as_array().unwrap().len();
+    assert_eq!((count(&["drill", "list"]), count(&["audit", "drill"])), (4, 12));
+    load.stop().unwrap();
+    fixture.prove().unwrap();
+}
+
+#[test]
+#[ignore = "long"]
+fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() {
+    let mut fixture = Fixture::start("drill_idle", 2, kafka()).unwrap();
+    let cluster = &mut fixture.cluster;
+    assert_refused(cluster, "kill-leader", "would lose its quorum");
+    assert_eq!(rehearse(cluster, "--fault kill-node").0, 2);
+    assert_eq!(rehearse(cluster, "--fault kill-node --task absent").0, 3);
+    let owner = cluster.owner(TASK).unwrap().name;
+    let spare = cluster.nodes().iter().find(|node| node.name != owner).unwrap().name.clone();
+    cluster.cli_ok(&["nodes", "drain", &spare]).unwrap();
+    assert_refused(cluster, "drain-node", "no other live node");
+    cluster.add_node("guarded", &[]).unwrap();
+
+    fixture.points.arm(TAKEOVER).unwrap();
+    let mut client = start(cluster, "--fault drain-node", "1m");
+    fixture.points.wait_hit(TAKEOVER, TIMEOUT).unwrap();
+    client.kill().unwrap();
+    client.wait().unwrap();
+    assert_refused(cluster, "drain-node", "only one drill");
+    fixture.points.release(TAKEOVER).unwrap();
+    let report = cluster.json(&["drill", "get", "--wait"]).unwrap();
+    assert!(report["measuredFrom"] == "takeover" && report["records"] == 0, "{report}");
+
+    assert_refused(cluster, "kill-node", "--allow-drills");
+    assert_refused(cluster, "freeze-node", "--allow-drills");
+    finish(start(cluster, "--fault drain-node", "1ms"), &["interruption"]);
+    cluster.cli_ok(&["task", "pause", TASK]).unwrap();
+    assert_refused(cluster, "drain-node", "is not streaming");
+}
+
+#[test]
+#[ignore = "long"]
+fn counted_and_at_least_once_tasks_pass_and_a_repeated_record_fails() {
+    let fixture = Fixture::start("drill_repeat", 2, kafka()).unwrap();
+    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
+    let mut writer = Writer::start(kafka(), "none", None).unwrap();
+    let mut reader = Reader::follow(kafka(), &[&fixture.topic]).unwrap();
+    let first = reader.take_within(1, TIMEOUT).unwrap().remove(0);
+    drop(reader);
+    let run = sabotage(cluster, &fixture.points, "--fault drain-node", || {
+        writer.send(&fixture.topic, &[ProducerRecord::value(first.value.unwrap())]).unwrap();
+    });
+    assert!(finish(run, &["records"]).to_string().contains(" 0 missing, 1 repeated"));
+
+    for (task, format, delivery) in [
+        ("drill-counted", Format::DebeziumJson, "exactly_once"),
+        ("drill-leased", Format::CanalJson, "at_least_once"),
+    ] {
+        let document = |yaml| format!("{yaml}delivery: {delivery}\n");
+        fixture.start_task(task, task, format, document).unwrap();
+        let report = finish(start(cluster, &format!("--fault kill-node --task {task}"), "1m"), &[]);
+        assert!(report["records"].as_u64() > Some(0));
+        assert_eq!(report.to_string().contains("by count"), format == Format::DebeziumJson);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn copy_passes_until_a_forged_position_skips_records() {
+    const NAME: &str = "drill-source";
+    const POSITIONS: &str = "__tidewire_positions";
+    let points = FaultPoints::new().unwrap();
+    let env = vec![points.variable()];
+    let options = ClusterOptions { coordinators: 1, nodes: 2, env, ..ClusterOptions::default() };
+    let (cluster, brokers) = (Cluster::start(options).unwrap(), &kafka().bootstrap());
+    kafka().create_topic(NAME, 2, &[]).unwrap();
+    let lines = &format!("topics: [{{match: [{NAME}], rename: drill-copy}}]\nshards: 1");
+    let document = CopyDocument { name: NAME, source: brokers, target: brokers, lines };
+    cluster.apply_and_start(&document.yaml()).unwrap();
+    let _load = CopyLoad::start(kafka(), NAME, 2, 200).unwrap();
+    let mut writer = Writer::start(kafka(), "none", None).unwrap();
+    measure(&cluster, "--fault kill-node", &mut Reader::follow(kafka(), &["drill-copy"]).unwrap());
+
+    let run = sabotage(&cluster, &points, "--fault drain-node", || {
+        let records = Reader::all(kafka(), &[POSITIONS]).unwrap().into_iter().rev();
+        let (record, mut position) = records
+            .filter_map(|it| Some((it.clone(), PositionRecord::decode(it.value?.as_slice()).ok()?)))
+            .find(|(_, position)| position.task_name == NAME)
+            .unwrap();
+        writer
+            .send(NAME, &vec![ProducerRecord::value("ensures three records to skip"); 3])
+            .unwrap();
+        position.serial += 1;
+        position.kafka.as_mut().unwrap().topics[0].partitions[0].next += 3;
+        let value = ProducerRecord::value(position.encode_to_vec());
+        let forged = ProducerRecord { partition: record.partition, key: record.key, ..value };
+        writer.send(POSITIONS, &[forged]).unwrap();
+    });
+    assert!(finish(run, &["records"]).to_string().contains(" 3 missing, 0 repeated"));
+}

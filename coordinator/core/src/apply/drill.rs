@@ -1,0 +1,66 @@
+//! Starts and advances drills. A drill drains and resumes its node in the same log entries, so no
+//! failure can leave the node drained.
+
+use std::sync::Arc;
+
+use tidewire_shared::drill::DrillFault;
+
+use super::{ApplyResult, node};
+use crate::command::DrainCause;
+use crate::drill::{Drill, DrillStage, MAX_DRILLS, StoredDrill};
+use crate::outcome::{Outcome, Rejection, RejectionCode};
+use crate::state::ClusterState;
+
+impl ClusterState {
+    /// Returns the ID for a new drill.
+    ///
+    /// # Errors
+    /// `Refused` while another drill is running.
+    pub fn next_drill_id(&self) -> Result<u64, Rejection> {
+        let Some(Drill { id, .. }) = self.running_drill() else {
+            return Ok(self.drills().next_back().map_or(1, |last| last.id + 1));
+        };
+        let message = "is still running, and only one drill runs at a time";
+        Err(Rejection::new(RejectionCode::Refused, format_args!("drill {id}"), message)
+            .with_remedy(format_args!("wait for it with `tidewire drill get {id} --wait`")))
+    }
+}
+
+pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResult {
+    let stale = || {
+        let object = format!("drill {}", drill.id);
+        Rejection::new(RejectionCode::Stale, object, "has already passed this stage")
+    };
+    let stored = StoredDrill(Arc::clone(drill));
+    if drill.stage == DrillStage::Preparing {
+        if state.next_drill_id()? != drill.id {
+            return Err(stale());
+        }
+        state.drills.0.push(stored, MAX_DRILLS);
+        return Ok(Outcome::Done);
+    }
+    let running = state.running_drill().filter(|it| it.id == drill.id && it.stage < drill.stage);
+    let was_injected = running.ok_or_else(stale)?.stage > DrillStage::Preparing;
+    if drill.plan.fault == DrillFault::DrainNode
+        && let Some(victim) = drill.plan.victim.node().filter(|name| state.node(name).is_some())
+    {
+        if drill.stage == DrillStage::Recovering {
+            node::drain(state, victim, DrainCause::Asked)?;
+        } else if drill.stage == DrillStage::Finished && was_injected {
+            node::resume(state, victim)?;
+        }
+    }
+    *state.drills.0.last_mut().ok_or_else(stale)? = stored;
+    Ok(Outcome::Done)
+}
+
+/// Returns the object and the action for the audit log.
+pub(super) fn describe(drill: &Drill) -> Option<(String, String)> {
+    let plan = &drill.plan;
+    let action = match drill.stage {
+        DrillStage::Preparing => format!("start {} for task {}", plan.fault, plan.task_name),
+        DrillStage::Recovering => format!("{} {}", plan.fault, plan.victim.name()),
+        DrillStage::Verifying | DrillStage::Finished => drill.result()?.to_owned(),
+    };
+    Some((format!("drill {}", drill.id), action))
+}

@@ -1,0 +1,146 @@
+//! Tests the planning, the stages and the verdict of drills on a simulated cluster.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::drill::{
+    self, Coordinators, Drill, DrillReport, DrillStage, LeaderView, Recovery, Takeover,
+    fault_evidence,
+};
+use tidewire_coordinator_core::{CommandKind, TaskAction};
+use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
+use tidewire_shared::spec::Delivery;
+
+use crate::sample;
+use crate::simulation::Cluster;
+
+const HEALTHY: Coordinators = Coordinators { voters: 3, healthy: 3 };
+
+/// Runs one task on two nodes, each of which has the capacity for ten shards.
+fn streaming(shards: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    (0..2).for_each(|number| cluster.join(sample::node(number)));
+    cluster.steps(5);
+    cluster.create_with(0, sample::copy("task-0", shards));
+    let task = cluster.task(0);
+    cluster.propose(CommandKind::SetDesired { task: task.clone(), wish: TaskAction::Start });
+    cluster.until("it streams", |it| {
+        it.state.task(&task).is_some_and(|task| it.observed.is_streaming(task, it.now.mono_ms))
+    });
+    cluster
+}
+
+fn view(cluster: &Cluster) -> LeaderView<'_> {
+    let Cluster { state, observed, now, .. } = cluster;
+    LeaderView { state, observed, leader: "c1", term: 1, now: *now }
+}
+
+fn planned(
+    cluster: &Cluster,
+    coordinators: Coordinators,
+    fault: DrillFault,
+) -> Result<Drill, String> {
+    let task = cluster.state.task(&cluster.task(0)).expect("the task");
+    Ok(Drill {
+        id: 1,
+        request_id: "request".parse().expect("an ID"),
+        by: String::new(),
+        plan: drill::plan(view(cluster), coordinators, fault, task).map_err(|it| it.message)?,
+        max_interruption_ms: 5_000,
+        started_at_ms: cluster.now.wall_ms,
+        stage: DrillStage::Preparing,
+        report: DrillReport::default(),
+    })
+}
+
+#[test]
+fn survivors_must_have_capacity_for_every_shard_of_the_victim() {
+    let plan = planned(&streaming(10), HEALTHY, DrillFault::KillNode).unwrap().plan;
+    assert_eq!(plan.shards.len(), 5);
+    assert_ne!(plan.victim.node(), Some(&plan.observer));
+    assert!(
+        planned(&streaming(11), HEALTHY, DrillFault::KillNode).unwrap_err().contains("capacity")
+    );
+}
+
+#[test]
+fn leader_is_killed_only_if_a_majority_remains() {
+    let cluster = streaming(1);
+    for (voters, healthy, survives) in
+        [(1, 1, false), (2, 2, false), (3, 2, false), (3, 3, true), (4, 3, false), (5, 4, true)]
+    {
+        let drill = planned(&cluster, Coordinators { voters, healthy }, DrillFault::KillLeader);
+        assert_eq!(drill.is_ok(), survives, "{healthy} of {voters}");
+    }
+}
+
+#[test]
+fn fault_that_did_not_happen_has_no_evidence_and_no_recovery() {
+    let cluster = streaming(1);
+    for fault in DrillFault::ALL {
+        let drill = planned(&cluster, HEALTHY, fault).unwrap();
+        assert!(fault_evidence(&drill.plan, view(&cluster), 0).is_err(), "{fault}");
+        assert!(
+            Recovery::default().observe(&drill, view(&cluster), |_, _| true).is_err(),
+            "{fault}"
+        );
+    }
+}
+
+#[test]
+fn drain_lasts_as_long_as_its_drill_and_stages_never_repeat() {
+    let mut cluster = streaming(1);
+    let drill = planned(&cluster, HEALTHY, DrillFault::DrainNode).unwrap();
+    let is_drained_after = |cluster: &mut Cluster, id, stage| {
+        let next = Arc::new(Drill { id, stage, ..drill.clone() });
+        cluster.propose(CommandKind::RecordDrill { drill: next });
+        cluster.state.node(drill.plan.victim.node().unwrap()).unwrap().is_draining()
+    };
+    assert!(!is_drained_after(&mut cluster, 1, DrillStage::Preparing));
+    assert!(!is_drained_after(&mut cluster, 2, DrillStage::Preparing));
+    assert!(is_drained_after(&mut cluster, 1, DrillStage::Recovering));
+    cluster.change_leader();
+    let mut recovery = Recovery::default();
+    cluster.until("it recovers", |it| recovery.observe(&drill, view(it), |_, _| false).is_ok());
+    assert!(fault_evidence(&drill.plan, view(&cluster), 0).is_ok());
+    assert!(!is_drained_after(&mut cluster, 1, DrillStage::Finished));
+    assert!(!is_drained_after(&mut cluster, 1, DrillStage::Recovering));
+    let results: Vec<_> = cluster.state.drills().map(Drill::result).collect();
+    assert_eq!(results, [Some("failed")], "a drill without checks has not passed");
+}
+
+#[test]
+fn verdict_follows_the_findings_and_the_delivery_guarantee() {
+    let mut recovered = planned(&streaming(1), HEALTHY, DrillFault::KillNode).unwrap();
+    recovered.report.takeover =
+        Takeover { replaced_ms: 1_000, streaming_ms: 1_700, restarted: true };
+    ["fault", "recovery"].into_iter().for_each(|name| recovered.check(name, Ok(String::new())));
+    // Returns the interruption if the drill passes.
+    let passes = |delivery, change: fn(&mut ShardFindings)| {
+        let mut found = ShardFindings {
+            longest_pause_ms: Some(1_400),
+            last_record_ms: 3_000,
+            epoch: 2,
+            records: RecordTally { expected: 9, ..RecordTally::default() },
+            ..ShardFindings::default()
+        };
+        change(&mut found);
+        let mut drill = recovered.clone();
+        drill.plan.delivery = delivery;
+        drill.conclude(&[found]);
+        drill.finish(0);
+        drill.report.interruption.filter(|_| drill.result() == Some("passed")).map(|it| it.ms)
+    };
+    let exact = |change| passes(Delivery::ExactlyOnce, change);
+    assert_eq!(exact(|_| ()), Some(1_400));
+    assert_eq!(exact(|it| it.longest_pause_ms = None), Some(1_700), "idle source");
+    assert_eq!(exact(|it| it.last_record_ms = 10), Some(1_700), "the source fell idle");
+    assert_eq!(exact(|it| it.longest_pause_ms = Some(20)), Some(1_700), "lagging observer");
+    assert_eq!(exact(|it| it.longest_pause_ms = Some(5_001)), None);
+    assert_eq!(exact(|it| it.epoch = 1), None, "no claim");
+    assert_eq!(exact(|it| it.shard = 7), None, "shard 0 is unknown");
+    assert_eq!(exact(|it| it.position_error = Some("gap".to_owned())), None);
+    assert_eq!(exact(|it| it.records.surplus = 1), None);
+    assert_eq!(exact(|it| it.records.reordered = true), None);
+    assert_eq!(passes(Delivery::AtLeastOnce, |it| it.records.surplus = 1), Some(1_400));
+    assert_eq!(passes(Delivery::AtLeastOnce, |it| it.records.missing = 1), None);
+}

@@ -1,0 +1,367 @@
+//! Executes the running drill, one stage at a time, on whichever coordinator leads.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidewire_coordinator_core::drill::{
+    self, Coordinators, Drill, DrillPlan, DrillStage, LeaderView, Recovery, Takeover, Victim,
+    fault_evidence,
+};
+use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
+use tidewire_proto::node::v1::drill_order::Step;
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::node::v1::{self as pb, NoArguments};
+use tidewire_shared::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{NodeName, ShardId, TaskId};
+use tokio::time::{sleep, timeout};
+
+use super::{Leader, Term, WorkError, wire_hint};
+use crate::clock;
+use crate::raft::ProposeError;
+
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A drill that has waited longer to start, for example in a backup, injects no fault.
+const START_TIMEOUT_MS: u64 = 10_000;
+/// For steps that involve no other server.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// For each wait on the shards, the victim or the observer.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(150);
+/// How long the target is read after the recovery, to catch late writes of the victim.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a stage did not complete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DrillError {
+    /// The next leader continues from the stored stage.
+    #[error("a leader change is in progress")]
+    NotLeader,
+    #[error(transparent)]
+    Refused(Box<Rejection>),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<Rejection> for DrillError {
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(Box::new(rejection))
+    }
+}
+
+impl From<WorkError> for DrillError {
+    fn from(error: WorkError) -> Self {
+        match error {
+            WorkError::NotLeader => Self::NotLeader,
+            WorkError::Failed(fault) => refused(&fault.object, &fault.message, &fault.remedy),
+            WorkError::Unsupported(_) => {
+                refused("the victim", "runs a release without drills", "upgrade all nodes")
+            }
+            error => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+fn refused(object: &str, message: &str, remedy: &str) -> DrillError {
+    Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy).into()
+}
+
+impl Leader {
+    /// Sets whether a drill may kill this process.
+    pub(crate) fn allowing_drills(self, allow_drills: bool) -> Self {
+        Self { allow_drills, ..self }
+    }
+
+    /// Probes the voters.
+    pub(crate) async fn count_coordinators(&self) -> Coordinators {
+        let mut voters = self.handle.probed_status().await.members;
+        voters.retain(|member| member.role != "learner");
+        let healthy = voters.iter().filter(|member| member.healthy).count();
+        Coordinators { voters: voters.len(), healthy }
+    }
+
+    /// Plans a drill, and confirms that its victim would accept the fault.
+    pub(crate) async fn plan_drill(
+        &self,
+        coordinators: Coordinators,
+        fault: DrillFault,
+        task: &TaskId,
+    ) -> Result<DrillPlan, DrillError> {
+        let plan = self.view(|view, _| {
+            let task = view.state.task(task).ok_or_else(task_stopped)?;
+            drill::plan(view, coordinators, fault, task).map_err(DrillError::from)
+        })??;
+        if let Some((victim, step)) = self.fault_step(&plan, true) {
+            self.complete_step(0, victim, REPLY_TIMEOUT, || step.clone()).await?;
+        } else if fault == DrillFault::KillLeader && !self.allow_drills {
+            let object = format!("coordinator {}", plan.victim.name());
+            let remedy = "restart the coordinators with --allow-drills";
+            return Err(refused(&object, "does not allow drills", remedy));
+        }
+        Ok(plan)
+    }
+
+    /// Advances drills until the coordinator stops.
+    pub(crate) async fn run_drills(self) {
+        loop {
+            let running = self.handle.state().running_drill().cloned();
+            let advanced = match running.filter(|_| self.is_leader()) {
+                Some(drill) => Box::pin(self.advance(drill)).await.is_ok(),
+                None => false,
+            };
+            if !advanced {
+                sleep(IDLE_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Executes the drill's current stage and commits the next.
+    async fn advance(&self, mut drill: Drill) -> Result<(), DrillError> {
+        let outcome = match drill.stage {
+            DrillStage::Preparing => self.prepare_and_inject(&mut drill).await,
+            DrillStage::Recovering => self.await_recovery(&mut drill).await,
+            DrillStage::Verifying | DrillStage::Finished => self.verify_target(&mut drill).await,
+        };
+        if let Err(error) = outcome {
+            let remedy = match &error {
+                DrillError::NotLeader => return Err(error),
+                DrillError::Refused(it) if !it.advice.is_empty() => format!("; {}", it.advice),
+                _ => String::new(),
+            };
+            let context = match drill.stage {
+                DrillStage::Preparing => "no fault was injected",
+                _ => "the target was not verified",
+            };
+            drill.check("completion", Err(format!("{context}: {error}{remedy}")));
+            drill.finish(clock::wall_ms());
+            self.store(&drill).await.map_err(|_| DrillError::NotLeader)?;
+        }
+        if let Some(result) = drill.result() {
+            tracing::info!(drill = drill.id, result, "drill finished");
+            // A watch that is not stopped expires.
+            let stop = self.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
+            drop(timeout(REPLY_TIMEOUT, stop).await);
+        }
+        Ok(())
+    }
+
+    async fn prepare_and_inject(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let (id, plan) = (drill.id, drill.plan.clone());
+        if clock::wall_ms().abs_diff(drill.started_at_ms) > START_TIMEOUT_MS {
+            return Err(DrillError::Failed("the drill was interrupted".to_owned()));
+        }
+        let target = self.poll(&plan, |view, _| watched_shards(&plan, view)).await?;
+        let state = self.handle.state();
+        let watch = Step::Watch(pb::WatchTarget {
+            spec: Some(self.resolve_spec(state.task(&plan.task).ok_or_else(task_stopped)?.spec())?),
+            task_id: plan.task.to_string(),
+            shards: target,
+        });
+        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, || watch.clone()).await?;
+        let begin = || Step::Begin(self.reported_positions(&plan));
+        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, begin).await?;
+
+        let current =
+            self.plan_drill(self.count_coordinators().await, plan.fault, &plan.task).await?;
+        if (current.term, &current.victim, &current.shards)
+            != (plan.term, &plan.victim, &plan.shards)
+        {
+            return Err(refused(
+                "cluster",
+                "the leader or an owner changed",
+                "run the drill again",
+            ));
+        }
+        drill.plan.other_shards = current.other_shards;
+        drill.stage = DrillStage::Recovering;
+        drill.report.injected_at_ms = Some(clock::wall_ms());
+        let stored = self.store(drill).await;
+        // The next leader takes this stage as proof of the exit, so exit if it may have committed.
+        if let (Victim::Leader(_), Ok(()) | Err(ProposeError::Unknown)) = (&plan.victim, &stored) {
+            tracing::warn!(drill = id, "exiting abruptly for a drill");
+            std::process::exit(KILLED_EXIT_STATUS);
+        }
+        stored.map_err(|_| DrillError::NotLeader)?;
+        // The victim usually cannot respond, and the order must not be repeated.
+        if let Some((victim, step)) = self.fault_step(&plan, false) {
+            match timeout(IDLE_INTERVAL, self.send_step(id, victim, step)).await {
+                Ok(Ok(_) | Err(WorkError::ResponseLost)) | Err(_) => {}
+                Ok(Err(error)) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the order that injects the fault, if a node has to execute it.
+    fn fault_step<'p>(&self, plan: &'p DrillPlan, dry_run: bool) -> Option<(&'p NodeName, Step)> {
+        let fault = pb::InjectFault { dry_run, duration_ms: plan.freeze_ms(&self.timing) };
+        let step = match plan.fault {
+            DrillFault::KillNode => Step::Kill(fault),
+            DrillFault::FreezeNode => Step::Freeze(fault),
+            DrillFault::DrainNode | DrillFault::KillLeader => return None,
+        };
+        Some((plan.victim.node()?, step))
+    }
+
+    async fn await_recovery(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let (takeover, recovery) = self.await_delivery(drill).await?;
+        let mut frozen_ms = 0;
+        if let (DrillFault::FreezeNode, Some(victim)) = (drill.plan.fault, drill.plan.victim.node())
+        {
+            let report = || Step::ReportFreeze(NoArguments {});
+            frozen_ms = self.complete_step(drill.id, victim, WAIT_TIMEOUT, report).await?.frozen_ms;
+        }
+        sleep(SETTLE_INTERVAL).await;
+        let plan = &drill.plan;
+        let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, frozen_ms)).await?;
+        drill.check("fault", Ok(evidence));
+        // The victim's return must not have stopped delivery again.
+        self.await_delivery(drill).await?;
+        drill.check("recovery", Ok(recovery));
+        drill.report.takeover = takeover;
+        drill.stage = DrillStage::Verifying;
+        self.store(drill).await.map_err(|_| DrillError::NotLeader)
+    }
+
+    async fn await_delivery(&self, drill: &Drill) -> Result<(Takeover, String), DrillError> {
+        let mut recovery = Recovery::default();
+        let delivers = |view: LeaderView<'_>, term: &Term| {
+            recovery.observe(drill, view, |node, id| {
+                term.report(node, id).is_some_and(|it| it.caught_up)
+            })
+        };
+        self.poll(&drill.plan, delivers).await
+    }
+
+    async fn verify_target(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let verify = || Step::Verify(self.reported_positions(&drill.plan));
+        let done =
+            self.complete_step(drill.id, &drill.plan.observer, VERIFY_TIMEOUT, verify).await?;
+        drill.conclude(&done.findings.into_iter().map(findings).collect::<Vec<_>>());
+        drill.finish(clock::wall_ms());
+        self.store(drill).await.map_err(|_| DrillError::NotLeader)
+    }
+
+    /// Returns the latest position of each at_least_once shard: its owner's, or else its checkpoint.
+    fn reported_positions(&self, plan: &DrillPlan) -> pb::ReportedPositions {
+        let records = self.view(|view, _| {
+            let latest = |id: ShardId| {
+                let reported = view.streaming(&id).map(|(_, report)| &report.record);
+                let stored = view.state.shard(&id)?.checkpoint().map(|it| &it.record);
+                let record = reported.into_iter().chain(stored).find(|it| !it.is_empty())?;
+                Some((id.index, record.clone()))
+            };
+            plan.shard_ids().filter_map(latest).collect()
+        });
+        pb::ReportedPositions { records: records.unwrap_or_default() }
+    }
+
+    async fn store(&self, drill: &Drill) -> Result<(), ProposeError> {
+        let kind = CommandKind::RecordDrill { drill: Arc::new(drill.clone()) };
+        self.handle.propose(Command::internal(clock::wall_ms(), kind)).await.map(drop)
+    }
+
+    fn view<T>(&self, inspect: impl FnOnce(LeaderView<'_>, &Term) -> T) -> Result<T, DrillError> {
+        let (state, term) = (self.handle.state(), self.lock());
+        let term = term.as_ref().ok_or(DrillError::NotLeader)?;
+        let view = LeaderView {
+            state: &state,
+            observed: &term.observed,
+            leader: &self.handle.identity().name,
+            term: term.number,
+            now: clock::now(),
+        };
+        Ok(inspect(view, term))
+    }
+
+    /// Polls until `condition` succeeds. Fails with its error at the timeout, or if the task stops.
+    async fn poll<T>(
+        &self,
+        plan: &DrillPlan,
+        mut condition: impl FnMut(LeaderView<'_>, &Term) -> Result<T, String>,
+    ) -> Result<T, DrillError> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            if !self.handle.state().task(&plan.task).is_some_and(Task::may_run) {
+                return Err(task_stopped());
+            }
+            match self.view(&mut condition)? {
+                Ok(value) => return Ok(value),
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(missing) => {
+                    return Err(DrillError::Failed(format!("after {WAIT_TIMEOUT:?}, {missing}")));
+                }
+            }
+        }
+    }
+
+    /// Repeats a step while it is pending or the node is reconnecting.
+    async fn complete_step(
+        &self,
+        id: u64,
+        node: &NodeName,
+        limit: Duration,
+        step: impl Fn() -> Step,
+    ) -> Result<pb::DrillStepDone, DrillError> {
+        let attempts = async {
+            loop {
+                match self.send_step(id, node, step()).await {
+                    Ok(done) if !done.pending => return Ok(done),
+                    Ok(_) | Err(WorkError::NoNode | WorkError::ResponseLost) => {}
+                    Err(error) => return Err(error.into()),
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let late = || format!("node {node} did not complete its part within {limit:?}");
+        timeout(limit, attempts).await.map_err(|_| DrillError::Failed(late()))?
+    }
+
+    async fn send_step(
+        &self,
+        id: u64,
+        node: &NodeName,
+        step: Step,
+    ) -> Result<pb::DrillStepDone, WorkError> {
+        let order = pb::DrillOrder { drill_id: id.to_string(), step: Some(step) };
+        match Box::pin(self.run_work_on(node, Work::Drill(order))).await? {
+            Outcome::Drill(done) => Ok(done),
+            _ => Err(WorkError::ResponseLost),
+        }
+    }
+}
+
+fn task_stopped() -> DrillError {
+    refused("the task", "failed, or was paused or deleted", "see `tidewire audit task`")
+}
+
+/// Locates the positions of the measured shards.
+fn watched_shards(plan: &DrillPlan, view: LeaderView<'_>) -> Result<Vec<pb::WatchedShard>, String> {
+    let locate = |id: ShardId| {
+        let shard = view.state.shard(&id)?;
+        let checkpoint = shard.checkpoint();
+        (checkpoint.is_some() || plan.delivery == Delivery::ExactlyOnce).then(|| pb::WatchedShard {
+            shard: id.index,
+            ordinal: shard.ordinal(),
+            hint: checkpoint.map(|it| wire_hint(it.hint)),
+            record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
+        })
+    };
+    let shards: Option<_> = plan.shard_ids().map(locate).collect();
+    shards.ok_or_else(|| "a shard has no checkpoint".to_owned())
+}
+
+fn findings(found: pb::ShardFindings) -> ShardFindings {
+    let pb::ShardFindings { expected, missing, surplus, reordered, only_counted, .. } = found;
+    ShardFindings {
+        shard: found.shard,
+        longest_pause_ms: found.longest_pause_ms,
+        last_record_ms: found.last_record_ms,
+        positions: found.positions,
+        epoch: found.epoch,
+        position_error: found.position_error,
+        records: RecordTally { expected, missing, surplus, reordered, only_counted },
+    }
+}

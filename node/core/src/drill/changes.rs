@@ -1,0 +1,134 @@
+//! Accounts for the records of a PostgreSQL shard, whose positions count every record written.
+//!
+//! A record that carries its ordinal is checked individually. The others are counted between the
+//! write times of two positions, because the owner stamps records and positions with one clock.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::Lsn;
+use tidewire_shared::drill::RecordTally;
+use tidewire_shared::spec::{Delivery, FormatKind};
+
+use super::ShardPosition;
+
+/// What identifies a record in a target topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeliveredChange {
+    /// The record's `id`, in the formats that have one.
+    pub ordinal: Option<u64>,
+    /// The commit LSN and the number in the transaction, if the record has identity headers.
+    pub identity: Option<(Lsn, u64)>,
+    /// The Kafka timestamp.
+    pub timestamp_ms: i64,
+}
+
+impl DeliveredChange {
+    /// Reads the identifying parts of a record without decoding its row.
+    #[must_use]
+    pub fn read<'r>(
+        format: FormatKind,
+        value: Option<&[u8]>,
+        header: impl Fn(&str) -> Option<&'r [u8]>,
+        timestamp_ms: i64,
+    ) -> Self {
+        let identity = || Some((parse(header("tw.lsn")?)?, parse(header("tw.seq")?)?));
+        let ordinal = value.and_then(|value| ordinal(format, value));
+        Self { ordinal, identity: identity(), timestamp_ms }
+    }
+}
+
+fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn ordinal(format: FormatKind, value: &[u8]) -> Option<u64> {
+    match format {
+        // The version 0, then the ID as a zigzag varint.
+        FormatKind::DtsAvro => {
+            let id = value.strip_prefix(&[0])?;
+            let last = id.iter().take(10).position(|byte| byte & 0x80 == 0)?;
+            Some(id[..=last].iter().rfold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f)) >> 1)
+        }
+        FormatKind::CanalJson => {
+            parse(value.strip_prefix(b"{\"id\":")?.split(|byte| *byte == b',').next()?)
+        }
+        FormatKind::ShareplexJson | FormatKind::DebeziumJson => None,
+    }
+}
+
+/// The records read so far, at about one bit each.
+#[derive(Clone, Debug, Default)]
+pub struct ChangeLedger {
+    /// Lower ordinals were delivered before the reading started.
+    first_ordinal: u64,
+    /// A sparse bitmap of the ordinals read.
+    ordinals: BTreeMap<u64, u64>,
+    /// The number of records without an ordinal, by timestamp.
+    unnumbered: BTreeMap<i64, u64>,
+    partitions: BTreeMap<usize, HighestSeen>,
+    repeated: u64,
+    reordered: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct HighestSeen {
+    ordinal: u64,
+    identity: Option<(Lsn, u64)>,
+}
+
+impl ChangeLedger {
+    /// Creates the ledger for a reading that starts after `initial`.
+    #[must_use]
+    pub fn new(initial: &ShardPosition) -> Self {
+        Self { first_ordinal: initial.source.next_ordinal(), ..Self::default() }
+    }
+
+    /// Adds the next record of a partition.
+    pub fn push(&mut self, partition: usize, change: DeliveredChange) {
+        let highest = self.partitions.entry(partition).or_default();
+        let is_older = change.identity.is_some() && change.identity < highest.identity;
+        highest.identity = highest.identity.max(change.identity);
+        match change.ordinal {
+            None if is_older => self.repeated += 1,
+            None => *self.unnumbered.entry(change.timestamp_ms).or_default() += 1,
+            Some(ordinal) => {
+                let (word, bit) = (self.ordinals.entry(ordinal / 64).or_default(), ordinal % 64);
+                if ordinal < self.first_ordinal || *word >> bit & 1 == 1 {
+                    self.repeated += 1;
+                } else {
+                    self.reordered |= is_older || ordinal < highest.ordinal;
+                }
+                *word |= 1 << bit;
+                highest.ordinal = highest.ordinal.max(ordinal);
+            }
+        }
+    }
+
+    /// Compares the records with the number that the two positions account for.
+    #[must_use]
+    pub fn tally(
+        &self,
+        begin: &ShardPosition,
+        end: &ShardPosition,
+        delivery: Delivery,
+    ) -> RecordTally {
+        let ordinals = begin.source.next_ordinal()..end.source.next_ordinal();
+        let read = self.ordinals.iter().flat_map(|(index, word)| {
+            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| index * 64 + bit)
+        });
+        let numbered = read.filter(|ordinal| ordinals.contains(ordinal)).count() as u64;
+        // Only a transaction's commit keeps later records out of a position's millisecond.
+        let from_ms = begin.written_at_ms + i64::from(delivery == Delivery::ExactlyOnce);
+        let between = self.unnumbered.range(from_ms..).filter(|(at, _)| **at <= end.written_at_ms);
+        let unnumbered: u64 = between.map(|(_, count)| count).sum();
+        let (expected, found) =
+            (ordinals.end.saturating_sub(ordinals.start), numbered + unnumbered);
+        RecordTally {
+            expected,
+            missing: expected.saturating_sub(found),
+            surplus: self.repeated + found.saturating_sub(expected),
+            reordered: self.reordered,
+            only_counted: numbered < expected && unnumbered > 0,
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Compares a target partition of a copy with its source, record by record.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+
+use tidewire_shared::drill::RecordTally;
+
+/// A hash of a record's contents. It is short because a drill keeps one for every record.
+pub type Fingerprint = [u8; 4];
+
+/// Hashes what a copy always preserves. Brokers may replace the timestamp.
+#[must_use]
+pub fn fingerprint<'r>(
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: impl Iterator<Item = (&'r [u8], Option<&'r [u8]>)>,
+) -> Fingerprint {
+    let mut hasher = DefaultHasher::new();
+    (key, value).hash(&mut hasher);
+    headers.for_each(|header| header.hash(&mut hasher));
+    let [a, b, c, d, ..] = hasher.finish().to_le_bytes();
+    [a, b, c, d]
+}
+
+/// Checks that `target` is an unbroken run of `source` that includes the `required` indexes.
+#[must_use]
+pub fn compare_copy(
+    mut source: Vec<Fingerprint>,
+    required: Range<usize>,
+    mut target: Vec<Fingerprint>,
+) -> RecordTally {
+    let intact = RecordTally { expected: required.len() as u64, ..RecordTally::default() };
+    let reach = required.end.saturating_sub(target.len())..required.start + target.len();
+    let candidates = source.get(reach.start..reach.end.min(source.len()));
+    let contains_target = |candidates: &[Fingerprint]| {
+        memchr::memmem::find(candidates.as_flattened(), target.as_flattened()).is_some()
+    };
+    if candidates.is_some_and(contains_target) {
+        return intact;
+    }
+    let missing = unmatched(source.get_mut(required).unwrap_or_default(), &mut target);
+    let surplus = unmatched(&mut target, &mut source);
+    RecordTally { missing, surplus, reordered: missing + surplus == 0, ..intact }
+}
+
+/// Counts the records that have no partner of their own in `others`.
+fn unmatched(records: &mut [Fingerprint], others: &mut [Fingerprint]) -> u64 {
+    records.sort_unstable();
+    others.sort_unstable();
+    let mut others = others.iter().peekable();
+    let is_unmatched = |record: &&Fingerprint| {
+        while others.next_if(|other| other < record).is_some() {}
+        others.next_if_eq(record).is_none()
+    };
+    records.iter().filter(is_unmatched).count() as u64
+}

@@ -1,0 +1,46 @@
+//! Measures the pauses between the arrivals of a shard's records. Times are monotonic milliseconds.
+
+/// Tracks the longest pause that ends after the fault.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pauses {
+    last_ms: Option<u64>,
+    fault_ms: Option<u64>,
+    /// Whether records arrived more than once before the fault. Otherwise a pause says more about
+    /// the source than about the fault.
+    flowing: bool,
+    longest_ms: Option<u64>,
+}
+
+impl Pauses {
+    /// Notes that a record arrived.
+    pub fn record(&mut self, now_ms: u64) {
+        let pause_ms = self.last_ms.replace(now_ms).map(|last_ms| now_ms.saturating_sub(last_ms));
+        match self.fault_ms {
+            None => self.flowing |= pause_ms > Some(0),
+            Some(_) => self.longest_ms = self.longest_ms.max(pause_ms),
+        }
+    }
+
+    /// Notes the time of the fault.
+    pub fn fault(&mut self, now_ms: u64) {
+        self.fault_ms = Some(now_ms);
+    }
+
+    /// Returns whether no record has arrived since `since_ms`.
+    #[must_use]
+    pub fn is_quiet_since(&self, since_ms: u64) -> bool {
+        self.last_ms < Some(since_ms)
+    }
+
+    /// Returns the longest pause, if records arrived on both sides of the fault.
+    #[must_use]
+    pub fn longest_ms(&self) -> Option<u64> {
+        self.longest_ms.filter(|_| self.flowing)
+    }
+
+    /// Returns the time from the fault to the last record, or 0 if none followed it.
+    #[must_use]
+    pub fn last_record_ms(&self) -> u64 {
+        self.last_ms.zip(self.fault_ms).map_or(0, |(last, fault)| last.saturating_sub(fault))
+    }
+}

@@ -1,0 +1,103 @@
+//! Kills or freezes this process for a drill, if its configuration allows that.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
+use tidewire_shared::drill::KILLED_EXIT_STATUS;
+use tidewire_shared::{Fault, FaultKind};
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+
+use crate::clock::mono_ms;
+
+/// A stopped process cannot continue itself, so a child sends both signals. The child ignores
+/// termination signals, which would otherwise leave the node stopped forever.
+const FREEZE_SCRIPT: &str = "trap '' HUP INT TERM; kill -STOP $PPID; sleep $0; kill -CONT $PPID";
+const SHELL: &str = "/bin/sh";
+/// Resolution of the measured length of a freeze.
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(super) struct Victim {
+    allowed: bool,
+    /// The drill and the measured length of the last completed freeze.
+    last_freeze: watch::Sender<(String, u64)>,
+}
+
+impl Victim {
+    pub(super) fn new(allowed: bool) -> Self {
+        Self { allowed, last_freeze: watch::Sender::default() }
+    }
+
+    /// Exits without releasing shards, ending transactions or notifying the leader.
+    pub(super) fn kill(&self, drill: &str, fault: InjectFault) -> Result<(), Fault> {
+        self.check_allowed()?;
+        if !fault.dry_run {
+            tracing::warn!(drill, "exiting abruptly for a drill");
+            std::process::exit(KILLED_EXIT_STATUS);
+        }
+        Ok(())
+    }
+
+    /// Stops every thread, including those of librdkafka, and leaves all connections open.
+    pub(super) fn freeze(&self, drill: String, fault: InjectFault) -> Result<(), Fault> {
+        self.check_allowed()?;
+        if std::process::id() == 1 {
+            return Err(refusal("runs as PID 1, which ignores SIGSTOP from its own container")
+                .remedy("set `init: true` in Compose, or `shareProcessNamespace` in Kubernetes"));
+        }
+        if fault.dry_run {
+            return Ok(());
+        }
+        let seconds = fault.duration_ms.div_ceil(1_000);
+        tracing::warn!(drill, seconds, "freezing for a drill");
+        let started_ms = mono_ms();
+        let child = Command::new(SHELL)
+            .args(["-c", FREEZE_SCRIPT, &seconds.to_string()])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(|error| refusal(&format!("cannot run {SHELL}: {error}")))?;
+        let last_freeze = self.last_freeze.clone();
+        // Detached, because the work stream does not survive the freeze.
+        tokio::spawn(async move {
+            let frozen_ms = longest_stall_ms(child, started_ms).await;
+            tracing::warn!(drill, frozen_ms, "continuing after a drill's freeze");
+            last_freeze.send_replace((drill, frozen_ms));
+        });
+        Ok(())
+    }
+
+    pub(super) fn report_freeze(&self, drill: &str) -> DrillStepDone {
+        let (frozen_for, frozen_ms) = self.last_freeze.borrow().clone();
+        DrillStepDone { pending: frozen_for != drill, frozen_ms, ..DrillStepDone::default() }
+    }
+
+    fn check_allowed(&self) -> Result<(), Fault> {
+        if self.allowed {
+            return Ok(());
+        }
+        Err(refusal("does not allow drills")
+            .remedy("restart it with --allow-drills, or use --fault drain-node"))
+    }
+}
+
+fn refusal(reason: &str) -> Fault {
+    Fault::new(FaultKind::NodeState, "the process", reason)
+}
+
+/// Returns the longest time for which this process did not run before `child` exited.
+async fn longest_stall_ms(mut child: Child, mut last_ms: u64) -> u64 {
+    let mut longest_ms = 0;
+    loop {
+        let exited = tokio::time::timeout(TICK_INTERVAL, child.wait()).await.is_ok();
+        let now_ms = mono_ms();
+        longest_ms = longest_ms.max(now_ms - last_ms);
+        last_ms = now_ms;
+        if exited {
+            return longest_ms;
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! Consumes a task's target topics and position records with `read_committed` during a drill.
+//!
+//! [`tidewire_node_core::drill`] evaluates them. Only ordinals and hashes are kept, never contents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tidewire_kafka::source::scan;
+use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_kafka::{
+    Consumer, Isolation, Item, Positions, Settings, SourceLimits, SourcePartition, SourceRecord,
+    Timestamp, positions,
+};
+use tidewire_node_core::drill::{
+    ChangeLedger, DeliveredChange, Fingerprint, Pauses, PositionChain, ShardPosition, compare_copy,
+    fingerprint,
+};
+use tidewire_proto::node::v1 as pb;
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::drill::RecordTally;
+use tidewire_shared::spec::{Delivery, FormatKind};
+use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};
+
+use crate::clock::{ClockReading, mono_ms};
+use crate::copy::startup::source_settings;
+use crate::runtime::positions::entry;
+use crate::runtime::work_order::{first_shard, invalid, parse};
+use crate::work_order::source_end::{offsets, stable_ends};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time to reach the end of the target, or to read a copy's source.
+const READ_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
+/// Bounds the delay with which the end of a partition is noticed.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the target is read before the fault, to learn whether records flow.
+const BASELINE_INTERVAL_MS: u64 = 2_000;
+/// Limits the fingerprints of a copy's target to 80 MB.
+const COPIED_RECORDS_MAX: usize = 20_000_000;
+
+/// A topic name and a partition number.
+type Partition = (String, u32);
+
+pub(super) struct Watch {
+    spec: TaskSpec,
+    topics: Topics,
+    consumer: Consumer,
+    /// In the order of the consumer's slots.
+    slots: Vec<Slot>,
+    shards: Vec<WatchedShard>,
+    started: ClockReading,
+    copied_records: usize,
+}
+
+/// A target partition that is being read.
+struct Slot {
+    partition: Partition,
+    next_offset: i64,
+    contents: Contents,
+}
+
+/// What a partition holds. `shard` is an index into [`Watch::shards`].
+enum Contents {
+    Positions,
+    Changes { shard: usize, format: FormatKind },
+    Copies { shard: usize, source: Partition, records: Vec<Fingerprint> },
+}
+
+struct WatchedShard {
+    number: u32,
+    key: String,
+    /// Offset of the first position record after `initial`.
+    positions_from: i64,
+    initial: ShardPosition,
+    begin: ShardPosition,
+    chain: PositionChain,
+    pauses: Pauses,
+    changes: ChangeLedger,
+}
+
+impl Watch {
+    /// Reads each shard's position, and then starts to consume at the end of its topics.
+    pub(super) fn open(cluster: &ClusterId, order: pb::WatchTarget) -> Result<Self, Fault> {
+        let (spec, first) = (parse(order.spec)?, first_shard(&order.task_id)?);
+        let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+        let topics = Topics::new(&settings)?;
+        let positions = match spec.delivery() {
+            Delivery::ExactlyOnce => Positions::existing(&settings, REQUEST_TIMEOUT)?,
+            Delivery::AtLeastOnce => None,
+        };
+        let (mut shards, mut slots, mut position_starts) =
+            (Vec::new(), Vec::new(), BTreeMap::new());
+        for shard in order.shards {
+            let key = ShardId { index: shard.shard, ..first.clone() }.position_key(cluster);
+            let (record, positions_from) = match &positions {
+                None => (decode(&key, &shard.record)?, 0),
+                Some(positions) => {
+                    let hint = shard.hint.map(TryInto::try_into).transpose().map_err(invalid)?;
+                    let partition = positions.partition_of(shard.ordinal);
+                    let read = positions.read(&key, partition, hint.as_ref(), REQUEST_TIMEOUT)?;
+                    let from = read.offset.map_or(read.end, |offset| read.end.max(offset + 1));
+                    position_starts.entry(partition).or_insert(from);
+                    (read.record.unwrap_or_default(), from)
+                }
+            };
+            slots.extend(output_slots(&spec, shards.len(), &record));
+            shards.push(WatchedShard::new(shard.shard, key, record, positions_from)?);
+        }
+        // A position also remembers topics that the task no longer uses, which may be deleted.
+        let existing: BTreeSet<_> =
+            topics.list_basic(REQUEST_TIMEOUT)?.into_iter().map(|topic| topic.name).collect();
+        slots.retain(|slot| existing.contains(&slot.partition.0));
+        if slots.is_empty() && spec.as_postgres().is_some() {
+            return Err(unverifiable("target topics", "none exists yet"));
+        }
+        let (ends, _) = stable_ends(&topics, &partitions(&slots))?;
+        slots.iter_mut().zip(ends).for_each(|(slot, end)| slot.next_offset = end);
+        slots.extend(position_starts.into_iter().map(|(partition, next_offset)| Slot {
+            partition: (positions::TOPIC.to_owned(), partition),
+            next_offset,
+            contents: Contents::Positions,
+        }));
+
+        let limits = SourceLimits { fetch_wait: FETCH_TIMEOUT, ..SourceLimits::default() };
+        let mut consumer = Consumer::open(&settings, limits)?;
+        let from: Vec<_> = slots.iter().map(|it| start_at(&it.partition, it.next_offset)).collect();
+        consumer.assign(&from, REQUEST_TIMEOUT)?;
+        let started = ClockReading::now();
+        Ok(Self { spec, topics, consumer, slots, shards, started, copied_records: 0 })
+    }
+
+    /// Takes the next batch from the consumer, if there is one.
+    pub(super) fn poll(&mut self) -> Result<(), Fault> {
+        let Some(fetched) = self.consumer.next(POLL_TIMEOUT)? else { return Ok(()) };
+        let now_ms = mono_ms();
+        for item in &fetched {
+            match item {
+                Item::EndOfPartition { slot, offset } => self.slots[slot].next_offset = offset,
+                Item::Record(record) => self.accept(&record, now_ms)?,
+            }
+        }
+        if self.copied_records > COPIED_RECORDS_MAX {
+            let reason =
+                format!("received more than {COPIED_RECORDS_MAX} records during the drill");
+            return Err(unverifiable("target topics", reason).remedy("drill at a lower load"));
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, record: &SourceRecord<'_>, now_ms: u64) -> Result<(), Fault> {
+        let slot = &mut self.slots[record.slot];
+        slot.next_offset = record.offset + 1;
+        match &mut slot.contents {
+            Contents::Positions => {
+                let shard = self.shards.iter_mut().find(|it| record.key == Some(it.key.as_bytes()));
+                if let Some(shard) = shard.filter(|it| record.offset >= it.positions_from) {
+                    let decoded = decode(&shard.key, record.value.unwrap_or_default())?;
+                    shard.chain.push(position(&shard.key, decoded)?);
+                }
+            }
+            Contents::Changes { shard, format } => {
+                let change = change_of(record, *format, &slot.partition.0)?;
+                self.shards[*shard].changes.push(record.slot, change);
+                self.shards[*shard].pauses.record(now_ms);
+            }
+            Contents::Copies { shard, records, .. } => {
+                records.push(fingerprint_of(record));
+                self.copied_records += 1;
+                self.shards[*shard].pauses.record(now_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the time of the fault. Returns `false` until the baseline is complete and every shard
+    /// has a position that covers the records from before the reading started.
+    pub(super) fn begin(&mut self, reported: &pb::ReportedPositions) -> Result<bool, Fault> {
+        self.adopt(reported)?;
+        let now_ms = mono_ms();
+        let since_ms = now_ms.saturating_sub(BASELINE_INTERVAL_MS);
+        let is_current = |shard: &WatchedShard| {
+            shard.chain.last.written_at_ms >= self.started.wall_ms
+                || shard.pauses.is_quiet_since(since_ms)
+        };
+        if since_ms.cast_signed() < self.started.monotonic_ms || !self.shards.iter().all(is_current)
+        {
+            return Ok(false);
+        }
+        for shard in &mut self.shards {
+            shard.begin = shard.chain.last.clone();
+            shard.pauses.fault(now_ms);
+        }
+        Ok(true)
+    }
+
+    /// Reads the latest positions and every record that they cover, and evaluates them.
+    pub(super) fn verify(
+        &mut self,
+        reported: &pb::ReportedPositions,
+    ) -> Result<Vec<pb::ShardFindings>, Fault> {
+        // From here on, requests to the brokers delay the reading and would look like pauses.
+        let pauses: Vec<_> = self.shards.iter().map(|shard| shard.pauses).collect();
+        self.adopt(reported)?;
+        self.read_to_end()?;
+        let ends: Vec<_> = self.shards.iter().map(|shard| shard.chain.last.clone()).collect();
+        self.read_to_end()?;
+        let mut findings = Vec::new();
+        for (index, shard) in self.shards.iter().enumerate() {
+            let (end, pauses) = (&ends[index], pauses[index]);
+            let tally = match &self.spec {
+                TaskSpec::PostgresToKafka(_) => {
+                    shard.changes.tally(&shard.begin, end, self.spec.delivery())
+                }
+                TaskSpec::KafkaToKafka(task) => {
+                    let copies = self.slots.iter_mut().filter_map(|slot| slot.take_copies(index));
+                    shard.compare_with_source(&source_settings(task)?, end, copies)?
+                }
+            };
+            findings.push(pb::ShardFindings {
+                shard: shard.number,
+                longest_pause_ms: pauses.longest_ms(),
+                last_record_ms: pauses.last_record_ms(),
+                positions: shard.chain.length,
+                epoch: end.epoch,
+                position_error: shard.chain.error.clone(),
+                expected: tally.expected,
+                missing: tally.missing,
+                surplus: tally.surplus,
+                reordered: tally.reordered,
+                only_counted: tally.only_counted,
+            });
+        }
+        Ok(findings)
+    }
+
+    /// Takes the positions of at_least_once shards. They form no chain, because a takeover may move
+    /// them back.
+    fn adopt(&mut self, reported: &pb::ReportedPositions) -> Result<(), Fault> {
+        for shard in &mut self.shards {
+            if let Some(record) = reported.records.get(&shard.number) {
+                shard.chain =
+                    PositionChain::new(position(&shard.key, decode(&shard.key, record)?)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads everything that has been written so far, waiting for open transactions to end.
+    fn read_to_end(&mut self) -> Result<(), Fault> {
+        let written = OffsetSpec::Latest(Isolation::Uncommitted);
+        let ends = offsets(&self.topics, &partitions(&self.slots), written)?;
+        let deadline = Instant::now() + READ_TIMEOUT;
+        while self.slots.iter().zip(&ends).any(|(slot, end)| slot.next_offset < *end) {
+            if Instant::now() >= deadline {
+                return Err(too_slow("target topics"));
+            }
+            self.poll()?;
+        }
+        Ok(())
+    }
+}
+
+impl Slot {
+    /// Returns the source partition and the records read, if the shard copies into this partition.
+    fn take_copies(&mut self, of_shard: usize) -> Option<(Partition, Vec<Fingerprint>)> {
+        let Contents::Copies { shard, source, records } = &mut self.contents else { return None };
+        (*shard == of_shard).then(|| (source.clone(), std::mem::take(records)))
+    }
+}
+
+/// One partition of a copy, while its source is read.
+#[derive(Default)]
+struct CopiedPartition {
+    target: Vec<Fingerprint>,
+    source: Vec<Fingerprint>,
+    /// The records that the target must have, as source offsets and as indexes into `source`.
+    offsets: std::ops::Range<i64>,
+    required: std::ops::Range<usize>,
+}
+
+impl WatchedShard {
+    fn new(
+        number: u32,
+        key: String,
+        record: PositionRecord,
+        positions_from: i64,
+    ) -> Result<Self, Fault> {
+        let initial = position(&key, record)?;
+        Ok(Self {
+            number,
+            key,
+            positions_from,
+            begin: initial.clone(),
+            chain: PositionChain::new(initial.clone()),
+            pauses: Pauses::default(),
+            changes: ChangeLedger::new(&initial),
+            initial,
+        })
+    }
+
+    /// Reads the source from the initial position, as far as the target's records could reach.
+    fn compare_with_source(
+        &self,
+        source: &Settings,
+        end: &ShardPosition,
+        copies: impl Iterator<Item = (Partition, Vec<Fingerprint>)>,
+    ) -> Result<RecordTally, Fault> {
+        let (mut from, mut copied) = (Vec::new(), Vec::new());
+        for (partition, target) in copies {
+            let offset = |at: &ShardPosition| at.source.offset(&partition).unwrap_or_default();
+            let offsets = offset(&self.begin)..offset(end);
+            if !offsets.is_empty() || !target.is_empty() {
+                from.push(start_at(&partition, offset(&self.initial)));
+                copied.push(CopiedPartition { target, offsets, ..CopiedPartition::default() });
+            }
+        }
+        let finished = scan(source, &from, READ_TIMEOUT, &|| false, |slot, item| {
+            let Item::Record(record) = item else { return false };
+            let CopiedPartition { target, source, offsets, required } = &mut copied[slot];
+            source.push(fingerprint_of(&record));
+            required.start += usize::from(record.offset < offsets.start);
+            required.end += usize::from(record.offset < offsets.end);
+            record.offset < offsets.end || source.len() < required.start + target.len()
+        })?;
+        if finished.len() < from.len() {
+            return Err(too_slow("source topics"));
+        }
+        Ok(copied.into_iter().map(|it| compare_copy(it.source, it.required, it.target)).sum())
+    }
+}
+
+/// Returns the partitions that a shard writes to, according to its position record.
+fn output_slots(spec: &TaskSpec, shard: usize, record: &PositionRecord) -> Vec<Slot> {
+    let mut slots = Vec::new();
+    let mut add = |topic: &str, partition, contents| {
+        slots.push(Slot { partition: (topic.to_owned(), partition), next_offset: 0, contents });
+    };
+    if let Some(format) = spec.as_postgres().map(|task| task.format.kind) {
+        for topic in &record.topics {
+            (0..topic.partitions)
+                .for_each(|number| add(&topic.name, number, Contents::Changes { shard, format }));
+        }
+    }
+    let TaskSpec::KafkaToKafka(task) = spec else { return slots };
+    for topic in record.kafka.iter().flat_map(|position| &position.topics) {
+        let Some(rule) = task.topics.iter().find(|rule| rule.selects(&topic.name)) else {
+            continue;
+        };
+        let target = rule.renamed(&topic.name);
+        for number in topic.partitions.iter().map(|it| it.partition) {
+            let source = (topic.name.clone(), number);
+            add(&target, number, Contents::Copies { shard, source, records: Vec::new() });
+        }
+    }
+    slots
+}
+
+fn partitions(slots: &[Slot]) -> Vec<(&str, u32)> {
+    slots.iter().map(|slot| (slot.partition.0.as_str(), slot.partition.1)).collect()
+}
+
+fn start_at((topic, partition): &Partition, offset: i64) -> SourcePartition {
+    SourcePartition { topic: topic.clone(), partition: *partition, offset, leader_epoch: None }
+}
+
+fn change_of(
+    record: &SourceRecord<'_>,
+    format: FormatKind,
+    topic: &str,
+) -> Result<DeliveredChange, Fault> {
+    let header = |name: &str| record.headers.iter().find(|(it, _)| *it == name.as_bytes())?.1;
+    let change = DeliveredChange::read(format, record.value, header, record.timestamp.millis());
+    if change.ordinal.is_none() && !matches!(record.timestamp, Timestamp::Create(_)) {
+        let reason = "has records with neither an ID nor the writer's timestamp";
+        return Err(unverifiable(&format!("topic {topic}"), reason)
+            .remedy("set message.timestamp.type=CreateTime on the topic, or drill another task"));
+    }
+    Ok(change)
+}
+
+fn fingerprint_of(record: &SourceRecord<'_>) -> Fingerprint {
+    fingerprint(record.key, record.value, record.headers.iter())
+}
+
+fn decode(key: &str, value: &[u8]) -> Result<PositionRecord, Fault> {
+    PositionRecord::decode(value)
+        .map_err(|error| unverifiable(&format!("position record {key}"), error))
+}
+
+fn position(key: &str, record: PositionRecord) -> Result<ShardPosition, Fault> {
+    let PositionRecord { serial, epoch, claim, written_at_ms, .. } = record;
+    let source = match record.kafka {
+        Some(_) => entry::<KafkaPosition>(record, key)?.position.into(),
+        None => entry::<PgPosition>(record, key)?.position.into(),
+    };
+    Ok(ShardPosition { serial, epoch, claim, written_at_ms, source })
+}
+
+fn unverifiable(object: &str, reason: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultKind::TargetState, object, reason)
+}
+
+fn too_slow(object: &str) -> Fault {
+    unverifiable(object, format!("could not be read to their end within {READ_TIMEOUT:?}"))
+        .remedy("check the brokers, and look for an open transaction of another producer")
+}
