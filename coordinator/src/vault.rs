@@ -1,119 +1,169 @@
 //! Encrypts stored secrets, and decrypts them for nodes and alert channels.
 //!
-//! Every coordinator has the same key file. The Raft log contains neither the key nor a stored
+//! Every coordinator has the same key file. The Raft log contains neither a key nor a stored
 //! secret's plaintext: the leader encrypts each secret before proposing it, with a random nonce and
 //! the secret's name as associated data.
+//!
+//! During a rotation the file lists the new key first. Every key decrypts, but the key of the
+//! existing secrets keeps encrypting until they are resealed, which requires that all coordinators
+//! have the new one. The file can therefore be replaced on one coordinator at a time.
 
-use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+mod key;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom, SystemRandom};
+use tidewire_coordinator_core::vault::Resealed;
 use tidewire_coordinator_core::{ClusterState, Sealed};
 use tidewire_proto::task::v1 as pb;
+use tidewire_secret::AllowList;
 use tidewire_shared::{Fault, FaultKind, SecretName, SecretRef, TaskSpec};
 
-/// Key length in bytes.
-const KEY_LEN: usize = 32;
-const KEY_REMEDY: &str = "generate a key with `head -c 32 /dev/urandom | base64 > secret.key`, copy it to every \
-     coordinator, make it readable only by the coordinator's user, and start each with \
-     --secret-key-file secret.key";
+use self::key::KEY_REMEDY;
+pub(crate) use self::key::SealKey;
+pub use self::key::create_key_file;
+use crate::config::Config;
+use crate::raft::restore::DATA_FILES;
 
-/// Creates a key file that only its owner can read. Leaves an existing file unchanged.
-///
-/// # Errors
-/// Fails if the file cannot be written or the system random number generator fails.
-pub fn create_key_file(path: &Path) -> Result<(), Fault> {
-    let failed = |reason: &dyn std::fmt::Display| {
-        let object = format!("file {}", path.display());
-        Fault::new(
-            FaultKind::Configuration,
-            object,
-            format!("could not create the key file: {reason}"),
-        )
-        .remedy("choose a directory that this user can write to")
-    };
-    let key = random::<KEY_LEN>().map_err(|error| failed(&error))?;
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    match file.and_then(|mut file| writeln!(file, "{}", STANDARD.encode(key))) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(failed(&error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-fn random<const N: usize>() -> Result<[u8; N], ring::error::Unspecified> {
-    let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Encrypts and decrypts stored secrets. Both fail if no key is configured.
+/// A coordinator's access to secrets: the keys for stored ones, and the allow list for local ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Vault {
-    key: Option<LessSafeKey>,
+    key_file: Option<PathBuf>,
+    keys: Arc<Mutex<Keys>>,
+    writes: Arc<tokio::sync::Mutex<()>>,
+    allow_list: Arc<AllowList>,
+}
+
+#[derive(Debug, Default)]
+struct Keys {
+    /// The keys in the file when it was last read.
+    listed: Vec<SealKey>,
+    /// Keys that have since left the file. They still decrypt, so that secrets can be resealed even
+    /// if the file was overwritten with only the new key.
+    removed: Vec<SealKey>,
 }
 
 impl Vault {
-    /// Loads the key from `key_file`, if given.
+    /// Loads the key file and the allow list of a coordinator.
     ///
     /// # Errors
-    /// Fails if the file cannot be read or does not contain a valid key.
-    pub(crate) fn new(key_file: Option<&Path>) -> Result<Self, Fault> {
-        let Some(path) = key_file else { return Ok(Self::default()) };
-        let invalid = |reason: String| {
-            Fault::new(FaultKind::Configuration, format!("file {}", path.display()), reason)
-                .remedy(KEY_REMEDY)
+    /// Fails if either is invalid.
+    pub(crate) fn for_config(config: &Config) -> Result<Self, Fault> {
+        let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
+        let allow_list = AllowList::new(files, variables, config.tls.is_some())?
+            .excluding(config.secret_key_file.clone())
+            .excluding(config.ca_key_file.clone())
+            .excluding(config.join_token_file.clone())
+            .excluding(config.tls.iter().map(|tls| tls.key.clone()))
+            .excluding(DATA_FILES.map(|name| config.data_dir.join(name)));
+        Ok(Self {
+            allow_list: Arc::new(allow_list),
+            ..Self::new(config.secret_key_file.as_deref())?
+        })
+    }
+
+    fn new(key_file: Option<&Path>) -> Result<Self, Fault> {
+        let vault = Self { key_file: key_file.map(Path::to_owned), ..Self::default() };
+        vault.keys().listed = key_file.map(SealKey::read_all).transpose()?.unwrap_or_default();
+        Ok(vault)
+    }
+
+    /// Returns the files and variables that alert channels may name.
+    pub(crate) fn allow_list(&self) -> &AllowList {
+        &self.allow_list
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Keys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Rereads the key file and returns its keys, or none if no file is configured.
+    ///
+    /// # Errors
+    /// Fails if the file is missing or invalid. The keys in memory are then unchanged.
+    pub(crate) fn reload(&self) -> Result<Vec<SealKey>, Fault> {
+        // A pipe can be read only once.
+        let Some(path) = self.key_file.as_ref().filter(|it| it.is_file() || !it.exists()) else {
+            return Ok(self.keys().listed.clone());
         };
-        let text = fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
-        let key = STANDARD.decode(text.trim()).ok();
-        let key = key.and_then(|key| UnboundKey::new(&CHACHA20_POLY1305, &key).ok());
-        let key =
-            key.ok_or_else(|| invalid(format!("invalid key: expected {KEY_LEN} bytes in base64")))?;
-        Ok(Self { key: Some(LessSafeKey::new(key)) })
+        let listed = SealKey::read_all(path)?;
+        let mut keys = self.keys();
+        let previous = std::mem::replace(&mut keys.listed, listed.clone());
+        keys.removed.extend(previous);
+        keys.removed.retain(|old| listed.iter().all(|key| key.id() != old.id()));
+        Ok(listed)
+    }
+
+    /// Returns the key for new secrets and backups: the first listed one that existing secrets use,
+    /// or else the first.
+    pub(crate) fn key_in_use(&self, state: &ClusterState) -> Option<SealKey> {
+        let listed = self.reload().unwrap_or_else(|fault| {
+            tracing::warn!(%fault, "could not reread the key file; using the keys in memory");
+            self.keys().listed.clone()
+        });
+        let is_used = |key: &&SealKey| {
+            state.secrets().any(|(name, stored)| open_with(key, name, stored.document()).is_some())
+        };
+        listed.iter().find(is_used).or_else(|| listed.first()).cloned()
+    }
+
+    /// Excludes other writers of secrets, so that none is sealed with the old key during a reseal.
+    pub(crate) async fn lock_writes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.writes.lock().await
     }
 
     /// Encrypts a secret so that it can be decrypted only under the same name.
     ///
     /// # Errors
     /// Fails if no key is configured. The remedy explains how to generate one.
-    pub(crate) fn seal(&self, name: &SecretName, secret: &str) -> Result<Sealed, Fault> {
-        let refused = |reason| fault(name, reason).remedy(KEY_REMEDY);
-        let key = self
-            .key
-            .as_ref()
-            .ok_or_else(|| refused("cannot be stored because no encryption key is configured"))?;
-        let failed = |_| refused("encryption failed");
-        let nonce = random::<NONCE_LEN>().map_err(failed)?;
-        let mut sealed = secret.as_bytes().to_vec();
-        let aad = Aad::from(name.as_str());
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
-            .map_err(failed)?;
-        Ok(Sealed { text: STANDARD.encode([nonce.as_slice(), &sealed].concat()) })
+    pub(crate) fn seal(
+        &self,
+        state: &ClusterState,
+        name: &SecretName,
+        secret: &str,
+    ) -> Result<Sealed, Fault> {
+        let key = self.key_in_use(state).ok_or_else(|| {
+            fault(name, "cannot be stored because no encryption key is configured")
+                .remedy(KEY_REMEDY)
+        })?;
+        seal_with(&key, name, secret)
+    }
+
+    /// Encrypts with `key` every secret that does not use it yet.
+    ///
+    /// # Errors
+    /// Fails on the first secret that cannot be decrypted.
+    pub(crate) fn reseal(
+        &self,
+        state: &ClusterState,
+        key: &SealKey,
+    ) -> Result<Vec<Resealed>, Fault> {
+        let mut resealed = Vec::new();
+        for (name, stored) in state.secrets() {
+            if open_with(key, name, stored.document()).is_none() {
+                let sealed = Arc::new(seal_with(key, name, &self.open(name, stored.document())?)?);
+                resealed.push(Resealed { name: name.clone(), revision: stored.revision(), sealed });
+            }
+        }
+        Ok(resealed)
     }
 
     fn open(&self, name: &SecretName, sealed: &Sealed) -> Result<String, Fault> {
-        let key = self.key.as_ref().ok_or_else(|| {
-            fault(name, "cannot be decrypted because this coordinator has no key").remedy(
-                "start every coordinator with the --secret-key-file that was used to set the \
-                     secret",
-            )
-        })?;
-        let opened = || {
-            let mut bytes = STANDARD.decode(&sealed.text).ok()?;
-            let (nonce, text) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-            let nonce = Nonce::assume_unique_for_key(*nonce);
-            let text = key.open_in_place(nonce, Aad::from(name.as_str()), text).ok()?;
-            String::from_utf8(text.to_vec()).ok()
+        const REMEDY: &str =
+            "start every coordinator with the --secret-key-file that was used to set the secret";
+        if self.key_file.is_none() {
+            let reason = "cannot be decrypted because this coordinator has no key";
+            return Err(fault(name, reason).remedy(REMEDY));
+        }
+        let attempt = || {
+            let keys = self.keys();
+            keys.listed.iter().chain(&keys.removed).find_map(|key| open_with(key, name, sealed))
         };
-        opened().ok_or_else(|| {
-            fault(name, "cannot be decrypted with this coordinator's key").remedy(format!(
-                "start every coordinator with the --secret-key-file that was used to set the \
-                 secret, or set it again with `tidewire secret set {name}`"
-            ))
+        attempt().or_else(|| self.reload().ok().and_then(|_| attempt())).ok_or_else(|| {
+            fault(name, "cannot be decrypted with this coordinator's key")
+                .remedy(format!("{REMEDY}, or set it again with `tidewire secret set {name}`"))
         })
     }
 
@@ -153,12 +203,31 @@ impl Vault {
     }
 }
 
+/// Returns the names of the stored secrets that none of `keys` decrypts.
+pub(crate) fn unreadable_secrets(state: &ClusterState, keys: &[SealKey]) -> Vec<String> {
+    let unreadable = state.secrets().filter(|(name, stored)| {
+        keys.iter().all(|key| open_with(key, name, stored.document()).is_none())
+    });
+    unreadable.map(|(name, _)| name.to_string()).collect()
+}
+
+fn seal_with(key: &SealKey, name: &SecretName, secret: &str) -> Result<Sealed, Fault> {
+    let sealed = key.seal(name.as_str().as_bytes(), secret.into());
+    Ok(Sealed { text: STANDARD.encode(sealed.map_err(|_| fault(name, "encryption failed"))?) })
+}
+
+fn open_with(key: &SealKey, name: &SecretName, sealed: &Sealed) -> Option<String> {
+    let bytes = STANDARD.decode(&sealed.text).ok()?;
+    String::from_utf8(key.open(name.as_str().as_bytes(), &bytes)?).ok()
+}
+
 fn fault(name: &SecretName, reason: &str) -> Fault {
     Fault::new(FaultKind::Configuration, format!("secret {name}"), reason)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use tempfile::TempDir;
@@ -180,9 +249,13 @@ mod tests {
         let directory = TempDir::new().expect("directory");
         let ours = vault(&directory, "ours");
         let shop = name("shop");
-        let sealed = ours.seal(&shop, "hunter2").expect("sealed");
+        let sealed = ours.seal(&ClusterState::default(), &shop, "hunter2").expect("sealed");
         assert_eq!(vault(&directory, "ours").open(&shop, &sealed).expect("opened"), "hunter2");
-        assert_ne!(ours.seal(&shop, "hunter2").expect("sealed"), sealed, "nonces must differ");
+        assert_ne!(
+            ours.seal(&ClusterState::default(), &shop, "hunter2").expect("sealed"),
+            sealed,
+            "nonces must differ"
+        );
 
         let cut = |length: usize| Sealed { text: sealed.text.chars().take(length).collect() };
         let refusals = [
@@ -197,6 +270,29 @@ mod tests {
             assert!(fault.object.starts_with("secret "), "{fault:?}");
             assert!(fault.remedy.contains("--secret-key-file"), "{fault:?}");
         }
+    }
+
+    #[test]
+    fn overwritten_key_decrypts_until_the_coordinator_restarts() {
+        let directory = TempDir::new().expect("directory");
+        let (running, shop) = (vault(&directory, "key"), name("shop"));
+        let sealed = running.seal(&ClusterState::default(), &shop, "hunter2").expect("sealed");
+        fs::remove_file(directory.path().join("key")).expect("removed");
+        running.reload().expect_err("no file");
+        let restarted = vault(&directory, "key");
+        assert_eq!(running.reload().expect("the new key").len(), 1);
+        assert_eq!(running.open(&shop, &sealed).expect("opened"), "hunter2");
+        restarted.open(&shop, &sealed).expect_err("the old key is gone");
+    }
+
+    #[test]
+    fn key_file_allows_comments_and_names_an_invalid_line() {
+        let [new, old] = [0, 1].map(|byte| STANDARD.encode([byte; 32]));
+        let text = format!("\u{feff}# March\r\n {new} # current\r\n\r\n{old}");
+        let keys = SealKey::parse_all(&text).expect("keys");
+        assert_eq!((keys.len(), keys[0].id()), (2, "66687aadf862bd77"));
+        let error = SealKey::parse_all(&format!("{new}\n{old}{old}")).expect_err("joined lines");
+        assert!(error.ends_with("on line 2"), "{error}");
     }
 
     #[test]
@@ -223,7 +319,9 @@ mod tests {
             assert!(text.is_empty() || !format!("{fault:?}").contains(text), "{fault:?}");
         }
         Vault::new(Some(&directory.path().join("absent"))).expect_err("no file");
-        let fault = Vault::default().seal(&name("shop"), "hunter2").expect_err("no key");
+        let fault = Vault::default()
+            .seal(&ClusterState::default(), &name("shop"), "hunter2")
+            .expect_err("no key");
         assert!(fault.remedy.contains("/dev/urandom"), "{fault:?}");
     }
 }

@@ -6,8 +6,10 @@ use std::path::Path;
 use console::Term;
 use serde_json::json;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::recovery::v1::ResealSecretsRequest;
 use tidewire_shared::SecretName;
 
+use super::backup::Recovery;
 use crate::args::secret::SecretCommand;
 use crate::client::{Admin, Client, request_id};
 use crate::failure::Failure;
@@ -23,6 +25,7 @@ pub(super) async fn run(
     match command {
         SecretCommand::Set { name, file } => set(client, &name, file.as_deref(), format).await,
         SecretCommand::List => list(client, format).await,
+        SecretCommand::Reseal => reseal(client, format).await,
         SecretCommand::Delete { name } => delete(client, &name, format).await,
     }
 }
@@ -68,6 +71,19 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let response = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets).await?;
     let views: Vec<SecretView> = response.secrets.into_iter().map(SecretView::from).collect();
     print(format, &views, |_| secret_list(&views))
+}
+
+async fn reseal(client: &Client, format: Format) -> Result<(), Failure> {
+    let response =
+        client.call("secrets", ResealSecretsRequest {}, Recovery::reseal_secrets).await?;
+    let (key, resealed) = (response.key_id, response.resealed);
+    print(format, &json!({"keyId": key, "resealed": resealed}), |_| {
+        format!(
+            "all secrets are sealed with key {key}, the first in the key file ({resealed} resealed)"
+        )
+    })?;
+    progress(format, "take a new backup; earlier backups still need the key that sealed them");
+    Ok(())
 }
 
 async fn delete(client: &Client, name: &SecretName, format: Format) -> Result<(), Failure> {

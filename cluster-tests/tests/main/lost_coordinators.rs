@@ -15,7 +15,7 @@ use crate::task_fixture::{TABLE, TIMEOUT};
 
 const ITEM: &str = "earlier_position";
 
-fn empty_cluster() -> Cluster {
+pub(crate) fn empty_cluster() -> Cluster {
     Cluster::start(ClusterOptions { coordinators: 1, nodes: 1, ..ClusterOptions::default() })
         .unwrap()
 }
@@ -28,7 +28,7 @@ fn lose(cluster: Cluster, task: &str) -> Cluster {
 }
 
 /// Asserts that the task is refused with an overridable failure, and returns the remedy.
-fn remedy(cluster: &Cluster, name: &str, yaml: &str) -> String {
+pub(crate) fn remedy(cluster: &Cluster, name: &str, yaml: &str) -> String {
     let file = cluster.document(name, yaml).unwrap();
     assert_cli_fails(
         cluster,
@@ -49,7 +49,7 @@ fn quoted(remedy: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Puts the keys that a remedy quotes into a document.
-fn amend(yaml: &str, remedy: &str) -> String {
+pub(crate) fn amend(yaml: &str, remedy: &str) -> String {
     let keys = quoted(remedy).filter_map(|line| line.split_once(": "));
     keys.fold(yaml.to_owned(), |yaml, (key, value)| match key.strip_prefix("source.") {
         Some(key) => yaml.replace("source:\n", &format!("source:\n  {key}: {value}\n")),
@@ -61,7 +61,7 @@ fn amend(yaml: &str, remedy: &str) -> String {
 }
 
 /// Creates a database and a topic called `name`, and returns a connection and the task's document.
-fn postgres_task(name: &str) -> (Client, String) {
+pub(crate) fn postgres_task(name: &str) -> (Client, String) {
     let address = postgres().create_database(name).unwrap();
     let mut client = address.connect().unwrap();
     client.batch_execute(TABLE).unwrap();
@@ -77,13 +77,13 @@ fn postgres_task(name: &str) -> (Client, String) {
     (client, document.yaml())
 }
 
-fn insert(client: &mut Client, table: &str, ids: RangeInclusive<i32>) {
+pub(crate) fn insert(client: &mut Client, table: &str, ids: RangeInclusive<i32>) {
     let sql = format!("INSERT INTO {table} SELECT generate_series($1::int, $2::int)");
     client.execute(&sql, &[ids.start(), ids.end()]).unwrap();
 }
 
 /// Returns the row IDs in the topic that is named after a task, once the task has caught up.
-fn delivered(cluster: &Cluster, task: &str) -> Vec<i32> {
+pub(crate) fn delivered(cluster: &Cluster, task: &str) -> Vec<i32> {
     cluster.wait(task, "caught-up", TIMEOUT).unwrap();
     let ids = Reader::all(kafka(), &[task]).unwrap().into_iter().map(|record| {
         let change: Value = serde_json::from_slice(&record.value.unwrap()).unwrap();

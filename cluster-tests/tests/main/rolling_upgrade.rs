@@ -67,7 +67,7 @@ fn copy_document(name: &str, topic: &str, target_keys: &str) -> String {
 }
 
 /// Polls until `holds` returns true. Errors are expected while members restart.
-fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         match holds() {

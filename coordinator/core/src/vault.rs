@@ -5,6 +5,7 @@
 //! receiver.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidewire_shared::SecretName;
@@ -18,6 +19,18 @@ use crate::state::ClusterState;
 pub struct Sealed {
     /// The ciphertext, encoded as text.
     pub text: String,
+}
+
+/// The same secret value, encrypted with another key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resealed {
+    /// The secret name.
+    pub name: SecretName,
+    /// The revision that was decrypted. The secret is left unchanged if it has another one.
+    pub revision: u64,
+    /// The new ciphertext.
+    #[serde(with = "crate::spec_text")]
+    pub sealed: Arc<Sealed>,
 }
 
 /// The resources that reference a secret. Each list is sorted.

@@ -138,7 +138,7 @@ impl Leader {
         let mut channel = channel.clone();
         let filled = self.vault().fill(&self.handle().state(), channel.secrets_mut());
         filled.map_err(DeliveryError::secret_unavailable)?;
-        send_to_channel(&channel, notification, pacer).await
+        send_to_channel(&channel, self.vault().allow_list().clone(), notification, pacer).await
     }
 
     async fn send_alert(

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_secret::{Reader, resolve_by};
+use tidewire_secret::{AllowList, Reader, resolve_by};
 use tidewire_shared::channel::ChannelTransport;
 use tidewire_shared::{Channel, Fault, Secret, SecretRef};
 use tokio::time::timeout;
@@ -72,10 +72,11 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    fn read(channel: &Channel) -> Result<Self, DeliveryError> {
+    fn read(channel: &Channel, allowed: &AllowList) -> Result<Self, DeliveryError> {
         let find = |reference: Option<&SecretRef>| {
-            let found =
-                reference.map(|reference| resolve_by(Reader::Coordinator, reference)).transpose();
+            let found = reference
+                .map(|reference| resolve_by(Reader::Coordinator, allowed, reference))
+                .transpose();
             found.map_err(DeliveryError::secret_unavailable)
         };
         Ok(match &channel.way {
@@ -120,11 +121,12 @@ fn exposed(secret: &Option<Secret>) -> Option<&str> {
 /// Fails if the receiver is unreachable or rejects the notification.
 pub(super) async fn send_to_channel(
     channel: &Channel,
+    allowed: AllowList,
     content: &Notification,
     pacer: &Pacer,
 ) -> Result<(), DeliveryError> {
     let (owned_channel, content) = (channel.clone(), content.clone());
-    let read = tokio::task::spawn_blocking(move || Secrets::read(&owned_channel)).await;
+    let read = tokio::task::spawn_blocking(move || Secrets::read(&owned_channel, &allowed)).await;
     let secrets =
         read.map_err(|_| DeliveryError::transient("could not read the channel's secrets"))??;
     if let (ChannelTransport::Webhook(hook), Some(url)) = (&channel.way, &secrets.url) {

@@ -36,7 +36,8 @@ pub(super) async fn set(
         }
         _ => {}
     }
-    let sealed = leader.vault().seal(&name, &request.value);
+    let _exclusive = leader.vault().lock_writes().await;
+    let sealed = leader.vault().seal(&leader.handle().state(), &name, &request.value);
     let sealed = sealed.map_err(|it| error::refused(&it.object, &it.message, &it.remedy))?;
     let kind = CommandKind::SetSecret { name: name.clone(), sealed: Arc::new(sealed) };
     propose(&leader, request_id, kind, &object).await?;

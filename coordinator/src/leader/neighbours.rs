@@ -22,6 +22,8 @@ pub(super) struct WorkContext {
     pub(super) slot_owners: Vec<SlotOwner>,
     /// For a precheck: the location of this task's latest known position record.
     pub(super) position: Option<PositionHint>,
+    /// For a precheck: when the cluster was last restored, or 0.
+    pub(super) restored_at_ms: i64,
     /// For a cleanup: the slots and publications that other tasks use.
     pub(super) in_use: HashMap<String, String>,
 }
@@ -34,7 +36,8 @@ impl WorkContext {
         let shards = id.and_then(|id| state.task(id)).into_iter().flat_map(Task::shards);
         let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
         let position = newest.map(|checkpoint| wire_hint(checkpoint.hint));
-        Self { neighbours, slot_owners, position, ..Self::default() }
+        let restored_at_ms = state.restored().unwrap_or_default().at_ms;
+        Self { neighbours, slot_owners, position, restored_at_ms, ..Self::default() }
     }
 
     /// Builds the context for a cleanup.

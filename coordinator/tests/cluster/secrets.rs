@@ -32,7 +32,7 @@ fn task(name: &str) -> task_pb::TaskSpec {
 }
 
 impl Group {
-    async fn set_secret(
+    pub(crate) async fn set_secret(
         &self,
         at: &str,
         request_id: &str,
@@ -44,7 +44,7 @@ impl Group {
     }
 
     /// Uses a new request ID each time, because a rejected request's outcome is cached.
-    async fn apply_with_secret(&self, at: &str, name: &str) -> Result<(), Status> {
+    pub(crate) async fn apply_with_secret(&self, at: &str, name: &str) -> Result<(), Status> {
         static REQUESTS: AtomicU32 = AtomicU32::new(0);
         let number = REQUESTS.fetch_add(1, Ordering::Relaxed);
         let request = ApplyTaskRequest {

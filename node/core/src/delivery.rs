@@ -1,10 +1,12 @@
 //! The rules for writing to the Kafka target, common to both routes.
 //!
 //! * [`takeover`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
+//! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`throttle`]: rate limits.
 
 pub mod leased;
+pub mod lineage;
 pub mod pacing;
 pub mod takeover;
 pub mod throttle;

@@ -1,8 +1,24 @@
 //! Resolves secret references for task sources, task targets and alert channels.
+//!
+//! Every file and environment variable that a document names is read here, including certificates
+//! and keys, which the client libraries receive as text. An [`AllowList`] therefore covers them all.
 
+mod allow_list;
+
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
+
+pub use allow_list::AllowList;
+use allow_list::Refusal;
+
+/// Maximum size of a file, enough for any CA bundle.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+static NODE_ALLOW_LIST: OnceLock<AllowList> = OnceLock::new();
 
 /// The kind of process that reads a secret, which determines where the secret must be available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,55 +30,78 @@ pub enum Reader {
 }
 
 impl Reader {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Node => "node",
-            Self::Coordinator => "coordinator",
-        }
-    }
-
-    fn required_on(self) -> &'static str {
-        match self {
-            Self::Node => "every node that may run the task",
-            Self::Coordinator => "every coordinator (any of them can become the leader)",
-        }
+    /// Builds the error for `object`. `allow` explains how to add it to the allow list.
+    fn fault(self, object: String, refusal: &Refusal, allow: &str) -> Fault {
+        let (role, required_on) = match self {
+            Self::Node => ("node", "every node that may run the task"),
+            Self::Coordinator => {
+                ("coordinator", "every coordinator (any of them can become the leader)")
+            }
+        };
+        let (message, remedy) = match refusal {
+            Refusal::NotListed => (
+                format!("is not allowed by this {role}'s configuration"),
+                format!("{allow} on {required_on}, or use {{secret: NAME}}"),
+            ),
+            Refusal::OwnCredential => (
+                format!("is not allowed, because it holds this {role}'s own credentials or data"),
+                "give the document a separate credential".to_owned(),
+            ),
+            Refusal::Unset => (
+                format!("is not set on this {role}, or is not UTF-8"),
+                format!("set the variable on {required_on}"),
+            ),
+            Refusal::Unreadable(kind) => (
+                format!("cannot be read on this {role}: {kind}"),
+                format!(
+                    "create the file on {required_on} and make it readable by the Tidewire process"
+                ),
+            ),
+        };
+        Fault::new(FaultKind::NodeState, object, message).remedy(remedy)
     }
 }
 
-/// Resolves a secret on a node.
+/// Sets the list that [`resolve`] enforces in this process. It is global, like the environment and
+/// file access that it limits, so that no client can be built without it.
+///
+/// # Errors
+/// If a list is already in effect.
+pub fn restrict_node(allowed: AllowList) -> Result<(), Fault> {
+    let already_set = |_| Fault::new(FaultKind::Internal, "allow list", "is already in effect");
+    NODE_ALLOW_LIST.set(allowed).map_err(already_set)
+}
+
+/// Resolves a secret on a node or in the CLI.
 ///
 /// # Errors
 /// See [`resolve_by`].
 pub fn resolve(reference: &SecretRef) -> Result<Secret, Fault> {
-    resolve_by(Reader::Node, reference)
+    resolve_by(Reader::Node, NODE_ALLOW_LIST.get_or_init(AllowList::default), reference)
 }
 
 /// Resolves a secret from an environment variable, a file (without its trailing newline) or an
 /// inline value.
 ///
 /// # Errors
-/// `NodeState`, naming the variable or file, if it is missing, unreadable or not UTF-8.
+/// `NodeState`, naming the variable or file, if it is not allowed, missing, unreadable or not UTF-8.
 /// `Configuration` for a secret stored by the coordinators.
-pub fn resolve_by(reader: Reader, reference: &SecretRef) -> Result<Secret, Fault> {
-    let (role, required_on) = (reader.as_str(), reader.required_on());
-    match reference {
-        SecretRef::Value(text) => Ok(Secret::new(text.clone())),
-        SecretRef::Env(name) => std::env::var(name).map(Secret::new).map_err(|_| {
-            let message = format!("is not set on this {role}, or is not UTF-8");
-            Fault::new(FaultKind::NodeState, format!("environment variable {name}"), message)
-                .remedy(format!("set the variable on {required_on}"))
+pub fn resolve_by(
+    reader: Reader,
+    allowed: &AllowList,
+    reference: &SecretRef,
+) -> Result<Secret, Fault> {
+    let text = match reference {
+        SecretRef::Value(text) => Ok(text.clone()),
+        SecretRef::Env(name) => read_variable(allowed, name).map_err(|refusal| {
+            let allow = "add it to allowEnv (--allow-env)";
+            reader.fault(format!("environment variable {name}"), &refusal, allow)
         }),
-        SecretRef::File(path) => {
-            let text = std::fs::read_to_string(Path::new(path)).map_err(|error| {
-                let message = format!("cannot be read on this {role}: {}", error.kind());
-                Fault::new(FaultKind::NodeState, format!("file {path}"), message).remedy(format!(
-                    "create the file on {required_on} and make it readable by the Tidewire \
-                         process"
-                ))
-            })?;
-            let line = text.strip_suffix('\n').unwrap_or(&text);
-            Ok(Secret::new(line.strip_suffix('\r').unwrap_or(line).to_owned()))
-        }
+        SecretRef::File(path) => read_file(allowed, Path::new(path)).map_err(|refusal| {
+            let allow = "use an absolute path without `..`, and add the file or the target of its \
+                         link to allowFiles (--allow-file)";
+            reader.fault(format!("file {path}"), &refusal, allow)
+        }),
         SecretRef::Stored(name) => {
             let message = "is stored by the coordinators, which release it only to nodes";
             Err(Fault::new(FaultKind::Configuration, format!("secret {name}"), message).remedy(
@@ -70,28 +109,25 @@ pub fn resolve_by(reader: Reader, reference: &SecretRef) -> Result<Secret, Fault
                      not available here",
             ))
         }
+    };
+    text.map(Secret::new)
+}
+
+fn read_variable(allowed: &AllowList, name: &str) -> Result<String, Refusal> {
+    allowed.check_variable(name)?;
+    std::env::var(name).map_err(|_| Refusal::Unset)
+}
+
+fn read_file(allowed: &AllowList, path: &Path) -> Result<String, Refusal> {
+    let mut file = File::open(allowed.check_file(path)?)?.take(FILE_BYTES_MAX + 1);
+    let mut text = String::new();
+    file.read_to_string(&mut text)?;
+    if file.limit() == 0 {
+        return Err(Refusal::Unreadable(ErrorKind::FileTooLarge));
     }
+    let line = text.strip_suffix('\n').unwrap_or(&text);
+    Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use super::*;
-
-    #[test]
-    fn strips_only_trailing_newline() {
-        let mut file = tempfile::NamedTempFile::new().expect("file");
-        file.write_all(b"a\nb\n").expect("write");
-        let path = file.path().to_str().expect("path").to_owned();
-        assert_eq!(resolve(&SecretRef::File(path)).expect("secret").expose(), "a\nb");
-    }
-
-    #[test]
-    fn error_names_missing_secret() {
-        let fault = resolve(&SecretRef::File("/nowhere/pw".into())).expect_err("absent");
-        assert_eq!(fault.object, "file /nowhere/pw");
-        let fault = resolve(&SecretRef::Env("TIDEWIRE_NOT_SET".into())).expect_err("absent");
-        assert_eq!(fault.kind, FaultKind::NodeState);
-    }
-}
+mod tests;

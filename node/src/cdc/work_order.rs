@@ -26,7 +26,7 @@ use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, Tas
 use super::objects::SourceObjects;
 use super::startup;
 use crate::cdc::wal::drop_now;
-use crate::runtime::earlier_position::search;
+use crate::runtime::earlier_position::{TaskOrigin, search};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
@@ -65,13 +65,13 @@ pub(crate) struct ClusterContext<'a> {
 
 /// Inspects the source and the target and evaluates the precheck items.
 pub(crate) async fn precheck(
-    cluster: &ClusterId,
+    origin: TaskOrigin<'_>,
     spec: &PostgresTask,
     shard: &ShardId,
     (positions_in, previous): (Option<TopicId>, Option<&PostgresTask>),
     context: ClusterContext<'_>,
 ) -> Result<(Vec<CheckItem>, ClusterIds), Fault> {
-    let names = SourceNames::new(spec, shard);
+    let (cluster, names) = (origin.cluster, SourceNames::new(spec, shard));
     let listed = list_tables(cluster, spec, shard).await;
     let tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
@@ -117,7 +117,7 @@ pub(crate) async fn precheck(
         observed: &target_facts,
     };
     items.extend(check_target(&target));
-    items.extend(check_earlier_position(cluster, &target).await);
+    items.extend(check_earlier_position(origin, &target).await);
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
 }
 
@@ -290,13 +290,16 @@ pub(crate) fn parse_postgres(
 
 /// Compares the task's start with its predecessors' positions. Returns no item if it has started
 /// before or uses no positions topic yet.
-async fn check_earlier_position(cluster: &ClusterId, input: &TargetInput<'_>) -> Option<CheckItem> {
+async fn check_earlier_position(
+    origin: TaskOrigin<'_>,
+    input: &TargetInput<'_>,
+) -> Option<CheckItem> {
     let (None, Ok(Some(_))) = (input.positions_in, &input.observed.positions_topic) else {
         return None;
     };
     let spec = input.spec;
     let task = CdcSuccessor { spec, source: input.source?, target: input.observed };
-    let item = search(cluster, &task, &spec.target, spec.limits.record_bytes).await;
+    let item = search(origin, &task, &spec.target, spec.limits.record_bytes).await;
     Some(item.unwrap_or_else(|fault| unreadable(&fault)))
 }
 

@@ -14,7 +14,7 @@ use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, NodeName, ShardId, Tas
 
 use super::startup::{self, source_settings};
 use crate::runtime::assignment::{Assignment, generations};
-use crate::runtime::earlier_position::search;
+use crate::runtime::earlier_position::{TaskOrigin, search};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
@@ -41,7 +41,7 @@ pub(crate) async fn previous_targets(
 
 /// Inspects the source and target clusters and evaluates the precheck items.
 pub(crate) async fn precheck(
-    cluster: &ClusterId,
+    origin: TaskOrigin<'_>,
     task: &KafkaTask,
     positions_in: Option<TopicId>,
     previous: impl Future<Output = Option<PreviousTargets>>,
@@ -59,7 +59,7 @@ pub(crate) async fn precheck(
     let clusters = ClusterIds { source, target };
     let input = CopyInput { task, positions_in, previous_targets: previous, other_tasks, facts };
     let mut items = check_copy(&input);
-    items.extend(check_earlier_position(cluster, &input).await);
+    items.extend(check_earlier_position(origin, &input).await);
     Ok((items, clusters))
 }
 
@@ -93,13 +93,16 @@ pub(crate) async fn rewind(
 
 /// Compares the task's start with its predecessors' positions. Returns no item if it has started
 /// before or uses no positions topic yet.
-async fn check_earlier_position(cluster: &ClusterId, input: &CopyInput<'_>) -> Option<CheckItem> {
+async fn check_earlier_position(
+    origin: TaskOrigin<'_>,
+    input: &CopyInput<'_>,
+) -> Option<CheckItem> {
     let (None, Ok(Some(_)), Ok(_)) =
         (input.positions_in, &input.facts.positions_topic, &input.facts.listed)
     else {
         return None;
     };
     let task = CopySuccessor::new(input.task, input.facts);
-    let item = search(cluster, &task, &input.task.target, input.task.limits.record_bytes).await;
+    let item = search(origin, &task, &input.task.target, input.task.limits.record_bytes).await;
     Some(item.unwrap_or_else(|fault| unreadable(&fault)))
 }

@@ -1,6 +1,7 @@
 //! A shard's assignment to this node, and the parsing of its parts from the leader's messages.
 
 use tidewire_proto::node::v1 as pb;
+use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskSpec};
 
@@ -24,6 +25,10 @@ pub(crate) struct Assignment {
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
     /// Errors that the user has acknowledged by resuming the task, each including its object.
     pub(crate) resumed_over: Vec<String>,
+    /// The cluster state to record with each position. `None` for a stopped shard.
+    pub(crate) lineage: Option<Lineage>,
+    /// The time of the last change in the backup that the cluster was restored from, or 0.
+    pub(crate) backup_at_ms: i64,
 }
 
 /// A shard that was replaced by resharding.

@@ -10,18 +10,27 @@ use tidewire_node_core::precheck::earlier_position::{EarlierPosition, Successor}
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::KafkaTarget;
-use tidewire_shared::{ByteSize, ClusterId, Fault, ShardId};
+use tidewire_shared::{ByteSize, ClusterId, Fault, TaskId};
 
-use super::positions::{StoredPosition, entry};
+use super::positions::{StoredPosition, entry, parse_key};
 use super::target::blocking;
 
 /// Outlasts a transaction that a dead node left open, and ends before the leader gives up on the precheck.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Identifies the task that a precheck is for.
+#[derive(Clone, Copy)]
+pub(crate) struct TaskOrigin<'a> {
+    pub(crate) cluster: &'a ClusterId,
+    /// When the cluster was last restored, or 0.
+    pub(crate) restored_at_ms: i64,
+    pub(crate) task: &'a TaskId,
+}
+
 /// Scans uncommitted records first, so that open transactions of unrelated tasks cannot delay a precheck.
 /// Only partitions that hold an orphaned predecessor are read again for the committed position.
 pub(crate) async fn search<P: StoredPosition>(
-    cluster: &ClusterId,
+    origin: TaskOrigin<'_>,
     task: &impl Successor<Position = P>,
     target: &KafkaTarget,
     record_bytes: ByteSize,
@@ -36,7 +45,7 @@ pub(crate) async fn search<P: StoredPosition>(
         blocking(move || positions.scan(&partitions, isolation, deadline))
     };
     let predecessor =
-        |record: &ScannedPosition| decode(cluster, record).filter(|earlier| task.follows(earlier));
+        |record: &ScannedPosition| decode(origin, record).filter(|earlier| task.follows(earlier));
 
     let mut records =
         scan((0..positions.facts().partitions).collect(), Isolation::Uncommitted).await?;
@@ -54,19 +63,19 @@ pub(crate) async fn search<P: StoredPosition>(
 
 /// Returns `None` for anything but a position of this task kind.
 fn decode<P: StoredPosition>(
-    own_cluster: &ClusterId,
+    origin: TaskOrigin<'_>,
     scanned: &ScannedPosition,
 ) -> Option<EarlierPosition<P>> {
-    let (cluster, shard) = scanned.key.split_once('/')?;
-    let (task, index) = shard.split_once('/')?;
-    let cluster: ClusterId = cluster.parse().ok()?;
+    let (cluster, shard) = parse_key(&scanned.key)?;
     let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
     let (task_name, written_at_ms) = (record.task_name.clone(), record.written_at_ms);
+    let predates_restore = shard.task != *origin.task
+        && record.lineage.unwrap_or_default().restored_at_ms != origin.restored_at_ms;
     let entry = entry(record, &scanned.key).ok()?;
     Some(EarlierPosition {
-        orphaned: cluster != *own_cluster && !scanned.deleted,
+        orphaned: (cluster != *origin.cluster || predates_restore) && !scanned.deleted,
         cluster,
-        shard: ShardId { task: task.parse().ok()?, index: index.parse().ok()? },
+        shard,
         task_name,
         written_at_ms,
         topics: entry.topics,

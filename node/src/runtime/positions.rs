@@ -6,7 +6,9 @@ use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition, Topi
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;
-use tidewire_shared::{Fault, FaultKind, KafkaPosition, NodeName, PgPosition, TaskName};
+use tidewire_shared::{
+    ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TaskName,
+};
 
 use super::meter::Meter;
 use crate::clock::now_ms;
@@ -69,6 +71,7 @@ pub(crate) struct PositionWriter {
     pub(crate) key: String,
     pub(crate) task: TaskName,
     pub(crate) node: NodeName,
+    pub(crate) lineage: Option<pb::Lineage>,
 }
 
 impl PositionWriter {
@@ -79,7 +82,8 @@ impl PositionWriter {
         entry: &PositionEntry<P>,
         as_of: Option<i64>,
     ) -> Result<(), Fault> {
-        let value = record(entry, (&self.task, &self.node), as_of).encode_to_vec();
+        let record = record(entry, (&self.task, &self.node), as_of);
+        let value = pb::PositionRecord { lineage: self.lineage, ..record }.encode_to_vec();
         let key = Some(self.key.as_bytes());
         while producer.send_marked(&self.topic, self.partition, key, &value)? == Sent::Full {
             if !producer.wait_for_capacity(ENQUEUE_TIMEOUT)? {
@@ -121,6 +125,7 @@ pub(crate) fn record<P: StoredPosition>(
         written_at_ms: now_ms(),
         node: node.to_string(),
         kafka: None,
+        lineage: None,
         as_of_ms: as_of.unwrap_or_default(),
     };
     entry.position.put(&mut record);
@@ -134,6 +139,13 @@ fn pin(pin: &TopicPin) -> pb::TopicPin {
         id_low: pin.id.1,
         partitions: pin.partitions,
     }
+}
+
+/// Parses the key of a position record, `CLUSTER/TASK/SHARD`.
+pub(crate) fn parse_key(key: &str) -> Option<(ClusterId, ShardId)> {
+    let (cluster, shard) = key.split_once('/')?;
+    let (task, index) = shard.split_once('/')?;
+    Some((cluster.parse().ok()?, ShardId { task: task.parse().ok()?, index: index.parse().ok()? }))
 }
 
 /// Converts a stored position record into a [`PositionEntry`].

@@ -42,6 +42,7 @@ pub(crate) struct TargetSide {
     transactional_id: String,
     key: String,
     ordinal: u64,
+    lineage: Option<pb::Lineage>,
     /// The topics pinned by the latest position.
     pub(crate) pins: Vec<TopicPin>,
     /// The source time of the latest position, if recorded.
@@ -75,6 +76,7 @@ impl TargetSide {
             transactional_id: assignment.shard.transactional_id(cluster),
             key: assignment.shard.position_key(cluster),
             ordinal: assignment.ordinal,
+            lineage: assignment.lineage,
             pins: Vec::new(),
             as_of: None,
             node: node.clone(),
@@ -125,6 +127,11 @@ impl TargetSide {
         self.read = Some(read);
         self.pin(latest.as_ref());
         Ok(latest)
+    }
+
+    /// Returns the record that [`Self::read_positions`] found.
+    pub(crate) fn latest_record(&self) -> Option<&pb::PositionRecord> {
+        self.read.as_ref()?.record.as_ref()
     }
 
     /// Loads an at_least_once position that the coordinators stored or an earlier attempt reported.
@@ -265,6 +272,8 @@ impl TargetSide {
             key: self.key.clone(),
             task: self.task.clone(),
             node: self.node.clone(),
+            // A rewind keeps the lineage, so that the next start still checks it.
+            lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
         })
     }
 

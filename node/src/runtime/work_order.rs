@@ -20,6 +20,8 @@ pub(crate) fn stopped_assignment(
         rank: (0, 1),
         predecessors: Vec::new(),
         resumed_over: Vec::new(),
+        lineage: None,
+        backup_at_ms: 0,
         ordinal: shard.ordinal,
         hint: shard.hint.map(TryInto::try_into).transpose()?,
         record: shard.record,

@@ -181,11 +181,13 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 initialised.map(|()| Fact::ProducerInitialised)
             }
             Step::ReadPositions { hint } => {
-                let newest = self.route.target().read_positions(hint).await;
-                if let Ok(Some(newest)) = &newest {
+                let newest = self.route.target().read_positions(hint).await?;
+                let cluster = self.context.cluster.borrow().clone().ok_or_else(no_cluster)?;
+                self.context.lineage.check(self.assignment, &cluster, self.route.target()).await?;
+                if let Some(newest) = &newest {
                     self.route.set_position(&newest.position);
                 }
-                newest.map(Fact::PositionsRead)
+                Ok(Fact::PositionsRead(newest))
             }
             Step::ConfirmOwnership => {
                 self.lease = self.context.lease.fresh_handle();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tidewire_proto::position::v1::{PositionRecord, TopicPin};
+use tidewire_proto::position::v1::{Lineage, PositionRecord, TopicPin};
 use tidewire_shared::{
     CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, PartitionPosition, PgPosition,
     PublicationMark, ShardId, TopicPosition,
@@ -83,4 +83,15 @@ fn released_keys_and_names_are_unchanged() {
     assert_eq!(shard.position_key(&cluster), "c1/k3v9/0");
     assert_eq!(shard.transactional_id(&cluster), "tidewire-c1-k3v9-0");
     assert_eq!(shard.slot_name(), "tidewire_k3v9");
+}
+
+#[test]
+fn lineage_is_read_whole() {
+    let lineage = Some(Lineage {
+        restored_at_ms: 1_790_000_000_500,
+        task_created_at_ms: 1_780_000_000_000,
+        revision: 4,
+        shard_count: 3,
+    });
+    read("0.2.0/position-lineage.binpb", &PositionRecord { lineage, ..common_fields() });
 }

@@ -1,4 +1,4 @@
-//! Applies commands that set and delete secrets stored by the coordinators.
+//! Applies commands that set, reseal and delete secrets stored by the coordinators.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::ApplyResult;
 use crate::connection::{Registered, SpecRevisions};
 use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::ClusterState;
-use crate::vault::Sealed;
+use crate::vault::{Resealed, Sealed};
 
 /// Creates or replaces a secret. Shards that use it are then reassigned to their owners with the
 /// new value.
@@ -30,6 +30,16 @@ pub(super) fn set(
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Replaces ciphertexts. The values are unchanged, so no revision changes and no shard restarts.
+pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> Outcome {
+    for Resealed { name, revision, sealed } in secrets {
+        if let Some(stored) = state.secrets.get_mut(name).filter(|it| it.revision == *revision) {
+            stored.document = Arc::clone(sealed);
+        }
+    }
+    Outcome::Done
 }
 
 /// Returns the tasks that reference the secret, directly or through a connection.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tidewire_coordinator_core::vault::Resealed;
 use tidewire_coordinator_core::{
     Command, CommandKind, Outcome, Rejection, Sealed, TaskAction, apply, phase_of,
 };
@@ -141,4 +142,18 @@ fn deleting_used_secret_is_rejected_and_lists_users() {
     assert_eq!(delete(&mut cluster, "other"), Ok(Outcome::Done));
     let refused = delete(&mut cluster, "other").expect_err("gone");
     assert_eq!(refused.code.as_str(), "not_found");
+}
+
+#[test]
+fn reseal_never_reverts_a_newer_value() {
+    let mut cluster = Cluster::new();
+    set(&mut cluster, "shop", "first").expect("set");
+    set(&mut cluster, "shop", "second").expect("set");
+    for (revision, expected) in [(1, "second"), (2, "resealed")] {
+        let sealed = Arc::new(Sealed { text: "resealed".to_owned() });
+        let secrets = vec![Resealed { name: "shop".parse().expect("a name"), revision, sealed }];
+        submit(&mut cluster, CommandKind::ResealSecrets { secrets }).expect("applied");
+        let (_, stored) = cluster.state.secrets().next().expect("a secret");
+        assert_eq!((stored.document().text.as_str(), stored.revision()), (expected, 2));
+    }
 }

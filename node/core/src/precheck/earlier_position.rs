@@ -2,8 +2,9 @@
 //!
 //! After the loss of all coordinator data, a task that is applied again has new cluster and task IDs, so it
 //! does not find its position records. A *predecessor* is a task that delivered the same source to the same
-//! target topics. Only the most recent one counts, and only if it is *orphaned*: it belongs to another
-//! cluster and was not deleted. The check passes once the document starts where that task stopped.
+//! target topics. Only the most recent one counts, and only if it is *orphaned*: it was not deleted, and
+//! belongs to another cluster or has not run since this one was restored from a backup.
+//! The check passes once the document starts where that task stopped.
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, ShardId};
@@ -27,7 +28,7 @@ pub struct EarlierPosition<P> {
     pub task_name: String,
     /// When the record was written, in milliseconds since 1970.
     pub written_at_ms: i64,
-    /// Whether the task belongs to another cluster and was not deleted.
+    /// Whether the task was not deleted, and the record is from another cluster or predates a restore.
     pub orphaned: bool,
     /// The shard's target topics.
     pub topics: Vec<TopicPin>,

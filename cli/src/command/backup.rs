@@ -1,0 +1,98 @@
+//! Implements `tidewire cluster backup` and `tidewire cluster restore`.
+
+use std::fs::File;
+use std::io::{IsTerminal, Read, Write, stdout};
+use std::path::Path;
+
+use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget};
+use tidewire_coordinator::{BACKUP_MAGIC, create_key_file};
+use tidewire_proto::recovery::v1::BackupRequest;
+use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
+use tonic::transport::Channel;
+
+use super::server::settings;
+use crate::args::Common;
+use crate::args::backup::{BackupArgs, BackupCommand, RestoreArgs};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::backup::{BackupView, RestoreView};
+use crate::output::{Format, print, progress, warn};
+use crate::{input, private_file};
+
+pub(super) type Recovery = RecoveryServiceClient<Channel>;
+crate::client::service!(Recovery);
+
+pub(super) async fn run(command: BackupCommand, common: &Common) -> Result<(), Failure> {
+    match command {
+        BackupCommand::Backup(args) => {
+            backup(&Client::connect(common)?, &args, common.output).await
+        }
+        BackupCommand::Restore(args) => restore(&args, common.output).await,
+    }
+}
+
+async fn backup(client: &Client, args: &BackupArgs, format: Format) -> Result<(), Failure> {
+    let key = args.secret_key_file.as_deref().map(|path| {
+        create_key_file(path)?;
+        input::read_text(path)
+    });
+    let request = BackupRequest { key: key.transpose()?.unwrap_or_default() };
+    let to_stdout = args.file == Path::new("-");
+    if to_stdout && stdout().is_terminal() {
+        return Err(
+            Failure::invalid("stdout", "is a terminal").remedy("redirect it, or name a file")
+        );
+    }
+    if !to_stdout && holds_other_data(&args.file) {
+        return Err(Failure::refused(
+            args.file.display().to_string(),
+            "exists and is not a backup",
+        )
+        .remedy("choose another path"));
+    }
+    let response = client.call("backup", request, Recovery::backup).await?;
+    for name in &response.secrets_with_other_keys {
+        warn(
+            format,
+            &format!("secret {name} is sealed with another key; run `tidewire secret reseal`"),
+        );
+    }
+    let view = BackupView::new(&args.file, &response);
+    if to_stdout {
+        let written = stdout().write_all(&response.file).and_then(|()| stdout().flush());
+        written.map_err(|error| private_file::unwritable(Path::new("stdout"), &error))?;
+        progress(format, &view.text());
+        return Ok(());
+    }
+    private_file::replace(&args.file, &response.file)?;
+    print(format, &view, |_| view.text())
+}
+
+/// Protects other files, such as the key, from a mistyped path.
+fn holds_other_data(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read_start = |file: File| file.take(BACKUP_MAGIC.len() as u64).read_to_end(&mut start);
+    path.is_file()
+        && (File::open(path).and_then(read_start).is_err() || !BACKUP_MAGIC.starts_with(&start))
+}
+
+async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
+    let target: RestoreTarget = settings("coordinator", args.config.as_deref(), &args.target)?;
+    let options = RestoreOptions { pause: args.pause, keep_tokens: args.keep_tokens };
+    let report = tidewire_coordinator::restore::restore(&args.source, &target, options).await?;
+    for name in &report.unreadable_secrets {
+        warn(
+            format,
+            &format!("no key was provided for secret {name}; the coordinators will need it"),
+        );
+    }
+    let view = RestoreView::new(&target, &report);
+    print(format, &view, |_| view.text())?;
+    let next = format!(
+        "next: start coordinator {}, then the others with empty data directories. Apply any documents \
+         that changed since, and never start the old data directories again",
+        target.name
+    );
+    progress(format, &next);
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Tests restores of an earlier state while the nodes of the lost cluster keep running.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::restore::RestoreOptions;
+use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction, check, phase_of};
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Desired, Epoch, Phase, TaskSpec, version};
+
+use crate::sample;
+use crate::simulation::Cluster;
+
+fn with_running_task() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.join(sample::node(0));
+    cluster.steps(5);
+    start(&mut cluster, 0, sample::spec("task-0"));
+    cluster
+}
+
+fn start(cluster: &mut Cluster, number: u64, spec: Arc<TaskSpec>) {
+    cluster.create_with(number, spec);
+    request(cluster, number, TaskAction::Start);
+    cluster.until("a checkpoint", |it| {
+        it.state.task(&it.task(number)).expect("the task").started_before()
+    });
+}
+
+fn request(cluster: &mut Cluster, number: u64, wish: TaskAction) {
+    cluster.propose(CommandKind::SetDesired { task: cluster.task(number), wish });
+}
+
+/// Returns the names of the tasks that were held.
+fn restore(cluster: &mut Cluster, backup: &ClusterState, options: RestoreOptions) -> Vec<String> {
+    cluster.state = backup.clone();
+    let notices = cluster.state.restore(cluster.now.wall_ms, options);
+    assert_eq!(check(&cluster.state), []);
+    cluster.change_leader();
+    cluster.steps(100);
+    notices.iter().map(|it| it.task.to_string()).collect()
+}
+
+fn phase(cluster: &Cluster, number: u64) -> Phase {
+    phase_of(cluster.state.task(&cluster.task(number)).expect("the task"), &cluster.observed)
+}
+
+fn running_epochs(cluster: &Cluster) -> Vec<Epoch> {
+    cluster.processes.values().flat_map(|it| it.shards.values()).map(|(epoch, _)| *epoch).collect()
+}
+
+#[test]
+fn each_restore_of_one_backup_supersedes_all_earlier_owners() {
+    let mut cluster = with_running_task();
+    let backup = cluster.state.clone();
+    for created_later in 1..=2 {
+        for action in [TaskAction::Pause, TaskAction::Resume].repeat(3) {
+            request(&mut cluster, 0, action);
+            cluster.steps(20);
+        }
+        start(&mut cluster, created_later, sample::spec("later"));
+        let highest = running_epochs(&cluster).into_iter().max().unwrap();
+        assert!(restore(&mut cluster, &backup, RestoreOptions::default()).is_empty());
+        assert!(cluster.state.restored().unwrap().counter_floor() > highest.0);
+        assert!(matches!(running_epochs(&cluster)[..], [only] if only > highest));
+        assert_eq!(phase(&cluster, 0), Phase::Synchronizing);
+    }
+}
+
+#[test]
+fn tasks_that_cannot_be_verified_are_held() {
+    let mut cluster = with_running_task();
+    start(&mut cluster, 1, sample::copy_with_delivery("task-1", 1, Delivery::AtLeastOnce));
+    start(&mut cluster, 2, sample::spec("task-2"));
+    request(&mut cluster, 2, TaskAction::Delete);
+    for number in 3..=5 {
+        cluster.create(number);
+    }
+    request(&mut cluster, 3, TaskAction::Start);
+    request(&mut cluster, 5, TaskAction::Delete);
+    cluster.propose(CommandKind::RemoveTask { task: cluster.task(5), left: vec!["slot s".into()] });
+
+    let backup = cluster.state.clone();
+    let held = restore(&mut cluster, &backup, RestoreOptions::default());
+    assert_eq!(held, ["task-1", "task-2", "task-3", "task-5"]);
+    assert_eq!(
+        [0, 1, 3, 4].map(|number| phase(&cluster, number)),
+        [Phase::Synchronizing, Phase::Failed, Phase::Failed, Phase::NotStarted]
+    );
+    assert_eq!(cluster.state.task(&cluster.task(2)).unwrap().desired(), Desired::Terminated);
+    let cleans_up = |action: &str| action.contains("clean up") || action.contains("sweep");
+    assert!(!cluster.actions.iter().any(|(_, action)| cleans_up(action)));
+    for number in [1, 3] {
+        request(&mut cluster, number, TaskAction::Resume);
+        cluster.until("it runs", |it| phase(it, number) == Phase::Synchronizing);
+    }
+}
+
+#[test]
+fn paused_restore_stops_surviving_owners() {
+    let mut cluster = with_running_task();
+    let backup = cluster.state.clone();
+    restore(&mut cluster, &backup, RestoreOptions { pause: true, ..RestoreOptions::default() });
+    assert_eq!((phase(&cluster, 0), running_epochs(&cluster)), (Phase::Paused, vec![]));
+}
+
+#[test]
+fn nodes_that_cannot_check_lineage_get_no_shards() {
+    let mut cluster = with_running_task();
+    cluster.with(0, |node| node.supported_version = version::OLDEST);
+    let backup = cluster.state.clone();
+    restore(&mut cluster, &backup, RestoreOptions::default());
+    assert_eq!(running_epochs(&cluster), []);
+}

@@ -1,0 +1,160 @@
+//! Creates the data directory of a restored cluster from a backup file or a surviving directory.
+//!
+//! The cluster keeps its ID, from which position keys and transactional IDs derive. Its members get
+//! new IDs, so they reject the Raft messages of any old coordinator that comes back.
+
+use std::fmt::Display;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use tempfile::TempDir;
+pub use tidewire_coordinator_core::restore::{RestoreNotice, RestoreOptions};
+use tidewire_coordinator_core::token::TokenCommand;
+use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
+use tidewire_proto::transport::MESSAGE_BYTES_MAX;
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Secret};
+
+use crate::raft::Identity;
+use crate::raft::restore::{DATA_FILES, read_state, write_sole_voter};
+use crate::vault::{SealKey, unreadable_secrets};
+use crate::{backup, clock, generate_token, hash_token};
+
+/// The coordinator that starts the restored cluster: the keys of its [`crate::Config`] that matter here.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreTarget {
+    /// Its name.
+    pub name: NodeName,
+    /// Its data directory, which must hold no cluster data.
+    pub data_dir: PathBuf,
+    /// Its key file. Required for a backup file.
+    pub secret_key_file: Option<PathBuf>,
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+pub struct RestoreReport {
+    /// The cluster ID, which is unchanged.
+    pub cluster_id: ClusterId,
+    /// The time of the last change that was restored, in Unix milliseconds.
+    pub state_at_ms: i64,
+    /// Number of restored tasks.
+    pub tasks: usize,
+    /// Tasks that were held back.
+    pub notices: Vec<RestoreNotice>,
+    /// Stored secrets that the key file does not decrypt.
+    pub unreadable_secrets: Vec<String>,
+    /// The admin token that replaces the revoked tokens, if there were any.
+    pub admin_token: Option<Secret>,
+}
+
+/// Restores `source`, which it leaves unchanged. Contacts no server, and blocks on file I/O.
+///
+/// # Errors
+/// Fails if the source cannot be read or is in use, or the target holds data or is not writable.
+pub async fn restore(
+    source: &Path,
+    target: &RestoreTarget,
+    options: RestoreOptions,
+) -> Result<RestoreReport, Fault> {
+    let directory = target.data_dir.as_path();
+    if DATA_FILES.iter().any(|name| directory.join(name).exists()) {
+        return Err(fault(directory, "already holds a coordinator's data")
+            .remedy("stop that coordinator and move the directory aside, or choose an empty one"));
+    }
+    let keys = target.secret_key_file.as_deref().map(SealKey::read_all).transpose();
+    let keys =
+        keys.map_err(|it| it.remedy("pass the lost cluster's key file"))?.unwrap_or_default();
+    let mut state = if source.is_dir() {
+        read_directory(source, staging_in(directory)?.path()).await?
+    } else {
+        read_backup(source, &keys)?
+    };
+    let cluster = state.cluster_id().cloned().ok_or_else(|| {
+        fault(source, "holds no cluster state").remedy("use another coordinator's data directory")
+    })?;
+    let replaces_tokens = !options.keep_tokens && state.tokens().iter().next().is_some();
+    let notices = state.restore(clock::wall_ms(), options);
+    let admin_token = replaces_tokens.then(|| add_admin_token(&mut state)).transpose()?;
+    let restored = state.restored().unwrap_or_default();
+    let identity =
+        Identity { id: restored.counter_floor(), name: target.name.to_string(), cluster };
+
+    let staging = staging_in(directory)?;
+    let written = write_sole_voter(staging.path(), &identity, &state).await;
+    written.map_err(|error| unwritable(directory, error))?;
+    install(staging.path(), directory).map_err(|error| unwritable(directory, error))?;
+    Ok(RestoreReport {
+        cluster_id: identity.cluster,
+        state_at_ms: restored.backup_at_ms,
+        tasks: state.tasks().count(),
+        notices,
+        unreadable_secrets: unreadable_secrets(&state, &keys),
+        admin_token,
+    })
+}
+
+fn read_backup(path: &Path, keys: &[SealKey]) -> Result<ClusterState, Fault> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MESSAGE_BYTES_MAX as u64).read_to_end(&mut bytes))
+        .map_err(|error| unreadable(path, error))?;
+    backup::decode(&bytes, keys).map_err(|error| fault(path, &error).remedy(error.remedy()))
+}
+
+async fn read_directory(source: &Path, staging: &Path) -> Result<ClusterState, Fault> {
+    let mut locked = Vec::new();
+    for name in DATA_FILES {
+        let path = source.join(name);
+        let mut file = File::open(&path).map_err(|error| unreadable(&path, error))?;
+        if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
+            return Err(fault(source, "is in use by a running coordinator").remedy("stop it first"));
+        }
+        // Unlike `fs::copy`, this gives a read-only file a writable copy.
+        File::create(staging.join(name))
+            .and_then(|mut copy| io::copy(&mut file, &mut copy))
+            .map_err(|error| unwritable(staging, format!("cannot copy {name}: {error}")))?;
+        locked.push(file);
+    }
+    drop(locked);
+    read_state(staging).await.map_err(|error| {
+        fault(source, error).remedy("use another coordinator's data directory, or a backup file")
+    })
+}
+
+fn add_admin_token(state: &mut ClusterState) -> Result<Secret, Fault> {
+    let token = generate_token();
+    let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash_token(&token) } };
+    apply(state, &Command::internal(clock::wall_ms(), kind))
+        .map_err(|rejection| Fault::new(FaultKind::Internal, "admin token", rejection))?;
+    Ok(Secret::new(token))
+}
+
+/// Stages inside the data directory, which may be the only writable mount.
+fn staging_in(directory: &Path) -> Result<TempDir, Fault> {
+    fs::create_dir_all(directory)
+        .and_then(|()| TempDir::with_prefix_in(".restore-", directory))
+        .map_err(|error| unwritable(directory, error))
+}
+
+/// Moves the files into place. A coordinator refuses to start if a crash leaves only one of them.
+fn install(staging: &Path, directory: &Path) -> io::Result<()> {
+    for name in DATA_FILES {
+        fs::rename(staging.join(name), directory.join(name))?;
+    }
+    File::open(directory)?.sync_all()
+}
+
+fn fault(path: &Path, message: impl Display) -> Fault {
+    Fault::new(FaultKind::Configuration, path.display().to_string(), message)
+}
+
+fn unreadable(path: &Path, error: io::Error) -> Fault {
+    fault(path, error).remedy("name a backup file or a data directory that this user can read")
+}
+
+fn unwritable(directory: &Path, error: impl Display) -> Fault {
+    fault(directory, error).remedy("check that the data directory is writable and has free space")
+}

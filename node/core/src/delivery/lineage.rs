@@ -1,0 +1,158 @@
+//! Decides whether an exactly-once shard may continue after its cluster was restored from a backup.
+//!
+//! A position record is only meaningful together with the cluster state that it was written under,
+//! its [`Lineage`]. A restore turns that state back, so before its first claim a shard compares the
+//! records in the target with its assignment, and stops if they show a change that the backup does
+//! not contain. Resuming the task acknowledges a change, unless continuing is certain to be wrong.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use tidewire_shared::{Fault, FaultKind, ShardId};
+
+/// The cluster state under which a shard runs. All zero for records of release 0.1.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// When the cluster was last restored, in Unix milliseconds; 0 if never.
+    pub restored_at_ms: i64,
+    /// When the task was created, in Unix milliseconds.
+    pub task_created_at_ms: i64,
+    /// Revision of the task document.
+    pub revision: u64,
+    /// Number of shards among which the source is divided.
+    pub shard_count: u32,
+}
+
+/// The last position record of a shard that has not written since the restore.
+#[derive(Clone, Debug)]
+pub struct PriorRecord {
+    /// The shard that wrote it.
+    pub shard: ShardId,
+    /// The name of the shard's task.
+    pub task_name: String,
+    /// The state that it was written under.
+    pub lineage: Lineage,
+    /// The partition of the positions topic that holds it.
+    pub partition: u32,
+    /// The shard's target topics.
+    pub topics: Vec<String>,
+    /// Whether a tombstone follows it.
+    pub deleted: bool,
+}
+
+/// What the coordinators know about a shard that is starting.
+#[derive(Clone, Debug)]
+pub struct LineageCheck<'a> {
+    /// The shard.
+    pub shard: &'a ShardId,
+    /// The state that it was assigned under.
+    pub lineage: Lineage,
+    /// The time of the last change that the restored backup contains, in Unix milliseconds.
+    pub backup_at_ms: i64,
+    /// The shard numbers of the current generation and of those that the shard inherits from.
+    pub generations: Vec<Range<u32>>,
+    /// The number and the positions partition of each shard whose record this one reads.
+    pub partitions: Vec<(u32, u32)>,
+    /// Errors that the user has acknowledged by resuming the task.
+    pub resumed_over: &'a [String],
+}
+
+impl LineageCheck<'_> {
+    /// Checks the lineage of the shard's own latest record, if it has one. Returns whether
+    /// [`Self::check_prior_records`] must follow.
+    ///
+    /// # Errors
+    /// If a cluster that was restored later has claimed the shard.
+    pub fn check_own_record(&self, written: Option<Lineage>) -> Result<bool, Fault> {
+        let restored_at_ms = self.lineage.restored_at_ms;
+        let written_under = written.map(|it| it.restored_at_ms);
+        if let Some(later) = written_under.filter(|at_ms| *at_ms > restored_at_ms) {
+            self.unless_acknowledged(self.fault(
+                &format!(
+                    "show that a restored copy of this cluster (restore {later}) has taken over"
+                ),
+                "stop these coordinators and discard their data; resume the task here only if the \
+                 other cluster is stopped for good",
+            ))?;
+        }
+        let is_restored =
+            restored_at_ms > 0 && self.lineage.task_created_at_ms <= self.backup_at_ms;
+        Ok(is_restored && written_under != Some(restored_at_ms))
+    }
+
+    /// Checks the records that this cluster's tasks wrote before the restore.
+    ///
+    /// # Errors
+    /// If the task was deleted, resharded, modified or possibly replaced after the backup.
+    pub fn check_prior_records(&self, records: &[PriorRecord]) -> Result<(), Fault> {
+        let oldest = self.generations.iter().map(|it| it.start).min().unwrap_or_default();
+        let own: Vec<&PriorRecord> = records
+            .iter()
+            .filter(|it| it.shard.task == self.shard.task && it.shard.index >= oldest)
+            .collect();
+        if own.iter().any(|it| it.deleted) {
+            return Err(self.fault(
+                "show that the task was deleted after the backup",
+                "run `tidewire task delete <task>`",
+            ));
+        }
+        if !own.iter().all(|it| self.fits_layout(it)) {
+            return Err(self.fault(
+                "show that the task was resharded after the backup, so it would repeat records",
+                "run `tidewire task delete <task>` and apply its current document; the precheck \
+                 prints the offsets to start from",
+            ));
+        }
+        let revision = own.iter().map(|it| it.lineage.revision).max().unwrap_or_default();
+        if revision > self.lineage.revision {
+            self.unless_acknowledged(self.fault(
+                &format!("show that the task was modified after the backup, up to revision {revision} (restore {})", self.lineage.restored_at_ms),
+                "apply the task's current document, because the restored one would skip any tables \
+                 or topics that were added; then `tidewire task resume <task>`",
+            ))?;
+        }
+        self.check_successors(&own, records)
+    }
+
+    fn fits_layout(&self, record: &PriorRecord) -> bool {
+        let (index, count) = (record.shard.index, record.lineage.shard_count);
+        let generation = self.generations.iter().find(|it| it.contains(&index));
+        let partition = self.partitions.iter().find(|(number, _)| *number == index);
+        generation.is_some_and(|it| count == 0 || count == it.end - it.start)
+            && partition.is_none_or(|(_, partition)| *partition == record.partition)
+    }
+
+    /// A task that was stopped after the backup leaves no trace of that, but its replacement does.
+    fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
+        let topics: BTreeSet<&String> = own.iter().flat_map(|it| &it.topics).collect();
+        let successors: BTreeSet<&str> = all
+            .iter()
+            .filter(|it| it.lineage.task_created_at_ms > self.backup_at_ms)
+            .filter(|it| it.topics.iter().any(|topic| topics.contains(topic)))
+            .map(|it| it.task_name.as_str())
+            .collect();
+        if successors.is_empty() {
+            return Ok(());
+        }
+        let names = Vec::from_iter(successors).join(", ");
+        self.unless_acknowledged(self.fault(
+            &format!("show that tasks created after the backup wrote to the same topics: {names} (restore {})", self.lineage.restored_at_ms),
+            "if one of them replaced this task, terminate this one, because it would repeat their \
+             records; otherwise `tidewire task resume <task>`",
+        ))
+    }
+
+    /// The text is the same for all shards, so that one resume acknowledges it for the whole task.
+    fn fault(&self, message: &str, remedy: &str) -> Fault {
+        let object = format!("position records of task {}", self.shard.task);
+        Fault::new(FaultKind::TargetHistory, object, message).remedy(remedy)
+    }
+
+    /// The message must name the restore, or an acknowledgement would also apply to the next one.
+    fn unless_acknowledged(&self, fault: Fault) -> Result<(), Fault> {
+        if self.resumed_over.contains(&fault.to_string()) { Ok(()) } else { Err(fault) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! A task with shards 2 and 3 at revision 4, created at time 10, backed up at 20 and restored at 30.
+
+use std::sync::LazyLock;
+
+use super::*;
+
+const BEFORE: Lineage =
+    Lineage { restored_at_ms: 0, task_created_at_ms: 10, revision: 4, shard_count: 2 };
+const AFTER: Lineage = Lineage { restored_at_ms: 30, ..BEFORE };
+
+static SHARD: LazyLock<ShardId> = LazyLock::new(|| record("ours", 2, BEFORE).shard);
+
+fn record(task: &str, index: u32, lineage: Lineage) -> PriorRecord {
+    PriorRecord {
+        shard: ShardId { task: task.parse().unwrap(), index },
+        task_name: task.to_owned(),
+        lineage,
+        partition: index,
+        topics: vec!["orders".to_owned()],
+        deleted: false,
+    }
+}
+
+fn check(resumed_over: &[String]) -> LineageCheck<'_> {
+    LineageCheck {
+        shard: &SHARD,
+        lineage: AFTER,
+        backup_at_ms: 20,
+        generations: std::iter::once(2..4).collect(),
+        partitions: vec![(2, 2)],
+        resumed_over,
+    }
+}
+
+#[test]
+fn only_the_first_start_after_a_restore_reads_other_records() {
+    assert_eq!(check(&[]).check_own_record(Some(BEFORE)), Ok(true));
+    assert_eq!(check(&[]).check_own_record(None), Ok(true));
+    assert_eq!(check(&[]).check_own_record(Some(AFTER)), Ok(false));
+    for lineage in [BEFORE, Lineage { task_created_at_ms: 31, ..AFTER }] {
+        assert_eq!(LineageCheck { lineage, ..check(&[]) }.check_own_record(None), Ok(false));
+    }
+}
+
+#[test]
+fn old_coordinators_yield_to_the_restored_cluster() {
+    let old = LineageCheck { lineage: BEFORE, ..check(&[]) };
+    let fault = old.check_own_record(Some(AFTER)).unwrap_err();
+    assert!(fault.message.contains("has taken over"), "{fault}");
+    let resumed = LineageCheck { resumed_over: &[fault.to_string()], ..old };
+    assert_eq!(resumed.check_own_record(Some(AFTER)), Ok(false));
+}
+
+#[test]
+fn unchanged_task_continues() {
+    let created_later = record("later", 0, Lineage { task_created_at_ms: 21, ..BEFORE });
+    let records = [
+        record("ours", 0, Lineage { shard_count: 1, ..BEFORE }),
+        record("ours", 2, BEFORE),
+        record("ours", 3, Lineage::default()),
+        record("neighbour", 9, Lineage { revision: 8, ..BEFORE }),
+        PriorRecord { topics: vec!["other".to_owned()], ..created_later },
+    ];
+    assert_eq!(check(&[]).check_prior_records(&records), Ok(()));
+}
+
+#[test]
+fn changes_after_the_backup_stop_the_task() {
+    let cases = [
+        (PriorRecord { deleted: true, ..record("ours", 3, BEFORE) }, "deleted", false),
+        (record("ours", 4, Lineage::default()), "resharded", false),
+        (record("ours", 3, Lineage { shard_count: 3, ..BEFORE }), "resharded", false),
+        (PriorRecord { partition: 7, ..record("ours", 2, BEFORE) }, "resharded", false),
+        (record("ours", 3, Lineage { revision: 5, ..BEFORE }), "revision 5", true),
+        (record("next", 0, Lineage { task_created_at_ms: 21, ..BEFORE }), "topics: next", true),
+    ];
+    for (changed, expected, may_resume) in cases {
+        let records = [record("ours", 2, BEFORE), changed];
+        let fault = check(&[]).check_prior_records(&records).unwrap_err();
+        assert!(fault.message.contains(expected), "{fault}");
+        let resumed = check(&[fault.to_string()]).check_prior_records(&records);
+        assert_eq!(resumed.is_ok(), may_resume, "{fault}");
+    }
+}

@@ -1,0 +1,137 @@
+//! Limits the files and environment variables that documents can make a server read.
+//!
+//! A document names both a secret and the host that receives it, so without a limit its author
+//! could obtain anything that the server can read.
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+
+use tidewire_shared::{Fault, FaultKind};
+
+/// Variables that hold credentials for the cluster itself.
+const OWN_VARIABLES: [&str; 2] = ["TIDEWIRE_TOKEN", "TIDEWIRE_JOIN_TOKEN"];
+
+/// The files and variables that documents may name. The default allows all of them.
+#[derive(Clone, Debug, Default)]
+pub struct AllowList {
+    restricted: bool,
+    files: Vec<PathBuf>,
+    variables: Vec<String>,
+    own_files: Vec<PathBuf>,
+}
+
+/// Why a file or variable was not read.
+#[derive(Debug)]
+pub(crate) enum Refusal {
+    NotListed,
+    OwnCredential,
+    Unset,
+    Unreadable(io::ErrorKind),
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Self {
+        Self::Unreadable(error.kind())
+    }
+}
+
+impl AllowList {
+    /// Builds the list from a server's `allowFiles` and `allowEnv`. Only a plaintext server that sets
+    /// neither is unrestricted.
+    ///
+    /// # Errors
+    /// If an entry could never match.
+    pub fn new(
+        files: Option<&[PathBuf]>,
+        variables: Option<&[String]>,
+        uses_tls: bool,
+    ) -> Result<Self, Fault> {
+        let restricted = uses_tls || files.is_some() || variables.is_some();
+        let (files, variables) = (files.unwrap_or_default(), variables.unwrap_or_default());
+        let invalid = |key, message: String, remedy| {
+            Err(Fault::new(FaultKind::Configuration, key, message).remedy(remedy))
+        };
+        let is_invalid = |path: &&PathBuf| !is_plain(path) || path.to_string_lossy().contains('*');
+        if let Some(path) = files.iter().find(is_invalid) {
+            let message =
+                format!("`{}` is not an absolute path without `..` and `*`", path.display());
+            return invalid(
+                "allowFiles",
+                message,
+                "name a file or directory, like /etc/tidewire/secrets",
+            );
+        }
+        let is_invalid = |name: &&String| {
+            name.is_empty()
+                || name.strip_suffix('*').unwrap_or(name).contains(['*', '=', '$', ' ', ','])
+        };
+        if let Some(name) = variables.iter().find(is_invalid) {
+            let message = format!("`{name}` is not a variable name or prefix");
+            return invalid(
+                "allowEnv",
+                message,
+                "use a name like PGPASSWORD or a prefix like KAFKA_*",
+            );
+        }
+        let (files, variables) = (files.to_vec(), variables.to_vec());
+        Ok(Self { restricted, files, variables, own_files: Vec::new() })
+    }
+
+    /// Excludes the server's own keys and data, under any name and whatever the list allows.
+    #[must_use]
+    pub fn excluding(mut self, own_files: impl IntoIterator<Item = PathBuf>) -> Self {
+        self.own_files.extend(own_files);
+        self
+    }
+
+    pub(crate) fn check_variable(&self, name: &str) -> Result<(), Refusal> {
+        let matches = |entry: &String| match entry.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == entry,
+        };
+        if OWN_VARIABLES.contains(&name) {
+            Err(Refusal::OwnCredential)
+        } else if self.restricted && !self.variables.iter().any(matches) {
+            Err(Refusal::NotListed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the path to open for `path`.
+    pub(crate) fn check_file(&self, path: &Path) -> Result<PathBuf, Refusal> {
+        let path = if self.restricted { self.resolve_listed(path)? } else { path.to_owned() };
+        let inode = |metadata: &Metadata| (metadata.dev(), metadata.ino());
+        let file = path.metadata()?;
+        let mut own = self.own_files.iter().filter_map(|own| own.metadata().ok());
+        if own.any(|own| inode(&own) == inode(&file)) {
+            return Err(Refusal::OwnCredential);
+        }
+        Ok(path)
+    }
+
+    /// Resolves symbolic links on both sides and at every read, because Kubernetes updates a mounted
+    /// secret by repointing a link.
+    fn resolve_listed(&self, path: &Path) -> Result<PathBuf, Refusal> {
+        if !is_plain(path) {
+            return Err(Refusal::NotListed);
+        }
+        let real = path.canonicalize().map_err(|error| {
+            // Do not reveal which files exist outside the list.
+            let listed = self.files.iter().any(|entry| path.starts_with(entry));
+            if listed { error.into() } else { Refusal::NotListed }
+        })?;
+        let mut entries = self.files.iter().filter_map(|entry| entry.canonicalize().ok());
+        if !entries.any(|entry| real.starts_with(entry)) {
+            return Err(Refusal::NotListed);
+        }
+        // procfs exposes the server's environment and command line.
+        if real.starts_with("/proc") { Err(Refusal::OwnCredential) } else { Ok(real) }
+    }
+}
+
+fn is_plain(path: &Path) -> bool {
+    path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
+}

@@ -1,0 +1,122 @@
+//! Reads the position records that [`LineageCheck`] evaluates before a shard's claim.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tidewire_kafka::positions::ScannedPosition;
+use tidewire_kafka::{Isolation, Positions};
+use tidewire_node_core::delivery::lineage::{Lineage, LineageCheck, PriorRecord};
+use tidewire_proto::position::v1 as pb;
+use tidewire_shared::{ClusterId, Fault};
+use tokio::sync::Mutex;
+
+use super::assignment::Assignment;
+use super::positions::parse_key;
+use super::target::{TargetSide, blocking, step_out_of_order};
+
+/// Time allowed for reading a whole positions topic.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the result of a scan is reused.
+const SCAN_REUSE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The target's brokers and the time of the restore.
+type ScanKey = (Vec<String>, i64);
+
+/// Locked during a scan, which therefore delays only the shards of the same target.
+type LatestScan = Arc<Mutex<Option<Scan>>>;
+
+struct Scan {
+    finished: Instant,
+    records: Arc<[PriorRecord]>,
+}
+
+/// Checks the lineage of a node's shards. They all start together after a restore, so they share
+/// one scan per target.
+#[derive(Clone, Default)]
+pub(crate) struct LineageChecker {
+    scans: Arc<Mutex<BTreeMap<ScanKey, LatestScan>>>,
+}
+
+impl LineageChecker {
+    /// Checks a shard whose own record `target` has just read.
+    pub(crate) async fn check(
+        &self,
+        assignment: &Assignment,
+        cluster: &ClusterId,
+        target: &TargetSide,
+    ) -> Result<(), Fault> {
+        // Coordinators of release 0.1.0 send no lineage, and were never restored.
+        let lineage = from_wire(assignment.lineage);
+        let positions = target.positions.as_ref().ok_or_else(step_out_of_order)?;
+        let (shard, (rank, count)) = (&assignment.shard, assignment.rank);
+        let first = shard.index - rank;
+        let retired = assignment.predecessors.iter();
+        let ranges = retired
+            .clone()
+            .filter_map(|shards| Some(shards.first()?.shard.index..shards.last()?.shard.index + 1));
+        let ordinals = retired.flatten().map(|it| (it.shard.index, it.ordinal));
+        let check = LineageCheck {
+            shard,
+            lineage,
+            backup_at_ms: assignment.backup_at_ms,
+            generations: ranges.chain(std::iter::once(first..first + count)).collect(),
+            partitions: ordinals
+                .chain([(shard.index, assignment.ordinal)])
+                .map(|(index, ordinal)| (index, positions.partition_of(ordinal)))
+                .collect(),
+            resumed_over: &assignment.resumed_over,
+        };
+        if !check.check_own_record(target.latest_record().map(|it| from_wire(it.lineage)))? {
+            return Ok(());
+        }
+        let key = (assignment.spec.target().brokers.clone(), lineage.restored_at_ms);
+        check.check_prior_records(&self.scan(key, cluster, positions.clone()).await?)
+    }
+
+    async fn scan(
+        &self,
+        key: ScanKey,
+        cluster: &ClusterId,
+        positions: Positions,
+    ) -> Result<Arc<[PriorRecord]>, Fault> {
+        let restored_at_ms = key.1;
+        let latest = Arc::clone(self.scans.lock().await.entry(key).or_default());
+        let mut latest = latest.lock().await;
+        if let Some(scan) = latest.as_ref().filter(|it| it.finished.elapsed() < SCAN_REUSE_INTERVAL)
+        {
+            return Ok(Arc::clone(&scan.records));
+        }
+        // An aborted record proves a change as well, and open transactions cause no wait.
+        let scanned = blocking(move || {
+            let partitions = Vec::from_iter(0..positions.facts().partitions);
+            positions.scan(&partitions, Isolation::Uncommitted, Instant::now() + SCAN_TIMEOUT)
+        });
+        let records = scanned.await?.into_iter().filter_map(|it| decode(cluster, &it));
+        let records: Arc<[_]> =
+            records.filter(|it| it.lineage.restored_at_ms != restored_at_ms).collect();
+        *latest = Some(Scan { finished: Instant::now(), records: Arc::clone(&records) });
+        Ok(records)
+    }
+}
+
+/// Returns `None` for anything but a position record of this cluster.
+fn decode(own_cluster: &ClusterId, scanned: &ScannedPosition) -> Option<PriorRecord> {
+    let (_, shard) = parse_key(&scanned.key).filter(|(cluster, _)| cluster == own_cluster)?;
+    let record = pb::PositionRecord::decode(scanned.value.as_slice()).ok()?;
+    Some(PriorRecord {
+        shard,
+        task_name: record.task_name,
+        lineage: from_wire(record.lineage),
+        partition: scanned.partition,
+        topics: record.topics.into_iter().map(|pin| pin.name).collect(),
+        deleted: scanned.deleted,
+    })
+}
+
+fn from_wire(lineage: Option<pb::Lineage>) -> Lineage {
+    let pb::Lineage { restored_at_ms, task_created_at_ms, revision, shard_count } =
+        lineage.unwrap_or_default();
+    Lineage { restored_at_ms, task_created_at_ms, revision, shard_count }
+}
