@@ -1,7 +1,7 @@
 //! `task logs -f` keeps streaming a task's log across node failover and leader changes.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tidewire_cluster_tests::faults::{kill_leader, kill_owner};
 use tidewire_cluster_tests::{FaultTarget as _, Fixture, TASK, kafka};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions, binary};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -22,10 +22,10 @@ pub(crate) struct LogTail {
 
 impl LogTail {
     pub(crate) fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
-        let mut process = Command::new(binary().unwrap())
+        let mut process = cluster
+            .command()
             .args(arguments)
             .args(["-f", "-o", "json"])
-            .env("TIDEWIRE_ENDPOINT", cluster.endpoints.join(","))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
