@@ -1,0 +1,308 @@
+//! The cluster's certificate authority: creates it, and issues and renews member certificates.
+//!
+//! The authority decides every field of a certificate. A signing request contributes only its
+//! public key, and node certificates are never valid for a server.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    SubjectPublicKeyInfo,
+};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tidewire_shared::{Fault, FaultKind};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use crate::{PeerIdentity, Role};
+
+/// Default lifetime of a member certificate.
+pub const MEMBER_VALIDITY: Duration = Duration::from_hours(365 * 24);
+const AUTHORITY_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
+/// Certificates are backdated by this much, for hosts whose clocks are behind.
+const CLOCK_SKEW: Duration = Duration::from_hours(1);
+/// Part of every coordinator certificate, for local clients and forwarded ports.
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// A CA certificate with its private key.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    cert: CertificateDer<'static>,
+    expires: SystemTime,
+}
+
+/// A new certificate with its private key.
+#[derive(Clone)]
+pub struct Issued {
+    /// The certificate followed by its issuer, in PEM.
+    pub cert: String,
+    /// The private key, in PEM.
+    pub key: String,
+}
+
+/// A new private key with a request to certify it.
+pub struct SigningRequest {
+    /// The PKCS #10 request, in PEM.
+    pub request: String,
+    /// The private key, in PEM.
+    pub key: String,
+}
+
+/// The contents of a member's certificate.
+#[derive(Debug)]
+pub struct MemberCertificate {
+    /// The member's role and name.
+    pub identity: PeerIdentity,
+    /// The host names and IP addresses for which the certificate is valid.
+    pub hosts: Vec<String>,
+    /// The end of the validity period.
+    pub expires: SystemTime,
+    der: CertificateDer<'static>,
+}
+
+impl Authority {
+    /// Creates an authority that is valid for ten years.
+    ///
+    /// # Errors
+    /// Fails if the system random number generator fails.
+    pub fn generate() -> Result<Self, Fault> {
+        // Distinct names let a CA file hold the old and the new authority during a rotation.
+        let name = format!("Tidewire CA {:08x}", rand::random::<u32>());
+        let mut params = params(&name, SystemTime::now() + AUTHORITY_VALIDITY);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate().map_err(internal)?;
+        Self::new(params.self_signed(&key).map_err(internal)?.into(), key)
+    }
+
+    /// Loads the key in `key_file`, and the certificate in `ca_file` that belongs to it.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable, or the key belongs to no unexpired CA certificate.
+    pub fn load(ca_file: &Path, key_file: &Path) -> Result<Self, Fault> {
+        let unusable = |file, reason: &dyn Display| {
+            invalid_file(file, reason)
+                .remedy("use the ca.crt and ca.key that `tidewire cluster init` created")
+        };
+        let key = std::fs::read_to_string(key_file).map_err(|error| unusable(key_file, &error))?;
+        let key = KeyPair::from_pem(&key)
+            .map_err(|_| unusable(key_file, &"is not an unencrypted PKCS #8 key in PEM"))?;
+        let certs = CertificateDer::pem_file_iter(ca_file).map_err(|it| unusable(ca_file, &it))?;
+        let is_match = |cert: X509Certificate<'_>| {
+            let public_key = &*cert.public_key().subject_public_key.data;
+            cert.is_ca() && cert.validity().is_valid() && public_key == key.der_bytes()
+        };
+        let cert = certs.map_while(Result::ok).find(|der| parse(der).is_ok_and(is_match));
+        let reason = format!("is not the key of a valid CA certificate in {}", ca_file.display());
+        Self::new(cert.ok_or_else(|| unusable(key_file, &reason))?, key)
+    }
+
+    fn new(cert: CertificateDer<'static>, key: KeyPair) -> Result<Self, Fault> {
+        let expires = parse(&cert)?.validity().not_after.to_datetime().into();
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&cert, key).map_err(internal)?, cert, expires })
+    }
+
+    /// Returns the CA certificate in PEM.
+    #[must_use]
+    pub fn cert_pem(&self) -> String {
+        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        pem::encode_config(&pem::Pem::new("CERTIFICATE", self.cert.to_vec()), config)
+    }
+
+    /// Returns the CA's private key in PEM.
+    #[must_use]
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Generates a key and certifies it. `hosts` applies only to coordinators, which also get the
+    /// loopback names. No certificate outlives the authority.
+    ///
+    /// # Errors
+    /// Fails if a host is neither a DNS name nor an IP address.
+    pub fn issue(
+        &self,
+        identity: &PeerIdentity,
+        hosts: &[String],
+        valid_for: Duration,
+    ) -> Result<Issued, Fault> {
+        self.issue_until(identity, hosts, SystemTime::now() + valid_for)
+    }
+
+    /// Like [`Authority::issue`], with an expiry time that may be in the past.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`].
+    pub fn issue_until(
+        &self,
+        identity: &PeerIdentity,
+        hosts: &[String],
+        expires: SystemTime,
+    ) -> Result<Issued, Fault> {
+        let key = KeyPair::generate().map_err(internal)?;
+        Ok(Issued { cert: self.certify(&key, identity, hosts, expires)?, key: key.serialize_pem() })
+    }
+
+    /// Certifies the key of a signing request for [`MEMBER_VALIDITY`], and returns the chain in PEM.
+    ///
+    /// # Errors
+    /// Fails if the request, its signature or a host is invalid.
+    pub fn sign(
+        &self,
+        request: &str,
+        identity: &PeerIdentity,
+        hosts: &[String],
+    ) -> Result<String, Fault> {
+        let request = CertificateSigningRequestParams::from_pem(request).map_err(|error| {
+            Fault::new(FaultKind::Configuration, "signing request", error)
+                .remedy("send a PKCS #10 request in PEM")
+        })?;
+        self.certify(&request.public_key, identity, hosts, SystemTime::now() + MEMBER_VALIDITY)
+    }
+
+    /// Certifies the key of `old` again, even if it has expired, and returns the chain in PEM.
+    ///
+    /// # Errors
+    /// Fails if this authority did not issue `old`, or a host is invalid.
+    pub fn renew(&self, old: &MemberCertificate, valid_for: Duration) -> Result<String, Fault> {
+        let cert = parse(&old.der)?;
+        cert.verify_signature(Some(parse(&self.cert)?.public_key())).map_err(|_| {
+            let object = format!("certificate of {}", old.identity);
+            Fault::new(FaultKind::Configuration, object, "was issued by another CA").remedy(
+                "use that CA, or replace the certificate with `tidewire cluster issue-cert`",
+            )
+        })?;
+        let key = SubjectPublicKeyInfo::from_der(cert.public_key().raw).map_err(internal)?;
+        self.certify(&key, &old.identity, &old.hosts, SystemTime::now() + valid_for)
+    }
+
+    fn certify(
+        &self,
+        key: &impl PublicKeyData,
+        identity: &PeerIdentity,
+        hosts: &[String],
+        expires: SystemTime,
+    ) -> Result<String, Fault> {
+        let name = identity.name.clone().unwrap_or_else(|| identity.role.to_string());
+        let mut params = params(&name, expires.min(self.expires));
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        params.subject_alt_names = vec![SanType::URI(identity.uri().try_into().map_err(internal)?)];
+        if identity.role == Role::Coordinator {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            let hosts = hosts.iter().map(|host| host.trim_matches(['[', ']', ' ']));
+            for host in hosts.chain(LOOPBACK_HOSTS).collect::<BTreeSet<_>>() {
+                params.subject_alt_names.push(alternative_name(host)?);
+            }
+        }
+        Ok(params.signed_by(key, &self.issuer).map_err(internal)?.pem() + &self.cert_pem())
+    }
+}
+
+impl SigningRequest {
+    /// Generates a key and a request for it.
+    ///
+    /// # Errors
+    /// Fails if the system random number generator fails.
+    pub fn generate() -> Result<Self, Fault> {
+        let key = KeyPair::generate().map_err(internal)?;
+        let request = CertificateParams::default().serialize_request(&key).map_err(internal)?;
+        Ok(Self { request: request.pem().map_err(internal)?, key: key.serialize_pem() })
+    }
+}
+
+impl MemberCertificate {
+    /// Reads the first certificate in a PEM file, without verifying it.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or the certificate names no role.
+    pub fn read(file: &Path) -> Result<Self, Fault> {
+        let unusable = |reason: &dyn Display| {
+            invalid_file(file, reason).remedy(
+                "check the path, or create a certificate with `tidewire cluster issue-cert`",
+            )
+        };
+        let der = CertificateDer::from_pem_file(file).map_err(|error| unusable(&error))?;
+        let cert = parse(&der).map_err(|fault| unusable(&fault.message))?;
+        let identity =
+            PeerIdentity::of_certificate(&der).ok_or_else(|| unusable(&"names no member"))?;
+        let names = cert.subject_alternative_name().map_err(|error| unusable(&error))?;
+        let hosts = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
+        let expires = cert.validity().not_after.to_datetime().into();
+        Ok(Self { identity, hosts, expires, der })
+    }
+}
+
+fn params(common_name: &str, expires: SystemTime) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    // rcgen would derive the serial number from the key, which a renewal keeps.
+    params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
+    params.not_before = (SystemTime::now().min(expires) - CLOCK_SKEW).into();
+    params.not_after = expires.into();
+    params
+}
+
+fn alternative_name(host: &str) -> Result<SanType, Fault> {
+    if let Ok(address) = host.parse() {
+        return Ok(SanType::IpAddress(address));
+    }
+    if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
+        let reason = "is not a DNS name or an IP address";
+        return Err(Fault::new(FaultKind::Configuration, format!("host `{host}`"), reason)
+            .remedy("write it without a scheme or port, such as c1.example or 10.0.0.1"));
+    }
+    Ok(SanType::DnsName(host.trim_end_matches('.').try_into().map_err(internal)?))
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Fault> {
+    X509Certificate::from_der(der).map(|(_, cert)| cert).map_err(internal)
+}
+
+fn invalid_file(file: &Path, reason: &dyn Display) -> Fault {
+    Fault::new(FaultKind::Configuration, format!("file {}", file.display()), reason)
+}
+
+fn internal(error: impl Display) -> Fault {
+    Fault::new(FaultKind::Internal, "certificate", error)
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority").field("expires", &self.expires).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Issued {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issued").field("cert", &self.cert).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SigningRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SigningRequest").field("request", &self.request).finish_non_exhaustive()
+    }
+}
