@@ -3,35 +3,54 @@
 //! Retries reuse the request ID. The cluster applies each ID once, so a retry never repeats a
 //! change.
 
+mod connect;
 mod probe;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
-use tidewire_proto::cluster_id::request_for;
-use tidewire_proto::convert::{CALLER_METADATA, detail_of};
-use tidewire_proto::transport::admin_client;
+use tidewire_proto::cluster_id::{request_with, set_cluster};
+use tidewire_proto::convert::detail_of;
+use tidewire_tls::handshake_fault;
 use tokio::sync::OnceCell;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::metadata::errors::InvalidMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tokio::time;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
 use crate::failure::{Exit, Failure};
 
-/// Timeout for connecting to one coordinator.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// HTTP/2 keepalive interval, also used as the timeout for the reply.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before retrying after all coordinators have failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The error code of a coordinator that has reached its connection limit.
+const AT_CAPACITY: &str = "too_many_connections";
 /// Default of `--timeout` for most commands.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The generated client. Its methods select the RPC in [`Client::call`].
+/// A generated gRPC client. Its methods select the RPC in [`Client::call`].
+pub(crate) trait Service {
+    fn on(channel: Channel) -> Self;
+}
+
+/// Implements [`Service`] for a generated client.
+macro_rules! service {
+    ($client:ty) => {
+        impl $crate::client::Service for $client {
+            fn on(channel: tonic::transport::Channel) -> Self {
+                Self::new(channel)
+                    .max_decoding_message_size(tidewire_proto::transport::MESSAGE_BYTES_MAX)
+            }
+        }
+    };
+}
+pub(crate) use service;
+
 pub(crate) type Admin = AdminServiceClient<Channel>;
+service!(Admin);
 
 /// A client for the configured coordinator endpoints.
 #[derive(Clone, Debug)]
@@ -44,22 +63,14 @@ pub(crate) struct Client {
     timeout: Duration,
     /// Whether the user chose `timeout`.
     pub(crate) timeout_is_explicit: bool,
-    /// Caller identity, sent with every call and recorded in the history of changed objects.
-    caller: Option<AsciiMetadataValue>,
+    /// The token and the caller's name, sent with every call.
+    metadata: MetadataMap,
 }
 
 impl Client {
-    /// Creates a client whose calls time out after `timeout`, including retries.
-    pub(crate) fn new(endpoints: &[String], timeout: Option<Duration>) -> Result<Self, Failure> {
-        let coordinators = endpoints.iter().map(|text| Ok((text.clone(), channel(text)?)));
-        Ok(Self {
-            coordinators: coordinators.collect::<Result<_, Failure>>()?,
-            routing: Rc::default(),
-            names: endpoints.join(", "),
-            timeout: timeout.unwrap_or(CALL_TIMEOUT),
-            timeout_is_explicit: timeout.is_some(),
-            caller: caller().ok(),
-        })
+    /// Returns the endpoints as `HOST:PORT`.
+    pub(crate) fn addresses(&self) -> Vec<&str> {
+        self.coordinators.iter().filter_map(|(url, _)| url.rsplit("://").next()).collect()
     }
 
     /// Returns a client that times out after `default`, unless the user chose a timeout.
@@ -75,88 +86,97 @@ impl Client {
 
     /// Sends a request to the first coordinator that can serve it. `object` names the subject in
     /// errors.
-    pub(crate) async fn call<M: Clone, R>(
+    pub(crate) async fn call<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
-        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
         self.call_while(is_retryable, object, message, send).await
     }
 
     /// Like [`Client::call`], for requests whose response differs when repeated. Retries only if
     /// the request certainly had no effect.
-    pub(crate) async fn call_once<M: Clone, R>(
+    pub(crate) async fn call_once<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
-        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
         self.call_while(had_no_effect, object, message, send).await
     }
 
     /// Like [`Client::call`], for a stream. The timeout applies only to opening it.
-    pub(crate) async fn stream<M: Clone, R>(
+    pub(crate) async fn stream<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
-        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let open = async |admin: &mut Admin, mut request: Request<M>| {
+        let open = async |service: &mut S, mut request: Request<M>| {
             request.metadata_mut().remove("grpc-timeout");
-            send(admin, request).await
+            send(service, request).await
         };
         self.call(object, message, open).await
     }
 
-    async fn call_while<M: Clone, R>(
+    async fn call_while<S: Service, M: Clone, R>(
         &self,
         should_retry: fn(&Status) -> bool,
         object: &str,
         message: M,
-        send: impl AsyncFn(&mut Admin, Request<M>) -> Result<Response<R>, Status>,
+        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let deadline = self.deadline();
+        let deadline = time::Instant::now() + self.timeout;
+        let is_last_round = || time::Instant::now() + RETRY_INTERVAL >= deadline;
         let routing = self.routing.get_or_try_init(|| self.check_endpoints()).await?;
+        // The latest error that a coordinator explained.
+        let mut explained = None;
         loop {
             let mut last = None;
             let mut reached = false;
             for coordinator in &routing.channels {
-                let remaining = deadline.saturating_duration_since(Instant::now());
-                let mut request = request_for(routing.cluster.as_ref(), message.clone());
-                request.set_timeout(remaining);
-                if let Some(caller) = &self.caller {
-                    request.metadata_mut().insert(CALLER_METADATA, caller.clone());
-                }
-                let mut admin = admin_client(coordinator.clone());
-                let called = Box::pin(send(&mut admin, request));
-                let status = match tokio::time::timeout(remaining, called).await {
+                let mut request = request_with(&self.metadata, message.clone());
+                set_cluster(&mut request, routing.cluster.as_ref());
+                request.set_timeout(deadline - time::Instant::now());
+                let mut service = S::on(coordinator.clone());
+                let called = Box::pin(send(&mut service, request));
+                let status = match time::timeout_at(deadline, called).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("the request timed out"),
                 };
+                if detail_of(&status).is_some() {
+                    explained = Some(status.clone());
+                } else if is_timeout(&status) && is_last_round() {
+                    // The earlier error says why, but this attempt may still take effect.
+                    let failure = Failure::from_status(&explained.unwrap_or(status), object);
+                    return Err(Failure { code: "unknown_outcome".to_owned(), ..failure });
+                }
                 if !should_retry(&status) {
                     return Err(Failure::from_status(&mark_unknown_outcome(status), object));
                 }
-                // Prefer a coordinator's error to a refused connection: it is more informative.
-                let answered = !refused_connection(&status);
-                if answered || !reached {
+                // A coordinator's error is more informative than a rejected connection, and that more
+                // than a closed port.
+                let rejected = rejected_connection(&status);
+                let answered = !rejected && !refused_connection(&status);
+                if answered || (rejected && !reached) {
                     last = Some(status);
                 }
                 reached |= answered;
             }
-            // If every connection was refused, there is no election to wait for.
-            if !reached || Instant::now() + RETRY_INTERVAL >= deadline {
-                return Err(self.final_error(object, reached, last));
+            // Without any connection, there is no election to wait for.
+            if !reached || is_last_round() {
+                return Err(self.final_error(object, last));
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn final_error(&self, object: &str, reached: bool, last: Option<Status>) -> Failure {
+    fn final_error(&self, object: &str, last: Option<Status>) -> Failure {
         match last {
-            Some(status) if reached => Failure::from_status(&status, object),
-            _ => Failure::new(
+            Some(status) => Failure::from_status(&status, object),
+            None => Failure::new(
                 Exit::Unreachable,
                 "unreachable",
                 object,
@@ -169,41 +189,17 @@ impl Client {
     }
 }
 
-/// Returns `user@host` for this process.
-fn caller() -> Result<AsciiMetadataValue, InvalidMetadataValue> {
-    let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
-    let user = user.unwrap_or_else(|| format!("uid{}", rustix::process::geteuid().as_raw()));
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    AsciiMetadataValue::try_from(format!("{user}@{}", host.trim()))
-}
-
-/// Turns `HOST:PORT` into a URL.
-pub(crate) fn with_scheme(endpoint: &str) -> String {
-    if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") }
-}
-
-fn channel(text: &str) -> Result<Channel, Failure> {
-    let url = with_scheme(text);
-    if url.starts_with("https://") {
-        let reason = "coordinators do not support TLS in this version";
-        let failure = Failure::invalid(format!("endpoint {text}"), reason);
-        return Err(failure.remedy("use http://HOST:PORT on a trusted network"));
-    }
-    let endpoint = Endpoint::from_shared(url).map_err(|error| {
-        Failure::invalid(format!("endpoint {text}"), error).remedy("use the form http://HOST:PORT")
-    })?;
-    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
-    // Keepalives detect a frozen coordinator, whose kernel still accepts connections.
-    Ok(endpoint
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_INTERVAL)
-        .connect_lazy())
+/// tonic reports the expiry of a request's timeout as `Cancelled`.
+fn is_timeout(status: &Status) -> bool {
+    matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
 }
 
 /// Whether a retry on this or another coordinator may succeed.
 fn is_retryable(status: &Status) -> bool {
     match detail_of(status) {
-        Some(detail) => matches!(detail.code.as_str(), "unavailable" | "unknown_outcome"),
+        Some(detail) => {
+            matches!(detail.code.as_str(), "unavailable" | "unknown_outcome" | AT_CAPACITY)
+        }
         None => matches!(
             status.code(),
             Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
@@ -214,7 +210,7 @@ fn is_retryable(status: &Status) -> bool {
 /// Whether a failed call certainly changed nothing.
 fn had_no_effect(status: &Status) -> bool {
     match detail_of(status) {
-        Some(detail) => detail.code == "unavailable",
+        Some(detail) => matches!(detail.code.as_str(), "unavailable" | AT_CAPACITY),
         None => has_cause(status, |cause| cause.is::<ConnectError>()),
     }
 }
@@ -233,6 +229,11 @@ fn refused_connection(status: &Status) -> bool {
         let io = cause.downcast_ref::<std::io::Error>();
         io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
     })
+}
+
+/// Whether the TLS handshake failed, or the coordinator has no capacity for the connection.
+fn rejected_connection(status: &Status) -> bool {
+    handshake_fault(status).is_some() || detail_of(status).is_some_and(|it| it.code == AT_CAPACITY)
 }
 
 fn has_cause(status: &Status, is: fn(&(dyn Error + 'static)) -> bool) -> bool {

@@ -16,7 +16,7 @@ pub(crate) enum Exit {
     Failed = 1,
     /// Invalid usage or document. Do not retry unchanged.
     Usage = 2,
-    /// No such task, node, connection, channel or secret.
+    /// No such task, node, connection, channel, secret, token or profile.
     NotFound = 3,
     /// Not allowed in this state, the name is taken, or the endpoints belong to different clusters.
     Refused = 4,
@@ -25,7 +25,8 @@ pub(crate) enum Exit {
     /// No coordinator answered, the outcome is unknown, or a wait timed out. Retrying is safe, but
     /// after `task rewind` check `positions show` first.
     Unreachable = 6,
-    /// Permission denied.
+    /// Permission denied: the token is missing, invalid or expired, its role does not permit the
+    /// command, or the TLS handshake failed.
     NotAllowed = 7,
 }
 
@@ -88,6 +89,10 @@ impl Failure {
         Self::new(Exit::Refused, "refused", object, message)
     }
 
+    pub(crate) fn not_allowed(object: impl Into<String>, message: impl Display) -> Self {
+        Self::new(Exit::NotAllowed, "not_allowed", object, message)
+    }
+
     /// Combines `failures` into one error, or returns `None` if there are none.
     pub(crate) fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
         let flatten =
@@ -105,6 +110,9 @@ impl Failure {
 
     /// Converts a coordinator's gRPC error about `object`.
     pub(crate) fn from_status(status: &Status, object: &str) -> Self {
+        if let Some(Fault { object, message, remedy, .. }) = tidewire_tls::handshake_fault(status) {
+            return Self::new(Exit::NotAllowed, "tls_failed", object, message).remedy(remedy);
+        }
         let (exit, code, remedy) = by_grpc_code(status.code());
         let Some(detail) = detail_of(status) else {
             return Self::new(exit, code, object, status.message()).remedy(remedy);
@@ -114,7 +122,9 @@ impl Failure {
             "not_found" => Exit::NotFound,
             "already_exists" | "refused" => Exit::Refused,
             "precheck_failed" => Exit::PrecheckFailed,
-            "unavailable" | "unreachable" | "unknown_outcome" => Exit::Unreachable,
+            "unavailable" | "unreachable" | "unknown_outcome" | "too_many_connections" => {
+                Exit::Unreachable
+            }
             _ => exit,
         };
         let object = if detail.object.is_empty() { object } else { &detail.object };

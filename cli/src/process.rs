@@ -1,5 +1,6 @@
-//! Sets up the async runtime and the handlers for shutdown signals.
+//! Sets up the async runtime, resource limits and the handlers for shutdown signals.
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -7,6 +8,13 @@ use crate::failure::Failure;
 
 pub(crate) fn runtime(mut builder: Builder) -> Result<Runtime, Failure> {
     builder.enable_all().build().map_err(|error| exhausted("runtime", &error))
+}
+
+/// Keeps keys, passwords and row values in a server's memory from being written to disk.
+pub(crate) fn disable_core_dumps() {
+    if let Err(error) = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }) {
+        tracing::warn!(%error, "cannot disable core dumps");
+    }
 }
 
 /// SIGINT and SIGTERM.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::ClusterId;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::{Code, Extensions, Request};
 
 use crate::admin::v1::ClusterStatusRequest;
 use crate::raft::v1::IdentifyRequest;
@@ -21,16 +22,32 @@ pub const MISMATCH_REMEDY: &str = "list the coordinators of one cluster only; if
 /// Wraps `message` in a request that only coordinators of `cluster`, if given, will serve.
 pub fn request_for<T>(cluster: Option<&ClusterId>, message: T) -> Request<T> {
     let mut request = Request::new(message);
+    set_cluster(&mut request, cluster);
+    request
+}
+
+/// Restricts `request` to the coordinators of `cluster`, if given.
+pub fn set_cluster<T>(request: &mut Request<T>, cluster: Option<&ClusterId>) {
     if let Some(value) = cluster.and_then(|cluster| cluster.to_string().parse().ok()) {
         request.metadata_mut().insert(CLUSTER_METADATA, value);
     }
-    request
+}
+
+/// Wraps `message` in a request with a copy of `metadata`.
+pub fn request_with<T>(metadata: &MetadataMap, message: T) -> Request<T> {
+    Request::from_parts(metadata.clone(), Extensions::new(), message)
 }
 
 /// Returns a coordinator's cluster ID, or `None` if it is unreachable or has not joined a cluster.
 /// The caller sets the timeout.
 pub async fn identify(channel: Channel) -> Option<ClusterId> {
-    let id = match MemberServiceClient::new(channel.clone()).identify(IdentifyRequest {}).await {
+    identify_with(channel, &MetadataMap::new()).await
+}
+
+/// Like [`identify`], for a client that authenticates with a token in `metadata`.
+pub async fn identify_with(channel: Channel, metadata: &MetadataMap) -> Option<ClusterId> {
+    let request = request_with(metadata, IdentifyRequest {});
+    let id = match MemberServiceClient::new(channel.clone()).identify(request).await {
         Ok(response) => response.into_inner().cluster_id,
         // Release 0.1.0 reports its cluster ID only through the leader.
         Err(status) if status.code() == Code::Unimplemented => {

@@ -1,5 +1,7 @@
 //! Runs a local cluster with `tidewire dev` and controls it through the CLI.
 
+mod members;
+
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,11 +29,25 @@ pub struct ClusterOptions {
     pub binary: Option<PathBuf>,
     /// Additional environment variables for all processes.
     pub env: Vec<(String, String)>,
+    /// Whether the cluster requires TLS and tokens.
+    pub secure: bool,
+    /// Additional arguments for the initial coordinators.
+    pub coordinator_args: Vec<String>,
+    /// Additional arguments for the initial nodes.
+    pub node_args: Vec<String>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        Self { coordinators: 3, nodes: 2, binary: None, env: Vec::new() }
+        Self {
+            coordinators: 3,
+            nodes: 2,
+            binary: None,
+            env: Vec::new(),
+            secure: false,
+            coordinator_args: Vec::new(),
+            node_args: Vec::new(),
+        }
     }
 }
 
@@ -42,6 +58,9 @@ pub struct Member {
     pub name: String,
     /// The current process ID.
     pub pid: u32,
+    /// Base URL of the metrics and health endpoints. Empty if release 0.1.0 started the cluster.
+    #[serde(default)]
+    pub http: String,
 }
 
 /// The output of `tidewire dev --json`.
@@ -50,6 +69,8 @@ struct Announcement {
     endpoints: Vec<String>,
     coordinators: Vec<Member>,
     nodes: Vec<Member>,
+    ca: Option<PathBuf>,
+    token: Option<String>,
 }
 
 /// A member's command line, saved for restarts.
@@ -80,6 +101,10 @@ pub struct Cluster {
     launches: Vec<Launch>,
     /// The admin API's addresses.
     pub endpoints: Vec<String>,
+    /// The CA certificate with which CLI calls verify a secure cluster.
+    pub ca: Option<PathBuf>,
+    /// The token of CLI calls. On a secure cluster, it starts as the admin token.
+    pub token: Option<String>,
     coordinators: Vec<Member>,
     nodes: Vec<Member>,
     binary: PathBuf,
@@ -155,6 +180,17 @@ pub fn binary() -> Result<PathBuf> {
         .ok_or_else(|| anyhow!("no tidewire binary: run `cargo build`, or set TIDEWIRE_BIN"))
 }
 
+/// Returns a command for `binary` that ignores the developer's own profiles and credentials.
+#[must_use]
+pub fn isolated_command(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    for name in ["ENDPOINT", "PROFILE", "CA", "TOKEN", "TOKEN_FILE", "JOIN_TOKEN"] {
+        command.env_remove(format!("TIDEWIRE_{name}"));
+    }
+    command.env("TIDEWIRE_PROFILES_FILE", "/dev/null");
+    command
+}
+
 impl Cluster {
     /// Starts coordinators and nodes and waits until all are up.
     ///
@@ -164,7 +200,8 @@ impl Cluster {
         let binary = options.binary.map_or_else(binary, Ok)?;
         let folder = Scratch::new("tidewire-cluster-")?;
         let log = folder.path().join("dev.log");
-        let mut command = Command::new(&binary);
+        let http_port = first_free_port(options.coordinators + options.nodes)?;
+        let mut command = isolated_command(&binary);
         command
             .args(["dev", "--json", "--dir"])
             .arg(folder.path().join("data"))
@@ -172,6 +209,11 @@ impl Cluster {
             .args(["--nodes", &options.nodes.to_string()])
             // Use ports that no other process will take while a member restarts.
             .args(["--port", &first_free_port(options.coordinators)?.to_string()])
+            // Release 0.1.0 would reject the flag, but ignores the variable.
+            .env("TIDEWIRE_DEV_HTTP_PORT", http_port.to_string())
+            .args(options.secure.then_some("--secure"))
+            .args(options.coordinator_args.iter().flat_map(|it| ["--coordinator-arg", it]))
+            .args(options.node_args.iter().flat_map(|it| ["--node-arg", it]))
             .envs(options.env.iter().cloned());
         let mut dev = JsonLines::spawn(&mut command, Some(&log))?;
         let announced = dev
@@ -199,6 +241,8 @@ impl Cluster {
             restarted: Vec::new(),
             launches,
             endpoints: announced.endpoints,
+            ca: announced.ca,
+            token: announced.token,
             coordinators: announced.coordinators,
             nodes: announced.nodes,
             binary,
@@ -244,6 +288,23 @@ impl Cluster {
         counts.sum()
     }
 
+    /// Returns a `tidewire` command with this cluster's endpoints and credentials.
+    #[must_use]
+    pub fn command(&self) -> Command {
+        self.command_with(&self.binary)
+    }
+
+    fn command_with(&self, binary: &Path) -> Command {
+        let mut command = isolated_command(binary);
+        command
+            .env("TIDEWIRE_ENDPOINT", self.endpoints.join(","))
+            .envs(self.ca.iter().map(|ca| ("TIDEWIRE_CA", ca)))
+            .envs(self.token.iter().map(|token| ("TIDEWIRE_TOKEN", token)))
+            .envs(self.env.iter().cloned())
+            .stdin(Stdio::null());
+        command
+    }
+
     /// Runs `tidewire ARGS` against this cluster.
     ///
     /// # Errors
@@ -257,13 +318,8 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::cli`].
     pub fn cli_with(&self, binary: &Path, arguments: &[&str]) -> Result<CliOutput> {
-        let output = Command::new(binary)
-            .args(arguments)
-            .env("TIDEWIRE_ENDPOINT", self.endpoints.join(","))
-            .envs(self.env.iter().cloned())
-            .stdin(Stdio::null())
-            .output()
-            .context("start tidewire")?;
+        let output =
+            self.command_with(binary).args(arguments).output().context("start tidewire")?;
         Ok(CliOutput {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8(output.stdout).context("standard output")?,
@@ -371,26 +427,44 @@ impl Cluster {
     /// # Errors
     /// Fails if the member does not exit or cannot be started.
     pub fn restart(&mut self, name: &str) -> Result<()> {
+        self.wait_for_exit(name)?;
+        let pid = self.spawn(name, &format!("{name}.restarted.log"))?;
+        self.set_pid(name, pid);
+        Ok(())
+    }
+
+    fn wait_for_exit(&self, name: &str) -> Result<()> {
         let old = self.member(name)?;
         let end = Instant::now() + STOP_GRACE;
         while process::alive(old.pid) {
             ensure!(Instant::now() < end, "{name} is still running");
             thread::sleep(Duration::from_millis(10));
         }
-        let launch = self.launches.iter().find(|launch| launch.name == name);
-        let launch = launch.ok_or_else(|| anyhow!("{name} has no saved command line"))?;
-        let mut command = Command::new(&launch.program);
+        Ok(())
+    }
+
+    fn launch(&mut self, name: &str) -> Result<&mut Launch> {
+        let launch = self.launches.iter_mut().find(|launch| launch.name == name);
+        launch.ok_or_else(|| anyhow!("{name} has no saved command line"))
+    }
+
+    /// Runs a member's saved command line and returns the PID.
+    fn spawn(&mut self, name: &str, log: &str) -> Result<u32> {
+        let launch = self.launch(name)?;
+        let mut command = isolated_command(&launch.program);
         command.args(&launch.arguments).current_dir(&launch.folder).envs(self.env.iter().cloned());
-        let log = self.folder.path().join(format!("{name}.restarted.log"));
-        let process = Process::spawn(name, &mut command, &log)?;
+        let process = Process::spawn(name, &mut command, &self.folder().join(log))?;
         let pid = process.pid();
         self.restarted.push(process);
+        Ok(pid)
+    }
+
+    fn set_pid(&mut self, name: &str, pid: u32) {
         for member in self.coordinators.iter_mut().chain(&mut self.nodes) {
             if member.name == name {
                 member.pid = pid;
             }
         }
-        Ok(())
     }
 
     /// Like [`Cluster::restart`], but the member runs `binary` from now on.
@@ -398,9 +472,7 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::restart`].
     pub fn restart_with(&mut self, name: &str, binary: &Path) -> Result<()> {
-        if let Some(launch) = self.launches.iter_mut().find(|launch| launch.name == name) {
-            launch.program = fs::canonicalize(binary)?;
-        }
+        self.launch(name)?.program = fs::canonicalize(binary)?;
         self.restart(name)
     }
 

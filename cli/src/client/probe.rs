@@ -1,12 +1,15 @@
 //! Queries all endpoints concurrently, to compare their cluster IDs and to detect a lost quorum.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify};
+use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify_with, request_with};
 use tidewire_proto::convert::detail_of;
 use tidewire_proto::raft::v1::CheckQuorumRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
+use tidewire_proto::transport::NO_QUORUM_METADATA;
 use tidewire_shared::ClusterId;
+use tidewire_tls::handshake_fault;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -32,14 +35,23 @@ pub(super) struct Routing {
 }
 
 impl Client {
+    /// Tries the endpoints in the given order, for a token that may not query cluster IDs.
+    pub(super) fn without_endpoint_check(self) -> Self {
+        let channels = self.coordinators.iter().map(|(_, channel)| channel.clone()).collect();
+        Self { routing: Rc::new(Routing { cluster: None, channels }.into()), ..self }
+    }
+
     /// Compares the cluster IDs of the endpoints, and fails if they differ.
     pub(super) async fn check_endpoints(&self) -> Result<Routing, Failure> {
         let mut endpoints = self.coordinators.clone();
         let mut clusters = EndpointClusters::default();
         if endpoints.len() > 1 {
             let limit = IDENTIFY_TIMEOUT.min(self.timeout / 2);
-            let probes = endpoints.iter().cloned().map(|(endpoint, channel)| async move {
-                Some((endpoint, timeout(limit, identify(channel)).await.ok()??))
+            let probes = endpoints.iter().cloned().map(|(endpoint, channel)| {
+                let metadata = self.metadata.clone();
+                async move {
+                    Some((endpoint, timeout(limit, identify_with(channel, &metadata)).await.ok()??))
+                }
             });
             let probes: JoinSet<_> = probes.collect();
             clusters = probes.join_all().await.into_iter().flatten().collect();
@@ -67,19 +79,26 @@ impl Client {
     async fn check_quorum(&self) -> Result<(), Failure> {
         let probes = self.coordinators.iter().map(|(_, channel)| {
             let mut client = MemberServiceClient::new(channel.clone());
-            timeout(QUORUM_TIMEOUT, async move { client.check_quorum(CheckQuorumRequest {}).await })
+            let request = request_with(&self.metadata, CheckQuorumRequest {});
+            timeout(QUORUM_TIMEOUT, async move { client.check_quorum(request).await })
         });
         let probes: JoinSet<_> = probes.collect();
         let (mut summary, mut inconclusive) = (None, false);
         for answer in probes.join_all().await.into_iter().flatten() {
             match answer {
                 Ok(response) if response.get_ref().has_quorum => return Ok(()),
-                Ok(response) => summary = Some(response.into_inner().summary),
+                Ok(response) => {
+                    summary = Some(format!("no leader: {}", response.get_ref().summary))
+                }
+                // Without a quorum, a coordinator may be unable to verify the token.
+                Err(status) if status.metadata().contains_key(NO_QUORUM_METADATA) => {
+                    summary = Some(Failure::from_status(&status, "cluster").message);
+                }
                 Err(status) => inconclusive |= is_running(&status),
             }
         }
         let (code, why) = match summary {
-            Some(summary) => ("unavailable", format!("no leader: {summary}")),
+            Some(summary) => ("unavailable", summary),
             None if inconclusive => return Ok(()),
             None => ("unreachable", format!("no coordinator answers at {}", self.names)),
         };
@@ -89,7 +108,10 @@ impl Client {
     }
 }
 
-/// Whether the error came from a live coordinator: one that is starting, or one of release 0.1.0.
+/// Whether the error came from a live coordinator: one that is starting, refuses this client, or
+/// runs release 0.1.0.
 fn is_running(status: &Status) -> bool {
-    detail_of(status).is_some() || status.code() == Code::Unimplemented
+    detail_of(status).is_some()
+        || handshake_fault(status).is_some()
+        || status.code() == Code::Unimplemented
 }

@@ -49,7 +49,7 @@ async fn target(
     args: &ShowArgs,
     common: &Common,
 ) -> Result<(Vec<String>, KafkaSecurity, Option<String>), Failure> {
-    let client = || Client::new(&common.endpoint, common.timeout());
+    let client = || Client::connect(common);
     let name = args.name.as_ref().map(ToString::to_string);
     let spec: TaskSpec = match (&args.file, &args.name) {
         (Some(file), _) => input::task(file, common.output)?,

@@ -3,6 +3,10 @@
 //! Flags override environment variables, which override the configuration file. clap falls back to
 //! the environment for unset flags, so the two arrive as one layer.
 
+mod enroll;
+
+use std::path::Path;
+
 use figment::Figment;
 use figment::error::Kind;
 use figment::providers::{Format, Serialized, Yaml};
@@ -14,17 +18,20 @@ use tidewire_node::NodeConfig;
 use tokio::runtime::Builder;
 
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
-use crate::client::with_scheme;
 use crate::failure::Failure;
-use crate::process::{Signals, runtime};
+use crate::process::{Signals, disable_core_dumps, runtime};
 use crate::{input, parent_watchdog};
 
+/// Keys whose relative paths start at the configuration file's directory.
+const CREDENTIAL_PATHS: [&str; 6] =
+    ["tls.ca", "tls.cert", "tls.key", "caKeyFile", "certDir", "joinTokenFile"];
+
 pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
-    if args.process.exit_with_parent {
-        parent_watchdog::exit_with_parent()?;
-    }
-    let config: tidewire_coordinator::Config = settings("coordinator", &args.process, args)?;
+    prepare_process(&args.process)?;
+    let mut config: tidewire_coordinator::Config =
+        settings("coordinator", args.process.config.as_deref(), args)?;
     config.validate()?;
+    enroll::coordinator(&mut config, args.enroll.join_token.as_ref())?;
     runtime(Builder::new_multi_thread())?.block_on(async {
         let mut signals = Signals::listen()?;
         let shutdown = async move {
@@ -36,24 +43,29 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
-    if args.process.exit_with_parent {
-        parent_watchdog::exit_with_parent()?;
-    }
-    let mut config: NodeConfig = settings("node", &args.process, args)?;
+    prepare_process(&args.process)?;
+    let mut config: NodeConfig = settings("node", args.process.config.as_deref(), args)?;
     if config.coordinators.is_empty() {
         return Err(missing("node", "coordinators"));
     }
-    config.coordinators = config.coordinators.iter().map(|it| with_scheme(it)).collect();
+    enroll::node(&mut config, args.enroll.join_token.as_ref())?;
+    for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
+        endpoint.insert_str(0, "http://");
+    }
     Ok(tidewire_node::run_blocking(config)?)
 }
 
+fn prepare_process(args: &ProcessArgs) -> Result<(), Failure> {
+    disable_core_dumps();
+    if args.exit_with_parent { parent_watchdog::exit_with_parent() } else { Ok(()) }
+}
+
 /// Merges the flags over the configuration file. A key without a value counts as omitted.
-fn settings<T: DeserializeOwned>(
+pub(super) fn settings<T: DeserializeOwned>(
     server: &str,
-    process: &ProcessArgs,
+    file: Option<&Path>,
     flags: &impl Serialize,
 ) -> Result<T, Failure> {
-    let file = process.config.as_deref();
     let failure = |error: figment::Error| {
         let reason = match &error.kind {
             Kind::MissingField(key) => return missing(server, key),
@@ -67,16 +79,41 @@ fn settings<T: DeserializeOwned>(
     };
     let mut layers = Vec::new();
     if let Some(file) = file {
-        layers.push(Figment::from(Yaml::string(&input::read_text(file)?)));
+        layers.push(read_file(file)?);
     }
     layers.push(Figment::from(Serialized::defaults(flags)));
     let mut merged = Figment::new();
     for layer in layers {
         let mut keys: Dict = layer.extract().map_err(failure)?;
-        keys.retain(|_, value| !matches!(value, Value::Empty(..)));
+        remove_unset(&mut keys);
         merged = merged.merge(Serialized::defaults(keys));
     }
     merged.extract().map_err(failure)
+}
+
+fn read_file(file: &Path) -> Result<Figment, Failure> {
+    let mut layer = Figment::from(Yaml::string(&input::read_text(file)?));
+    // Release 0.1.0, which has no `tls` key, resolves this one against the working directory.
+    let secret_key = layer.contains("tls").then_some("secretKeyFile");
+    for key in CREDENTIAL_PATHS.into_iter().chain(secret_key) {
+        if let (Some(dir), Ok(path)) = (file.parent(), layer.extract_inner::<String>(key)) {
+            layer = layer.merge((key, dir.join(path)));
+        }
+    }
+    Ok(layer)
+}
+
+/// Removes keys without a value, and sections that have only such keys.
+fn remove_unset(keys: &mut Dict) {
+    keys.retain(|key, value| match value {
+        Value::Empty(..) => false,
+        // A peer without an address is an error.
+        Value::Dict(_, section) if key != "peers" => {
+            remove_unset(section);
+            !section.is_empty()
+        }
+        _ => true,
+    });
 }
 
 fn missing(server: &str, key: &str) -> Failure {
@@ -92,12 +129,33 @@ mod tests {
     use crate::args::{Args, Command};
 
     #[test]
+    fn credential_paths_are_relative_to_the_file_that_names_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = |keys: &str, flags: &[&str]| -> tidewire_coordinator::Config {
+            let file = dir.path().join("c.yaml");
+            let text = format!("{{name: a, listen: 'a:1', dataDir: d, secretKeyFile: s, {keys}}}");
+            std::fs::write(&file, text).unwrap();
+            let argv = [&["tidewire", "coordinator", "--config", file.to_str().unwrap()], flags];
+            let Command::Coordinator(args) = Args::parse_from(argv.concat()).command else {
+                panic!()
+            };
+            settings("coordinator", args.process.config.as_deref(), &args).unwrap()
+        };
+        let secure = load("tls: {ca: a, cert: /b, key: c}", &["--key", "k"]);
+        let tls = secure.tls.unwrap();
+        assert_eq!([tls.ca, tls.cert, tls.key], [dir.path().join("a"), "/b".into(), "k".into()]);
+        assert_eq!(secure.secret_key_file, Some(dir.path().join("s")));
+        let plain = load("", &[]);
+        assert_eq!((plain.tls, plain.secret_key_file), (None, Some("s".into())));
+    }
+
+    #[test]
     fn keys_without_a_value_get_their_defaults() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "name: n1\ncoordinators: ['a:1']\ncapacity:\ndrain:\n").unwrap();
         let argv = ["tidewire", "node", "--config", file.path().to_str().unwrap()];
         let Command::Node(args) = Args::parse_from(argv).command else { panic!() };
-        let config: NodeConfig = settings("node", &args.process, &args).unwrap();
+        let config: NodeConfig = settings("node", args.process.config.as_deref(), &args).unwrap();
         assert_eq!((config.capacity, config.drain.0, config.coordinators.len()), (100, 20_000, 1));
     }
 
@@ -113,7 +171,7 @@ mod tests {
         let argv = ["tidewire", "coordinator", "--config", path, "--name=b", "--peers=b=b:2"];
         let Command::Coordinator(args) = Args::parse_from(argv).command else { panic!() };
         let config: tidewire_coordinator::Config =
-            settings("coordinator", &args.process, &args).unwrap();
+            settings("coordinator", args.process.config.as_deref(), &args).unwrap();
         assert_eq!((&*config.name, &*config.peers["b"]), ("b", "b:2"));
         assert_eq!((&*config.listen, config.bootstrap, &*config.join[0]), ("a:1", true, "b:1"));
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::Value;
 
@@ -122,7 +122,7 @@ fn oversized_files_and_stdin_are_refused() {
     let endpoint = crate::coordinator::serve().to_string();
     for command in ["apply -f", "task explain -f", "secret set a --file", "node --config"] {
         for path in [file.path(), Path::new("-")] {
-            let mut tidewire = Command::new(env!("CARGO_BIN_EXE_tidewire"));
+            let mut tidewire = crate::command();
             tidewire.args(command.split(' ')).arg(path).args(["--endpoint", &endpoint]);
             let output = tidewire.stdin(file.reopen().unwrap()).output().unwrap();
             assert!(

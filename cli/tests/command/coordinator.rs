@@ -26,6 +26,7 @@ type Reply = BoxFuture<http::Response<Body>, Infallible>;
 #[derive(Clone, Default)]
 pub(crate) struct Coordinator {
     calls: Arc<Mutex<Vec<String>>>,
+    authorizations: Arc<Mutex<Vec<String>>>,
     nodes_are_gone: bool,
 }
 
@@ -56,6 +57,11 @@ impl Coordinator {
     /// Returns the names of the RPCs received so far.
     pub(crate) fn calls(&self) -> Vec<String> {
         self.calls.lock().expect("not poisoned").clone()
+    }
+
+    /// Returns the `authorization` headers received since the last call.
+    pub(crate) fn take_authorizations(&self) -> Vec<String> {
+        std::mem::take(&mut self.authorizations.lock().expect("not poisoned"))
     }
 
     fn count(&self, rpc: &str) -> usize {
@@ -96,6 +102,10 @@ impl Service<http::Request<Body>> for Coordinator {
     fn call(&mut self, request: http::Request<Body>) -> Reply {
         let rpc = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
         self.calls.lock().expect("not poisoned").push(rpc.clone());
+        if let Some(header) = request.headers().get("authorization") {
+            let header = header.to_str().expect("text").to_owned();
+            self.authorizations.lock().expect("not poisoned").push(header);
+        }
         match rpc.as_str() {
             "ApplyTask" => self.reply(request, Self::apply_task),
             "AuditLog" => self.reply(request, Self::audit_log),

@@ -2,7 +2,8 @@
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -15,6 +16,10 @@ use crate::failure::Failure;
 pub(super) struct Child {
     pub(super) name: String,
     pub(super) pid: u32,
+    pub(super) http: String,
+    /// When to start the member again, after a drill has killed it.
+    #[serde(skip)]
+    pub(super) restart_at: Option<Instant>,
     #[serde(skip)]
     pub(super) log: PathBuf,
     #[serde(skip)]
@@ -26,9 +31,9 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts `member`. The child exits when its stdin pipe closes, so it cannot outlive this
-    /// process.
-    pub(super) fn start(member: &Member) -> Result<Self, Failure> {
+    /// Starts `member` and records its PID there. The child exits when its stdin pipe closes, so it
+    /// cannot outlive this process.
+    pub(super) fn start(member: &mut Member) -> Result<Self, Failure> {
         let spawn_error = |error: std::io::Error| {
             Failure::failed(member.name.clone(), error)
                 .remedy(format!("check {}", member.log.display()))
@@ -51,9 +56,12 @@ impl Child {
             .kill_on_drop(true)
             .spawn()
             .map_err(spawn_error)?;
+        member.pid = process.id().unwrap_or_default();
         Ok(Self {
             name: member.name.clone(),
-            pid: process.id().unwrap_or_default(),
+            pid: member.pid,
+            http: member.http.clone(),
+            restart_at: None,
             log: member.log.clone(),
             is_node: member.is_node,
             process,
@@ -62,13 +70,13 @@ impl Child {
     }
 
     /// Returns the exit status, but only on the first call after the child has exited.
-    pub(super) fn take_exit_status(&mut self) -> Option<String> {
+    pub(super) fn take_exit_status(&mut self) -> Option<ExitStatus> {
         if self.ended {
             return None;
         }
         let status = self.process.try_wait().ok().flatten()?;
         self.ended = true;
-        Some(status.to_string())
+        Some(status)
     }
 
     /// Returns an error with the last log lines if the child exited during cluster startup.

@@ -1,21 +1,26 @@
 //! Implements `tidewire dev`, which runs a local cluster as child processes.
 
 mod child;
+mod credentials;
 mod plan;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tidewire_shared::drill::KILLED_EXIT_STATUS;
 
 use self::child::Child;
+use self::credentials::Credentials;
 use self::plan::Plan;
 use super::cluster::status;
 use crate::args::server::DevArgs;
+use crate::cert_dir::{ADMIN_DIR, ADMIN_TOKEN};
 use crate::client::Client;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{note, print_json, write};
 use crate::process::Signals;
+use crate::target::Target;
 
 /// Timeout for the whole cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,6 +28,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Grace period before children are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a drill's victim stays down, so that the failover happens before it returns.
+const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The line that `--json` prints when the cluster is ready.
 #[derive(Serialize)]
@@ -31,15 +38,16 @@ struct ReadyReport<'a> {
     dir: &'a Path,
     coordinators: &'a [Child],
     nodes: &'a [Child],
+    #[serde(flatten)]
+    credentials: Option<&'a Credentials>,
 }
 
 pub(super) async fn run(args: DevArgs) -> Result<(), Failure> {
     let dir = directory(args.dir.clone())?;
-    let plan = Plan::new(&args, &dir)?;
-    plan.save()?;
+    let mut plan = Plan::new(&args, &dir)?;
     let mut signals = Signals::listen()?;
     let mut children = Vec::new();
-    let outcome = supervise(&plan, &mut children, &args, &mut signals).await;
+    let outcome = supervise(&mut plan, &mut children, &args, &mut signals).await;
     stop(children).await;
     if args.dir.is_none() && !args.json && outcome.is_ok() {
         let dir = dir.display();
@@ -53,7 +61,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), Failure> {
 
 /// Starts the children and monitors them until a shutdown signal arrives.
 async fn supervise(
-    plan: &Plan,
+    plan: &mut Plan,
     children: &mut Vec<Child>,
     args: &DevArgs,
     signals: &mut Signals,
@@ -61,6 +69,7 @@ async fn supervise(
     for member in plan.members() {
         children.push(Child::start(member)?);
     }
+    plan.save()?;
     tokio::select! {
         up = wait_until_up(plan, children) => up?,
         () = signals.recv() => return Ok(()),
@@ -69,19 +78,31 @@ async fn supervise(
     let mut poll = tokio::time::interval(Duration::from_millis(200));
     loop {
         tokio::select! {
-            _ = poll.tick() => report_exits(children),
+            _ = poll.tick() => handle_exits(plan, children)?,
             () = signals.recv() => return Ok(()),
         }
     }
 }
 
-/// Reports the children that exited since the last poll. The others keep running.
-fn report_exits(children: &mut [Child]) {
-    for child in children {
+/// Reports the children that exited since the last poll, and restarts those that a drill killed.
+/// Others stay down, so that users can test failover with `kill`.
+fn handle_exits(plan: &mut Plan, children: &mut [Child]) -> Result<(), Failure> {
+    let mut restarted = false;
+    for (member, child) in plan.members().zip(children) {
         if let Some(status) = child.take_exit_status() {
-            note(&format!("{} exited: {status}; see {}", child.name, child.log.display()));
+            if status.code() == Some(KILLED_EXIT_STATUS) {
+                child.restart_at = Some(Instant::now() + RESTART_INTERVAL);
+            } else {
+                note(&format!("{} exited: {status}; see {}", child.name, child.log.display()));
+            }
+        }
+        if child.restart_at.is_some_and(|at| at <= Instant::now()) {
+            *child = Child::start(member)?;
+            note(&format!("{} was killed by a drill; restarted as pid {}", child.name, child.pid));
+            restarted = true;
         }
     }
+    if restarted { plan.save() } else { Ok(()) }
 }
 
 async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failure> {
@@ -93,6 +114,10 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
         let missing = match not_ready_reason(plan).await {
             Ok(None) => return Ok(()),
             Ok(Some(missing)) => missing,
+            Err(failure) if failure.exit == Exit::NotAllowed => {
+                let file = plan.dir.join(ADMIN_DIR).join(ADMIN_TOKEN);
+                return Err(failure.remedy(format!("delete {} to get a new token", file.display())));
+            }
             Err(failure) => failure.message,
         };
         if Instant::now() >= deadline {
@@ -109,7 +134,10 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
 /// Queries every coordinator. Returns why the cluster is not ready, or `None` if it is.
 async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
     for endpoint in &plan.endpoints {
-        let client = Client::new(std::slice::from_ref(endpoint), Some(STATUS_TIMEOUT))?;
+        let (ca, token) =
+            plan.credentials.as_ref().map(|it| (it.ca.clone(), it.token.clone())).unzip();
+        let target = Target { endpoints: vec![endpoint.clone()], ca, token, ..Target::default() };
+        let client = Client::new(&target, Some(STATUS_TIMEOUT))?;
         let status = status(&client).await?;
         if status.leader.is_empty() {
             return Ok(Some(format!("{endpoint} reports no leader")));
@@ -130,14 +158,19 @@ async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
 
 fn announce(plan: &Plan, children: &[Child], json: bool) -> Result<(), Failure> {
     let (coordinators, nodes) = children.split_at(plan.coordinators.len().min(children.len()));
+    let credentials = plan.credentials.as_ref();
     if json {
-        let up = ReadyReport { endpoints: &plan.endpoints, dir: &plan.dir, coordinators, nodes };
-        return print_json(&up);
+        let Plan { endpoints, dir, .. } = plan;
+        return print_json(&ReadyReport { endpoints, dir, coordinators, nodes, credentials });
     }
     let list = |of: &[Child]| {
-        let names: Vec<_> = of.iter().map(|it| format!("{} (pid {})", it.name, it.pid)).collect();
-        names.join(", ")
+        let line = |it: &Child| format!("{} (pid {})  {}/metrics", it.name, it.pid, it.http);
+        of.iter().map(line).collect::<Vec<_>>().join("\n                ")
     };
+    let exports = credentials.map(|Credentials { ca, token_file, .. }| {
+        let (ca, token) = (ca.display(), token_file.display());
+        format!("  export TIDEWIRE_CA='{ca}'\n  export TIDEWIRE_TOKEN_FILE='{token}'\n")
+    });
     write(&format!(
         "the cluster is up
   coordinators  {}
@@ -145,12 +178,13 @@ fn announce(plan: &Plan, children: &[Child], json: bool) -> Result<(), Failure> 
   data and logs {}
 
   export TIDEWIRE_ENDPOINT={}
-
+{}
 Ctrl-C stops it",
         list(coordinators),
         list(nodes),
         plan.dir.display(),
         plan.endpoints.join(","),
+        exports.unwrap_or_default(),
     ))
 }
 

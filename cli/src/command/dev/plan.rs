@@ -4,9 +4,13 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tidewire_tls::Role;
 
+use super::credentials::Credentials;
 use crate::args::server::DevArgs;
+use crate::cert_dir::SECRET_KEY;
 use crate::failure::Failure;
+use crate::private_file;
 
 /// The cluster layout. Saved in `DIR/dev.json` so that a killed child can be restarted manually.
 #[derive(Debug, Serialize)]
@@ -15,6 +19,8 @@ pub(super) struct Plan {
     pub(super) dir: PathBuf,
     pub(super) coordinators: Vec<Member>,
     pub(super) nodes: Vec<Member>,
+    #[serde(skip)]
+    pub(super) credentials: Option<Credentials>,
 }
 
 /// One process of the cluster.
@@ -25,114 +31,128 @@ pub(super) struct Member {
     pub(super) command: Vec<String>,
     /// File that receives stdout and stderr.
     pub(super) log: PathBuf,
+    /// Base URL of the metrics and health endpoints.
+    pub(super) http: String,
+    /// The latest process that `tidewire dev` started for this member.
+    pub(super) pid: u32,
     #[serde(skip)]
     pub(super) is_node: bool,
 }
 
 impl Plan {
+    /// Chooses the ports, and creates the keys and certificates in `dir`.
     pub(super) fn new(args: &DevArgs, dir: &Path) -> Result<Self, Failure> {
         let program = std::env::current_exe().map_err(|error| Failure::failed("program", error))?;
-        let program = program.to_string_lossy().into_owned();
-        let ports = ports(args.port, args.coordinators)?;
-        let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let endpoints: Vec<_> =
-            addresses.iter().map(|address| format!("http://{address}")).collect();
+        let mut ports = Ports::default();
+        let addresses = ports.reserve("--port", args.port, args.coordinators)?;
+        let http = ports.reserve("--http-port", args.http_port, args.coordinators + args.nodes)?;
+        let (coordinator_http, node_http) = http.split_at(addresses.len());
+        tidewire_coordinator::create_key_file(&dir.join(SECRET_KEY))?;
+        let credentials = Credentials::open(dir, args.secure)?;
+        let member = |role: Role, name: String, http: &str, flags: &[&str]| {
+            let is_node = role == Role::Node;
+            let mut command = vec![program.display().to_string(), role.to_string()];
+            let flags = [&["--name", &name], flags, &["--http-listen", http, "--allow-drills"]];
+            command.extend(flags.concat().into_iter().map(str::to_owned));
+            if let Some(credentials) = &credentials {
+                command.extend(credentials.issue(&dir.join("tls").join(&name), role, &name)?);
+            }
+            command.extend_from_slice(if is_node { &args.node_arg } else { &args.coordinator_arg });
+            let (log, http) = (dir.join(format!("{name}.log")), format!("http://{http}"));
+            Ok(Member { name, command, log, http, pid: 0, is_node })
+        };
+        let scheme = if credentials.is_some() { "https" } else { "http" };
+        let endpoints: Vec<_> = addresses.iter().map(|it| format!("{scheme}://{it}")).collect();
         let named = || (1_u16..).zip(&addresses).map(|(number, at)| (format!("c{number}"), at));
         let peers: Vec<_> = named().map(|(name, address)| format!("{name}={address}")).collect();
-        let coordinators = named().map(|(name, address)| {
-            let data = dir.join(&name).to_string_lossy().into_owned();
-            let key = secret_key(dir).to_string_lossy().into_owned();
-            let arguments = [
-                "--name",
-                &name,
-                "--listen",
-                address,
-                "--data-dir",
-                &data,
-                "--peers",
-                &peers.join(","),
+        let coordinators = named().zip(coordinator_http).map(|((name, address), http)| {
+            let [data, key] = [&name, SECRET_KEY].map(|it| dir.join(it).display().to_string());
+            let flags = [
+                ["--listen", address],
+                ["--data-dir", &data],
+                ["--peers", &peers.join(",")],
                 // The peer list is complete, so there is no unknown member to wait for.
-                "--bootstrap-wait",
-                "0s",
-                "--secret-key-file",
-                &key,
+                ["--bootstrap-wait", "0s"],
+                ["--secret-key-file", &key],
             ];
-            Member::new(&program, "coordinator", &name, dir, &arguments)
+            member(Role::Coordinator, name, http, flags.as_flattened())
         });
-        let coordinators = coordinators.collect();
-        let nodes = (1..=args.nodes).map(|number| {
-            let name = format!("node-{number}");
-            let endpoints = endpoints.join(",");
-            let arguments = ["--name", &name, "--coordinators", &endpoints, "--drain", "5s"];
-            Member::new(&program, "node", &name, dir, &arguments)
+        let coordinators = coordinators.collect::<Result<_, Failure>>()?;
+        let nodes = (1_u16..).zip(node_http).map(|(number, http)| {
+            let flags = ["--coordinators", &endpoints.join(","), "--drain", "5s"];
+            member(Role::Node, format!("node-{number}"), http, &flags)
         });
-        let nodes = nodes.collect();
-        Ok(Self { endpoints, dir: dir.to_path_buf(), coordinators, nodes })
+        let nodes = nodes.collect::<Result<_, _>>()?;
+        Ok(Self { endpoints, dir: dir.to_path_buf(), coordinators, nodes, credentials })
     }
 
     /// Returns all processes in startup order.
-    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
-        self.coordinators.iter().chain(&self.nodes)
+    pub(super) fn members(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.coordinators.iter_mut().chain(&mut self.nodes)
     }
 
-    /// Writes `DIR/dev.json`, and generates the secret encryption key if it is missing.
+    /// Writes `DIR/dev.json`.
     pub(super) fn save(&self) -> Result<(), Failure> {
-        tidewire_coordinator::create_key_file(&secret_key(&self.dir))?;
-        let path = self.dir.join("dev.json");
-        let text = serde_json::to_string_pretty(self).map_err(std::io::Error::other);
-        text.and_then(|text| std::fs::write(&path, text)).map_err(|error| {
-            Failure::failed(path.display().to_string(), error)
-                .remedy("free disk space, or choose another directory with --dir")
-        })
+        let text =
+            serde_json::to_string_pretty(self).map_err(|it| Failure::failed("dev.json", it))?;
+        private_file::replace(&self.dir.join("dev.json"), text)
     }
 }
 
-impl Member {
-    fn new(program: &str, kind: &str, name: &str, dir: &Path, arguments: &[&str]) -> Self {
-        let argv = [program, kind].into_iter().chain(arguments.iter().copied());
-        Self {
-            name: name.to_owned(),
-            command: argv.map(str::to_owned).collect(),
-            log: dir.join(format!("{name}.log")),
-            is_node: kind == "node",
-        }
-    }
-}
+/// Keeps ports bound until it is dropped, so that none is chosen twice.
+#[derive(Default)]
+struct Ports(Vec<TcpListener>);
 
-/// Returns the path of the encryption key for stored secrets.
-fn secret_key(dir: &Path) -> PathBuf {
-    dir.join("secret.key")
-}
-
-/// Returns `count` consecutive free ports starting at `first`, or any free ports if `first` is 0.
-fn ports(first: u16, count: u16) -> Result<Vec<u16>, Failure> {
-    // Keep all listeners open until the end, so that no port is chosen twice.
-    let mut listeners = Vec::new();
-    for offset in 0..count {
-        let wanted = if first == 0 { 0 } else { first.saturating_add(offset) };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).and_then(|listener| {
-            let port = listener.local_addr()?.port();
-            Ok((listener, port))
-        });
-        listeners.push(listener.map_err(|error| {
-            Failure::failed(format!("port {wanted}"), error)
-                .remedy("choose another port with --port; 0 selects free ports")
-        })?);
+impl Ports {
+    /// Returns `count` addresses with consecutive ports from `first`, or any ports if `first` is 0.
+    fn reserve(&mut self, flag: &str, first: u16, count: u16) -> Result<Vec<String>, Failure> {
+        let bind = |offset| {
+            let port = if first == 0 { 0 } else { first.saturating_add(offset) };
+            let unavailable = |error| {
+                Failure::failed(format!("port {port}"), error)
+                    .remedy(format!("choose another port with {flag}; 0 selects free ports"))
+            };
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(unavailable)?;
+            let address = listener.local_addr().map_err(unavailable)?;
+            self.0.push(listener);
+            Ok(address.to_string())
+        };
+        (0..count).map(bind).collect()
     }
-    Ok(listeners.into_iter().map(|(_, port)| port).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::args::{Args, Command};
 
     fn args(port: u16) -> DevArgs {
-        DevArgs { dir: None, coordinators: 3, nodes: 2, port, json: false }
+        let argv = ["tidewire", "dev", "--port", &port.to_string()];
+        let Command::Dev(args) = Args::parse_from(argv).command else { panic!() };
+        args
+    }
+
+    #[test]
+    fn secure_directory_keeps_its_ca_and_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = |secure| {
+            let plan = Plan::new(&DevArgs { secure, ..args(0) }, dir.path()).unwrap();
+            let saved = serde_json::to_string(&plan).unwrap();
+            let Credentials { ca, token, .. } = plan.credentials.unwrap();
+            assert!(saved.contains("https://") && !saved.contains(token.expose()));
+            (std::fs::read(ca).unwrap(), token.expose().to_owned())
+        };
+        let first = start(true);
+        assert_eq!(start(true), first);
+        assert_eq!(start(false), first);
     }
 
     #[test]
     fn plan_lists_a_standalone_command_per_process() {
-        let plan = Plan::new(&args(0), Path::new("/data")).expect("a plan");
+        let dir = tempfile::tempdir().unwrap();
+        let mut plan = Plan::new(&args(0), dir.path()).expect("a plan");
         let names: Vec<_> = plan.members().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["c1", "c2", "c3", "node-1", "node-2"]);
         let started = plan.coordinators[1].command.join(" ");

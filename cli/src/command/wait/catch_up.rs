@@ -12,7 +12,7 @@ use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::Phase;
 use tonic::Response;
 
-use crate::client::Client;
+use crate::client::{Admin, Client};
 use crate::output::task::caught_up;
 
 /// Each attempt to read the end opens a connection to the source.
@@ -95,7 +95,7 @@ async fn read_end(
 ) -> Result<SourceEnd, String> {
     let object = format!("task {}", task.name);
     let request = pb::GetTaskRequest { name: task.name.clone() };
-    let call = client.call(&object, request, async |admin, request| {
+    let call = client.call(&object, request, async |admin: &mut Admin, request| {
         // The client retries only transport errors. After a coordinator's answer the caller must check
         // the task again, which may have failed in the meantime.
         match admin.get_source_end(request).await {

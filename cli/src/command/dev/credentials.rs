@@ -1,0 +1,59 @@
+//! The CA, admin token and member certificates of `tidewire dev --secure`.
+
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use tidewire_coordinator::{generate_token, hash_token};
+use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
+use tidewire_tls::{PeerIdentity, Role};
+
+use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY};
+use crate::failure::Failure;
+use crate::private_file;
+use crate::target::Token;
+
+/// What a client needs. Kept in `DIR/admin`, so it stays valid across restarts.
+#[derive(Debug, Serialize)]
+pub(super) struct Credentials {
+    pub(super) ca: PathBuf,
+    pub(super) token: Token,
+    #[serde(skip)]
+    pub(super) token_file: PathBuf,
+    #[serde(skip)]
+    authority: Authority,
+}
+
+impl Credentials {
+    /// Loads the credentials in `dir`. If there are none, creates them only if `create` is set.
+    pub(super) fn open(dir: &Path, create: bool) -> Result<Option<Self>, Failure> {
+        let admin = dir.join(ADMIN_DIR);
+        let (ca, token_file) = (admin.join(CA_CERT), admin.join(ADMIN_TOKEN));
+        if !ca.exists() {
+            if !create {
+                return Ok(None);
+            }
+            cert_dir::store_authority(&admin, &Authority::generate()?)?;
+        }
+        if !token_file.exists() {
+            private_file::create(&token_file, generate_token() + "\n")?;
+        }
+        let (token, authority) =
+            (Token::from_file(&token_file)?, cert_dir::load_authority(&admin)?);
+        Ok(Some(Self { ca, token, token_file, authority }))
+    }
+
+    /// Issues a new certificate into `dir`, and returns the flags with which the member uses it.
+    pub(super) fn issue(&self, dir: &Path, role: Role, name: &str) -> Result<Vec<String>, Failure> {
+        let issued = self.authority.issue(&PeerIdentity::new(role, name), &[], MEMBER_VALIDITY)?;
+        cert_dir::store_member(dir, &self.authority.cert_pem(), &issued)?;
+        let tls = cert_dir::tls_config(dir);
+        let flag = |name: &str, path: PathBuf| [name.to_owned(), path.display().to_string()];
+        let mut flags =
+            vec![flag("--ca", tls.ca), flag("--cert", tls.cert), flag("--key", tls.key)];
+        if role == Role::Coordinator {
+            flags.push(flag("--ca-key-file", self.ca.with_file_name(CA_KEY)));
+            flags.push(["--admin-token-hash".into(), hash_token(self.token.expose()).to_string()]);
+        }
+        Ok(flags.concat())
+    }
+}

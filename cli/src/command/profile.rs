@@ -1,0 +1,84 @@
+//! Implements `tidewire profile`.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::args::Common;
+use crate::args::profile::ProfileCommand;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::profile::{ProfileView, profile_table};
+use crate::output::{Format, print};
+use crate::profile::{self, Profiles};
+use crate::target::{Target, Token};
+
+pub(super) async fn run(command: ProfileCommand, common: &Common) -> Result<(), Failure> {
+    let mut file = Profiles::load()?;
+    let (name, outcome) = match command {
+        ProfileCommand::List => return list(&file, common.output),
+        ProfileCommand::Set { name, from } => {
+            let old = file.profiles.get(&name).cloned().unwrap_or_default();
+            let target = updated(&name, old, common.target.clone(), from.as_deref())?;
+            if file.profiles.is_empty() {
+                file.current = Some(name.clone());
+            }
+            let existed = file.profiles.insert(name.clone(), target).is_some();
+            (name, if existed { "changed" } else { "created" })
+        }
+        ProfileCommand::Use { name } => {
+            file.get(&name)?;
+            file.current = Some(name.clone());
+            (name, "selected")
+        }
+        ProfileCommand::Delete { name } => {
+            file.get(&name)?;
+            file.profiles.remove(&name);
+            file.current.take_if(|current| *current == name);
+            (name, "deleted")
+        }
+    };
+    file.save()?;
+    let view = json!({"name": name, "outcome": outcome, "currentProfile": file.current});
+    print(common.output, &view, |_| match &file.current {
+        Some(current) => format!("profile {name} {outcome}; the current profile is {current}"),
+        None => format!("profile {name} {outcome}; there is no current profile"),
+    })
+}
+
+/// Applies `flags` to the profile in `from`, or else to `old`, and validates the result offline.
+fn updated(
+    name: &str,
+    mut old: Target,
+    mut flags: Target,
+    from: Option<&Path>,
+) -> Result<Target, Failure> {
+    if let Some(stdin) = flags.token_file.take_if(|file| file == Path::new("-")) {
+        flags.token = Some(Token::from_file(&stdin)?);
+    }
+    if let Some(file) = from {
+        old = profile::parse::<Target>(file)?.relative_to(file.parent().unwrap_or(file));
+    }
+    // Consent to plaintext does not extend to new endpoints.
+    old.insecure &= flags.endpoints.is_empty();
+    let here = std::env::current_dir().map_err(|it| Failure::failed("working directory", it))?;
+    let target = flags.or(old).relative_to(&here);
+    if target.endpoints.is_empty() {
+        return Err(Failure::invalid(format!("profile {name}"), "has no endpoint")
+            .remedy("add --endpoint URL, or --from with the profile.yaml of `cluster init`"));
+    }
+    Client::new(&target, None)?;
+    Ok(target)
+}
+
+fn list(file: &Profiles, format: Format) -> Result<(), Failure> {
+    let views = file.profiles.iter().map(|(name, target)| ProfileView {
+        name,
+        current: file.current.as_ref() == Some(name),
+        endpoints: target.urls(),
+        ca: target.ca.as_deref(),
+        has_token: target.has_token(),
+    });
+    let views: Vec<_> = views.collect();
+    print(format, &views, |wide| profile_table(&views, wide))
+}

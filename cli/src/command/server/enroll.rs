@@ -1,0 +1,149 @@
+//! Obtains a server's certificate with a join token at its first start, and reuses it afterwards.
+
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use tidewire_coordinator::Config;
+use tidewire_node::NodeConfig;
+use tidewire_proto::enroll::v1::{EnrollRequest, EnrollResponse};
+use tidewire_tls::issue::{Issued, MemberCertificate, SigningRequest};
+use tidewire_tls::{Role, TlsConfig};
+
+use crate::cert_dir::{self, CA_KEY, CERT, SECRET_KEY};
+use crate::client::Client;
+use crate::command::block_on;
+use crate::command::setup::Enrollment;
+use crate::failure::{Exit, Failure};
+use crate::join_token::{self, JoinToken};
+use crate::private_file;
+use crate::target::Token;
+
+/// How long to retry while the cluster is unreachable.
+const ENROLL_TIMEOUT: Duration = Duration::from_mins(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The settings of either server that concern enrollment.
+struct Applicant<'a> {
+    role: Role,
+    name: &'a str,
+    host: &'a str,
+    coordinators: &'a [String],
+    dir: &'a Path,
+    token: Option<&'a Token>,
+    token_file: Option<&'a Path>,
+}
+
+/// Enrolls the coordinator if necessary, and points `config` at its stored credentials.
+pub(super) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<(), Failure> {
+    let token_file = config.join_token_file.as_deref();
+    let requested =
+        is_requested(config.tls.as_ref(), config.cert_dir.as_deref(), token, token_file)?;
+    let dir = config.cert_dir.clone().unwrap_or_else(|| config.data_dir.join("tls"));
+    // A restart without the token must not fall back to plaintext.
+    let enrolled = config.tls.is_none() && dir.join(CERT).exists();
+    if !requested && !enrolled {
+        return Ok(());
+    }
+    let address = config.advertise.as_ref().unwrap_or(&config.listen);
+    let host = address.rsplit_once(':').unwrap_or_default().0;
+    let coordinators: Vec<_> = config.join.iter().chain(config.peers.values()).cloned().collect();
+    if !enrolled && matches!(host, "0.0.0.0" | "[::]") {
+        return Err(super::missing("coordinator", "advertise"));
+    }
+    let (role, name) = (Role::Coordinator, &config.name);
+    let applicant =
+        Applicant { role, name, host, coordinators: &coordinators, dir: &dir, token, token_file };
+    config.tls = Some(applicant.credentials()?);
+    let stored = |name| Some(dir.join(name)).filter(|file| file.exists());
+    config.ca_key_file = config.ca_key_file.take().or_else(|| stored(CA_KEY));
+    config.secret_key_file = config.secret_key_file.take().or_else(|| stored(SECRET_KEY));
+    Ok(())
+}
+
+/// Enrolls the node if necessary, and points `config` at its stored credentials.
+pub(super) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(), Failure> {
+    let (dir, token_file) = (config.cert_dir.as_deref(), config.join_token_file.as_deref());
+    if is_requested(config.tls.as_ref(), dir, token, token_file)? {
+        let dir = dir.ok_or_else(|| super::missing("node", "certDir"))?;
+        let (role, name, coordinators) = (Role::Node, config.name.as_str(), &config.coordinators);
+        let applicant = Applicant { role, name, host: "", coordinators, dir, token, token_file };
+        config.tls = Some(applicant.credentials()?);
+    }
+    Ok(())
+}
+
+fn is_requested(
+    tls: Option<&TlsConfig>,
+    dir: Option<&Path>,
+    token: Option<&Token>,
+    token_file: Option<&Path>,
+) -> Result<bool, Failure> {
+    let requested = dir.is_some() || token.is_some() || token_file.is_some();
+    if requested && tls.is_some() {
+        return Err(Failure::invalid("tls", "cannot be combined with a join token or certDir")
+            .remedy("remove --ca, --cert and --key to enroll, or remove the enrollment settings"));
+    }
+    Ok(requested)
+}
+
+impl Applicant<'_> {
+    fn credentials(&self) -> Result<TlsConfig, Failure> {
+        let tls = cert_dir::tls_config(self.dir);
+        let problem = if !tls.cert.exists() {
+            "does not exist"
+        } else if MemberCertificate::read(&tls.cert)?.expires <= SystemTime::now() {
+            "has expired"
+        } else {
+            tracing::info!(file = %tls.cert.display(), "using the stored certificate");
+            return Ok(tls);
+        };
+        let token = Token::read(self.token, self.token_file)?.ok_or_else(|| {
+            Failure::invalid(format!("certificate {}", tls.cert.display()), problem).remedy(
+                "enroll with --join-token-file and a token from `tidewire cluster join-token`",
+            )
+        })?;
+        block_on(self.enroll(&join_token::decode(&token)?))?;
+        Ok(tls)
+    }
+
+    async fn enroll(&self, token: &JoinToken) -> Result<(), Failure> {
+        if self.coordinators.is_empty() {
+            return Err(super::missing("coordinator", "join"));
+        }
+        private_file::create_dir(self.dir)?;
+        let SigningRequest { request, key } = SigningRequest::generate()?;
+        let response = self.request(token, request).await?;
+        for (name, text) in [(CA_KEY, response.ca_key), (SECRET_KEY, response.secret_key)] {
+            if let Some(text) = text {
+                private_file::replace(&self.dir.join(name), text)?;
+            }
+        }
+        let issued = Issued { cert: response.certificate, key };
+        cert_dir::store_member(self.dir, &response.ca_certificates, &issued)?;
+        tracing::info!(dir = %self.dir.display(), "enrolled and stored the certificate");
+        Ok(())
+    }
+
+    async fn request(
+        &self,
+        token: &JoinToken,
+        signing_request: String,
+    ) -> Result<EnrollResponse, Failure> {
+        let client = Client::for_enrollment(self.coordinators, token)?;
+        let (role, name, host) = (self.role.to_string(), self.name.into(), self.host.into());
+        let request = EnrollRequest { role, name, signing_request, host };
+        let deadline = Instant::now() + ENROLL_TIMEOUT;
+        loop {
+            match client.call("enrollment", request.clone(), Enrollment::enroll).await {
+                Err(failure) if failure.exit == Exit::Unreachable => {
+                    if Instant::now() >= deadline {
+                        return Err(failure.remedy("check the coordinators and their addresses"));
+                    }
+                    tracing::warn!(error = failure.message, "cannot enroll yet; retrying");
+                }
+                outcome => return outcome,
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Implements the `tidewire cluster` commands that create credentials.
+
+mod init;
+
+use std::fs;
+use std::path::Path;
+
+use jiff::Timestamp;
+use serde_json::json;
+use tidewire_proto::enroll::v1::CreateJoinTokenRequest;
+use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
+use tidewire_shared::Period;
+use tidewire_tls::issue::MemberCertificate;
+use tidewire_tls::{PeerIdentity, Role};
+use tonic::transport::Channel;
+
+use crate::args::Common;
+use crate::args::setup::{CertificateArgs, IssueArgs, SetupCommand};
+use crate::cert_dir::{self, CA_CERT, CERT};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::{Format, print, progress};
+use crate::{input, join_token, private_file};
+
+pub(super) type Enrollment = EnrollmentServiceClient<Channel>;
+crate::client::service!(Enrollment);
+
+pub(super) async fn run(command: SetupCommand, common: &Common) -> Result<(), Failure> {
+    let format = common.output;
+    match command {
+        SetupCommand::Init(args) => init::run(&args, format),
+        SetupCommand::JoinToken { role, ttl } => {
+            create_join_token(&Client::connect(common)?, role, ttl, format).await
+        }
+        SetupCommand::IssueCert(args) => issue(args, format),
+        SetupCommand::RenewCert { path, ca_dir, certificate } => {
+            let file = if path.is_dir() { path.join(CERT) } else { path };
+            renew(&file, &ca_dir, certificate, format)
+        }
+    }
+}
+
+async fn create_join_token(
+    client: &Client,
+    role: Role,
+    ttl: Period,
+    format: Format,
+) -> Result<(), Failure> {
+    let request = CreateJoinTokenRequest { role: role.to_string(), ttl_ms: ttl.0 };
+    let created = client.call_once("join token", request, Enrollment::create_join_token).await?;
+    let (name, token) =
+        (created.name, join_token::encode(&created.ca_fingerprint, &created.secret));
+    let expires = Timestamp::from_millisecond(created.expires_at_ms).ok();
+    let view =
+        json!({"name": name, "role": role.to_string(), "token": token, "expiresAt": expires});
+    print(format, &view, |_| token)?;
+    let addresses = client.addresses().join(",");
+    let flags = match role {
+        Role::Node => format!("--cert-dir DIR --coordinators {addresses}"),
+        Role::Coordinator => format!("--listen HOST:PORT --data-dir DIR --join {addresses}"),
+    };
+    let next = format!(
+        "token {name} enrolls {role}s for {ttl}; save it in a file on the new host and run
+  tidewire {role} --name NAME --join-token-file FILE {flags}"
+    );
+    progress(format, &next);
+    Ok(())
+}
+
+fn issue(args: IssueArgs, format: Format) -> Result<(), Failure> {
+    let role = if args.node.is_some() { Role::Node } else { Role::Coordinator };
+    let name = args.node.or(args.coordinator).map(|name| name.to_string());
+    let CertificateArgs { san, valid_for } = args.certificate;
+    let authority = cert_dir::load_authority(&args.ca_dir)?;
+    let issued = authority.issue(&PeerIdentity { role, name }, &san, valid_for.duration())?;
+    cert_dir::require_empty(&args.out)?;
+    cert_dir::store_member(&args.out, &input::read_text(&args.ca_dir.join(CA_CERT))?, &issued)?;
+    describe(&args.out.join(CERT), format)
+}
+
+fn renew(file: &Path, ca_dir: &Path, args: CertificateArgs, format: Format) -> Result<(), Failure> {
+    let mut certificate = MemberCertificate::read(file)?;
+    certificate.hosts.extend(args.san);
+    let renewed =
+        cert_dir::load_authority(ca_dir)?.renew(&certificate, args.valid_for.duration())?;
+    let unwritable = |error| private_file::unwritable(file, &error);
+    // The server may read its certificate through group permissions.
+    let permissions = fs::metadata(file).map_err(unwritable)?.permissions();
+    private_file::replace(file, renewed)?;
+    fs::set_permissions(file, permissions).map_err(unwritable)?;
+    describe(file, format)
+}
+
+fn describe(file: &Path, format: Format) -> Result<(), Failure> {
+    let MemberCertificate { identity, hosts, expires, .. } = MemberCertificate::read(file)?;
+    let expires = Timestamp::try_from(expires).unwrap_or(Timestamp::MAX);
+    let file = file.display().to_string();
+    let view = json!({
+        "file": file,
+        "role": identity.role.to_string(),
+        "name": identity.name,
+        "hosts": hosts,
+        "expiresAt": expires,
+    });
+    print(format, &view, |_| format!("wrote {file} for {identity}, valid until {expires}"))
+}

@@ -1,0 +1,223 @@
+//! Implements `tidewire cluster init`.
+//!
+//! Each member's directory is self-contained, with paths relative to its configuration file, so it
+//! can be copied or mounted anywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use tidewire_coordinator::{create_key_file, generate_token, hash_token};
+use tidewire_tls::issue::{Authority, Issued};
+use tidewire_tls::{PeerIdentity, Role};
+
+use crate::args::setup::{CoordinatorAddress, InitArgs};
+use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY, CERT, KEY, SECRET_KEY};
+use crate::failure::Failure;
+use crate::output::{Format, print, warn};
+use crate::target::Target;
+use crate::{input, private_file, profile};
+
+/// Written last, so it marks a complete directory.
+const PROFILE: &str = "profile.yaml";
+
+/// The files of a cluster, which is also the command's output.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Layout<'a> {
+    created: bool,
+    dir: &'a Path,
+    endpoints: Vec<String>,
+    ca: PathBuf,
+    token_file: PathBuf,
+    profile: PathBuf,
+    members: Vec<Member<'a>>,
+}
+
+#[derive(Serialize)]
+struct Member<'a> {
+    /// `None` if all members of the role share the directory.
+    name: Option<&'a str>,
+    role: &'static str,
+    dir: PathBuf,
+    config: PathBuf,
+    /// The coordinators that use the directory. Empty for nodes.
+    #[serde(skip)]
+    coordinators: &'a [CoordinatorAddress],
+}
+
+pub(super) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
+    let mut layout = Layout::new(args);
+    layout.validate(args)?;
+    if args.if_missing && layout.profile.exists() {
+        layout.check_existing()?;
+        let text = format!("{} is already initialized", args.dir.display());
+        return print(format, &layout, |_| text);
+    }
+    cert_dir::require_empty(&args.dir)?;
+    layout.create(args)?;
+    layout.created = true;
+    if args.coordinators.len() < 3 {
+        warn(format, "a cluster needs three coordinators to survive the loss of one");
+    }
+    print(format, &layout, |_| layout.next_steps())
+}
+
+impl<'a> Layout<'a> {
+    fn new(args: &'a InitArgs) -> Self {
+        let member = |role: &'static str, name: Option<&'a str>, coordinators| {
+            let dir = args.dir.join(name.unwrap_or(role));
+            Member { name, role, config: dir.join(format!("{role}.yaml")), dir, coordinators }
+        };
+        let members = if args.shared {
+            vec![member("coordinator", None, &args.coordinators[..]), member("node", None, &[])]
+        } else {
+            let coordinators = args
+                .coordinators
+                .iter()
+                .map(|it| member("coordinator", Some(it.name.as_str()), std::slice::from_ref(it)));
+            let nodes = args.nodes.iter().map(|name| member("node", Some(name.as_str()), &[]));
+            coordinators.chain(nodes).collect()
+        };
+        let endpoints = args.coordinators.iter().map(|it| format!("https://{}", it.address()));
+        let admin = args.dir.join(ADMIN_DIR);
+        Self {
+            created: false,
+            dir: &args.dir,
+            endpoints: endpoints.collect(),
+            ca: admin.join(CA_CERT),
+            token_file: admin.join(ADMIN_TOKEN),
+            profile: admin.join(PROFILE),
+            members,
+        }
+    }
+
+    fn validate(&self, args: &InitArgs) -> Result<(), Failure> {
+        let mut used = BTreeSet::from([ADMIN_DIR]);
+        let names = args.coordinators.iter().map(|it| &it.name).chain(&args.nodes);
+        let names = names.map(|name| name.as_str());
+        match names.chain(self.endpoints.iter().map(String::as_str)).find(|it| !used.insert(*it)) {
+            None => Ok(()),
+            Some(duplicate) => Err(Failure::invalid(duplicate, "is used twice").remedy(format!(
+                "give each member its own name and address; the name {ADMIN_DIR} is reserved"
+            ))),
+        }
+    }
+
+    /// Checks that an initialized directory has these coordinator addresses and members.
+    fn check_existing(&self) -> Result<(), Failure> {
+        let endpoints = profile::parse::<Target>(&self.profile)?.endpoints;
+        let reason = match self.members.iter().find(|member| !member.config.exists()) {
+            Some(member) => format!("is initialized without {}", member.identity()),
+            None if BTreeSet::from_iter(&endpoints) != BTreeSet::from_iter(&self.endpoints) => {
+                format!("is initialized for {}", endpoints.join(", "))
+            }
+            None => return Ok(()),
+        };
+        Err(Failure::refused(format!("directory {}", self.dir.display()), reason).remedy(
+            "add members with `tidewire cluster join-token` or `issue-cert`, or choose another --dir",
+        ))
+    }
+
+    fn create(&self, args: &InitArgs) -> Result<(), Failure> {
+        let (authority, token) = (Authority::generate()?, generate_token());
+        // An invalid host fails here, before anything is written.
+        let issued = self.members.iter().map(|member| member.issue(&authority, args));
+        let issued = issued.collect::<Result<Vec<_>, _>>()?;
+        let admin = self.dir.join(ADMIN_DIR);
+        cert_dir::store_authority(&admin, &authority)?;
+        private_file::create(&self.token_file, format!("{token}\n"))?;
+        create_key_file(&admin.join(SECRET_KEY))?;
+        for (member, issued) in self.members.iter().zip(&issued) {
+            cert_dir::store_member(&member.dir, &authority.cert_pem(), issued)?;
+            let mut config = match member.coordinators.first() {
+                Some(coordinator) => {
+                    for key in [CA_KEY, SECRET_KEY] {
+                        let text = input::read_text(&admin.join(key))?;
+                        private_file::create(&member.dir.join(key), text)?;
+                    }
+                    coordinator_config(coordinator, args, &token)?
+                }
+                None => json!({"name": member.name, "coordinators": self.endpoints}),
+            };
+            config["tls"] = json!({"ca": CA_CERT, "cert": CERT, "key": KEY});
+            if let (None, Some(keys)) = (member.name, config.as_object_mut()) {
+                keys.retain(|key, _| !matches!(key.as_str(), "name" | "advertise" | "dataDir"));
+            }
+            write_yaml(&member.config, &config)?;
+        }
+        let profile = json!({"endpoints": self.endpoints, "ca": CA_CERT, "tokenFile": ADMIN_TOKEN});
+        write_yaml(&self.profile, &profile)
+    }
+
+    fn next_steps(&self) -> String {
+        let start = |it: &Member<'_>| {
+            let flags = match (it.name, it.coordinators) {
+                (Some(_), _) => "",
+                (None, []) => " --name NAME",
+                (None, _) => " --name NAME --advertise HOST:PORT --data-dir DIR",
+            };
+            format!("     tidewire {} --config {}{flags}\n", it.role, it.config.display())
+        };
+        format!(
+            "created the credentials and configuration in {}
+
+1. Copy each member's directory to its host, readable only by the server's user, and start it:
+{}2. Connect:
+     tidewire profile set NAME --from {}
+     tidewire cluster status --profile NAME
+3. Back up {} and keep it private: it holds the CA key, the admin token, and the
+   key that seals stored secrets.",
+            self.dir.display(),
+            self.members.iter().map(start).collect::<String>(),
+            self.profile.display(),
+            self.dir.join(ADMIN_DIR).display(),
+        )
+    }
+}
+
+impl Member<'_> {
+    fn identity(&self) -> PeerIdentity {
+        let role = if self.coordinators.is_empty() { Role::Node } else { Role::Coordinator };
+        PeerIdentity { role, name: self.name.map(str::to_owned) }
+    }
+
+    fn issue(&self, authority: &Authority, args: &InitArgs) -> Result<Issued, Failure> {
+        let mut hosts = args.certificate.san.clone();
+        hosts.extend(self.coordinators.iter().map(|it| it.host.clone()));
+        Ok(authority.issue(&self.identity(), &hosts, args.certificate.valid_for.duration())?)
+    }
+}
+
+fn coordinator_config(
+    coordinator: &CoordinatorAddress,
+    args: &InitArgs,
+    token: &str,
+) -> Result<Value, Failure> {
+    let CoordinatorAddress { name, host, port } = coordinator;
+    let interface = match host.as_str() {
+        "127.0.0.1" | "[::1]" => host.as_str(),
+        _ if host.starts_with('[') => "[::]",
+        _ => "0.0.0.0",
+    };
+    let data_dir = std::path::absolute(args.data_dir.join(name.as_str()))
+        .map_err(|error| private_file::unwritable(&args.data_dir, &error))?;
+    let peers = args.coordinators.iter().map(|it| (it.name.as_str(), it.address()));
+    Ok(json!({
+        "name": name,
+        "listen": format!("{interface}:{port}"),
+        "advertise": coordinator.address(),
+        "dataDir": data_dir.to_string_lossy(),
+        "peers": peers.collect::<BTreeMap<_, _>>(),
+        "caKeyFile": CA_KEY,
+        "secretKeyFile": SECRET_KEY,
+        "adminTokenHash": hash_token(token),
+    }))
+}
+
+fn write_yaml(file: &Path, value: &Value) -> Result<(), Failure> {
+    let yaml = serde_saphyr::to_string(value)
+        .map_err(|error| Failure::failed(file.display().to_string(), error))?;
+    private_file::create(file, format!("# Paths of credentials are relative to this file.\n{yaml}"))
+}

@@ -1,0 +1,28 @@
+//! Output of `tidewire profile list`.
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::{Table, or_dash};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProfileView<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) current: bool,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) ca: Option<&'a Path>,
+    pub(crate) has_token: bool,
+}
+
+pub(crate) fn profile_table(profiles: &[ProfileView<'_>], wide: bool) -> String {
+    let yes_no = |yes| if yes { "yes" } else { "no" };
+    Table::of(profiles)
+        .column("NAME", |it| it.name)
+        .column("CURRENT", |it| yes_no(it.current))
+        .column("TOKEN", |it| yes_no(it.has_token))
+        .column("ENDPOINTS", |it| it.endpoints.join(","))
+        .column_if(wide, "CA", |it| or_dash(it.ca.map(Path::display)))
+        .render_or("no profiles; create one with `tidewire profile set`")
+}

@@ -1,0 +1,89 @@
+//! The profile file, which names several clusters, and the choice of a command's target.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use figment::Figment;
+use figment::providers::{Format, Yaml};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+use crate::target::{Target, variable};
+use crate::{input, private_file};
+
+/// The contents of the profile file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Profiles {
+    /// The profile of commands that name none.
+    pub(crate) current: Option<String>,
+    pub(crate) profiles: BTreeMap<String, Target>,
+}
+
+impl Profiles {
+    /// Reads the profile file. A missing file holds no profiles.
+    pub(crate) fn load() -> Result<Self, Failure> {
+        path().filter(|path| path.is_file()).map_or_else(|| Ok(Self::default()), |it| parse(&it))
+    }
+
+    pub(crate) fn save(&self) -> Result<(), Failure> {
+        let failed = |reason: String| {
+            Failure::failed("profile file", reason).remedy("set TIDEWIRE_PROFILES_FILE to its path")
+        };
+        let path = path().ok_or_else(|| failed("this user has no home directory".to_owned()))?;
+        let text = serde_saphyr::to_string(self).map_err(|error| failed(error.to_string()))?;
+        private_file::replace(&path, text)
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Result<&Target, Failure> {
+        self.profiles.get(name).ok_or_else(|| {
+            Failure::not_found(format!("profile {name}"), "does not exist")
+                .remedy("see `tidewire profile list`, or create it with `tidewire profile set`")
+        })
+    }
+}
+
+/// Combines the flags with the environment and a profile.
+///
+/// `--profile` disables the variables, which may be left over from another cluster. A profile
+/// applies only to its own endpoints, so its token is never sent elsewhere.
+pub(crate) fn resolve(flags: &Target, profile_flag: Option<&str>) -> Result<Target, Failure> {
+    let (given, named) = match profile_flag {
+        Some(name) => (flags.clone(), Some(name.to_owned())),
+        None => (flags.clone().or(Target::from_env()), variable("TIDEWIRE_PROFILE")),
+    };
+    let profiles = Profiles::load()?;
+    let Some(name) = named.as_ref().or(profiles.current.as_ref()) else { return Ok(given) };
+    let profile = profiles.get(name)?;
+    match given.endpoints.iter().find(|it| !profile.urls().contains(&profile.url(it))) {
+        None => Ok(given.or(profile.clone())),
+        Some(_) if named.is_none() => Ok(given),
+        Some(endpoint) => {
+            let reason = format!("is not an endpoint of profile {name}");
+            Err(Failure::invalid(format!("endpoint {endpoint}"), reason).remedy(format!(
+                "omit the endpoint or the profile, or list it with `tidewire profile set {name} --endpoint`"
+            )))
+        }
+    }
+}
+
+/// Parses the profile file or a single profile. Errors quote no lines, which may contain tokens.
+pub(crate) fn parse<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
+    Figment::from(Yaml::string(&input::read_text(file)?)).extract().map_err(|error| {
+        let reason = match error.kind {
+            figment::error::Kind::UnknownField(..) => error.kind.to_string(),
+            _ if error.path.is_empty() => "is not a valid YAML mapping".to_owned(),
+            _ => format!("{} has the wrong type", error.path.join(".")),
+        };
+        Failure::invalid(file.display().to_string(), reason)
+            .remedy("correct the file, or move it away and run `tidewire profile set`")
+    })
+}
+
+fn path() -> Option<PathBuf> {
+    let from_env = |name| variable(name).map(PathBuf::from);
+    let config =
+        from_env("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
+    from_env("TIDEWIRE_PROFILES_FILE").or_else(|| Some(config?.join("tidewire/profiles.yaml")))
+}
