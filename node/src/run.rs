@@ -25,6 +25,8 @@ use crate::task_log::TaskLog;
 /// Tokio worker threads for status updates and monitors. Stages and blocking calls have their own
 /// threads.
 const WORKERS: usize = 2;
+/// How long a node without shards waits to be dismissed, so that its last releases reach the leader.
+const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs a node until the leader dismisses it or a signal stops it. The first SIGTERM or SIGINT
 /// hands the shards over before exiting; a second one stops immediately.
@@ -119,10 +121,10 @@ async fn drain_on_signal(
     tracing::info!(node = %config.name, "shutdown requested; handing shards over to other nodes");
     leaving.cancel();
     let handed_over = async {
-        // Once no shard is running, exit without waiting for the leader.
         while !board.is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        tokio::time::sleep(DISMISSAL_TIMEOUT).await;
     };
     tokio::select! {
         () = handed_over => {}
