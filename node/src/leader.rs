@@ -6,18 +6,24 @@ use std::time::Duration;
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
 use tidewire_proto::transport::node_client;
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_tls::Dialer;
 use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// Allows for a busy host or a nearby data centre without delaying the attempt on the next
 /// coordinator.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// HTTP/2 keepalive interval and timeout, which detect an unresponsive coordinator.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of an ownership request. The caller then retries, possibly against a new leader.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The node's view of the current leader. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Leader(Arc<watch::Sender<LeaderState>>);
+pub(crate) struct Leader {
+    state: Arc<watch::Sender<LeaderState>>,
+    dialer: Dialer,
+}
 
 #[derive(Clone, Debug, Default)]
 struct LeaderState {
@@ -28,32 +34,38 @@ struct LeaderState {
 }
 
 impl Leader {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(watch::Sender::new(LeaderState::default())))
+    pub(crate) fn new(dialer: Dialer) -> Self {
+        let dialer = dialer.with_timeouts(CONNECT_TIMEOUT, KEEPALIVE_INTERVAL);
+        Self { state: Arc::default(), dialer }
+    }
+
+    /// Opens a channel to any coordinator.
+    pub(crate) async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
+        self.dialer.connect(endpoint).await.map_err(|it| format!("{}; {}", it.message, it.remedy))
     }
 
     pub(crate) fn endpoint(&self) -> Option<String> {
-        self.0.borrow().endpoint.clone()
+        self.state.borrow().endpoint.clone()
     }
 
     pub(crate) fn redirect_to(&self, leader: String) {
-        self.0.send_replace(LeaderState { endpoint: Some(leader), channel: None });
+        self.state.send_replace(LeaderState { endpoint: Some(leader), channel: None });
     }
 
     pub(crate) fn set_connected(&self, endpoint: &str, channel: Channel) {
-        self.0.send_replace(LeaderState {
+        self.state.send_replace(LeaderState {
             endpoint: Some(endpoint.to_owned()),
             channel: Some(channel),
         });
     }
 
     pub(crate) fn clear(&self) {
-        self.0.send_replace(LeaderState::default());
+        self.state.send_replace(LeaderState::default());
     }
 
     /// Waits for an established session and returns its channel.
     pub(crate) async fn channel(&self) -> Option<Channel> {
-        let mut state = self.0.subscribe();
+        let mut state = self.state.subscribe();
         let state = state.wait_for(|state| state.channel.is_some()).await.ok()?;
         state.channel.clone()
     }
@@ -87,17 +99,3 @@ impl Leader {
 
 const REMEDY: &str =
     "check that a majority of the coordinators is running: `tidewire cluster status`";
-
-/// Opens a channel with HTTP/2 keepalives, which detect an unresponsive peer.
-pub(crate) async fn connect(endpoint: &str) -> Result<Channel, String> {
-    Endpoint::from_shared(endpoint.to_owned())
-        .map_err(|error| format!("`{endpoint}` is not a valid endpoint: {error}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(2))
-        .keep_alive_while_idle(true)
-        .connect()
-        .await
-        .map_err(|error| format!("cannot connect: {error}"))
-}

@@ -8,8 +8,11 @@ use crate::admin::v1::admin_service_client::AdminServiceClient;
 use crate::node::v1::node_service_client::NodeServiceClient;
 use crate::raft::v1::raft_service_client::RaftServiceClient;
 
-/// The largest message that a Tidewire client or server accepts.
+/// The largest message that a client accepts, and the largest request of a cluster member.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
+
+/// Metadata key that marks the error of a coordinator that cannot reach a quorum.
+pub const NO_QUORUM_METADATA: &str = "tidewire-no-quorum";
 
 /// Creates an admin API client that accepts messages up to [`MESSAGE_BYTES_MAX`].
 #[must_use]

@@ -4,8 +4,8 @@
 //! address, and it must not vote or acknowledge entries on behalf of the previous one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, Timeout, Unreachable,
@@ -17,17 +17,19 @@ use serde::{Deserialize, Serialize};
 use tidewire_proto::raft::v1::Envelope;
 use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
 use tidewire_proto::transport::raft_client;
-use tidewire_shared::ClusterId;
+use tidewire_shared::{ClusterId, Fault};
+use tidewire_tls::Dialer;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::codec;
 use super::outage::Outage;
 use super::types::{Member, MemberId, TypeConfig};
 use crate::clock;
 
-/// HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+/// A channel that is younger than this survives a failed request, because its TCP and TLS handshakes
+/// may take longer than one heartbeat.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The slowest transfer that timeouts allow for: 250 kB/s.
 const SLOW_LINK_BYTES_PER_MS: u64 = 250;
 
@@ -83,24 +85,10 @@ impl PeerContacts {
     }
 }
 
-/// Returns a channel to a coordinator that connects on first use.
-///
-/// # Errors
-/// Fails if the address is not `host:port`.
-pub(crate) fn channel(address: &str) -> Result<Channel, tonic::transport::Error> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(Duration::from_secs(2))
-        .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
-        .keep_alive_while_idle(true)
-        .tcp_nodelay(true);
-    Ok(endpoint.connect_lazy())
-}
-
 /// Returns whether a coordinator responds to an RPC. A TCP check is not enough, because the kernel
 /// accepts connections for a frozen process.
-pub(crate) async fn is_up(address: &str) -> bool {
-    let Ok(channel) = channel(address) else { return false };
+pub(crate) async fn is_up(dialer: &Dialer, address: &str) -> bool {
+    let Ok(channel) = dialer.channel(address) else { return false };
     // Every running coordinator rejects an empty vote request as invalid.
     let refused = RaftServiceClient::new(channel).vote(Envelope { body: Vec::new() }).await;
     refused.is_err_and(|status| status.code() == Code::InvalidArgument)
@@ -109,8 +97,20 @@ pub(crate) async fn is_up(address: &str) -> bool {
 /// State shared by all peer connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
-    pub(crate) cluster: ClusterId,
-    pub(crate) contacts: PeerContacts,
+    cluster: ClusterId,
+    contacts: PeerContacts,
+    dialer: Dialer,
+    /// The channels of [`Connection::shared`], by address.
+    shared: Arc<Mutex<BTreeMap<String, Weak<CachedChannel>>>>,
+}
+
+/// A channel and the time of its creation.
+type CachedChannel = Mutex<Option<(Channel, Instant)>>;
+
+impl Network {
+    pub(crate) fn new(cluster: ClusterId, contacts: PeerContacts, dialer: Dialer) -> Self {
+        Self { cluster, contacts, dialer, shared: Arc::default() }
+    }
 }
 
 /// A connection to one other coordinator. Clones share it.
@@ -119,13 +119,23 @@ pub(super) struct Connection {
     network: Network,
     pub(super) target: MemberId,
     member: Member,
-    client: Arc<Mutex<Option<RaftServiceClient<Channel>>>>,
+    channel: Arc<CachedChannel>,
 }
 
 impl Connection {
     /// Creates a connection that dials on first use.
     pub(super) fn new(network: &Network, target: MemberId, member: &Member) -> Self {
-        Self { network: network.clone(), target, member: member.clone(), client: Arc::default() }
+        Self { network: network.clone(), target, member: member.clone(), channel: Arc::default() }
+    }
+
+    /// Like [`Connection::new`], but reuses the channel of any other shared connection to the peer.
+    /// openraft creates a client for every linearizable read, which must not cost a TLS handshake.
+    pub(super) fn shared(network: &Network, target: MemberId, member: &Member) -> Self {
+        let mut shared = network.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.retain(|_, channel| channel.strong_count() > 0);
+        let channel = shared.get(&member.address).and_then(Weak::upgrade).unwrap_or_default();
+        shared.insert(member.address.clone(), Arc::downgrade(&channel));
+        Self { channel, ..Self::new(network, target, member) }
     }
 
     /// Sends entries or a heartbeat, and records whether the peer accepts this leader.
@@ -185,12 +195,14 @@ impl Connection {
         Timeout { action, id: self.target, target: self.target, timeout }
     }
 
-    fn client(&self) -> Result<RaftServiceClient<Channel>, tonic::transport::Error> {
-        let mut cached = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = &*cached {
-            return Ok(client.clone());
+    fn client(&self) -> Result<RaftServiceClient<Channel>, Fault> {
+        let mut cached = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((channel, _)) = &*cached {
+            return Ok(raft_client(channel.clone()));
         }
-        Ok(cached.insert(raft_client(channel(&self.member.address)?)).clone())
+        let channel = self.network.dialer.channel(&self.member.address)?;
+        *cached = Some((channel.clone(), Instant::now()));
+        Ok(raft_client(channel))
     }
 
     fn record_response(&self) {
@@ -205,9 +217,10 @@ impl Connection {
     }
 
     fn record_failure(&self, error: &str) {
-        // Reconnect after any failure, because a dead connection would block all traffic to the
-        // peer.
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        // Reconnect, because a dead connection would block all traffic to the peer.
+        let mut cached = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(_, created)| created.elapsed() >= REDIAL_INTERVAL);
+        drop(cached);
         let report =
             self.network.contacts.update(self.target, |it| it.outage.fail(clock::mono_ms()));
         if let Some(failed_requests) = report {

@@ -30,8 +30,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: MemberId, node: &Member) -> Peer {
-        let connection = || Connection::new(self, target, node);
-        Peer { control: connection(), data: connection(), transfer: None }
+        let control = Connection::shared(self, target, node);
+        Peer { control, data: Connection::new(self, target, node), transfer: None }
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tidewire_coordinator::{Config, TimingConfig};
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
@@ -14,12 +15,17 @@ use tidewire_proto::admin::v1::{
     GetTaskRequest, Task, TaskRequest,
 };
 use tidewire_proto::task::v1 as task_pb;
-use tidewire_proto::transport::admin_client;
+use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, Period, TaskSpec};
+use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
+use tidewire_tls::{Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
 use tokio::sync::oneshot;
-use tonic::Status;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 /// Timeout for any single wait in a test.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,6 +42,25 @@ pub(crate) struct Group {
     directory: TempDir,
     addresses: BTreeMap<String, String>,
     running: BTreeMap<String, Running>,
+    /// The CA of a secure group.
+    authority: Option<Authority>,
+    configure: Box<dyn Fn(&mut Config) + Send + Sync>,
+    token: Bearer,
+}
+
+pub(crate) type Admin = AdminServiceClient<InterceptedService<Channel, Bearer>>;
+
+/// Adds an API token, if there is one, to every request.
+#[derive(Clone, Default)]
+pub(crate) struct Bearer(Option<AsciiMetadataValue>);
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(value) = &self.0 {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
+        Ok(request)
+    }
 }
 
 /// Returns a free loopback address below the ephemeral port range, so that an outgoing connection
@@ -63,12 +88,41 @@ fn test_timing() -> TimingConfig {
 impl Group {
     /// Starts coordinators c1 to cN concurrently.
     pub(crate) fn start(size: usize) -> Self {
+        Self::start_with(size, |_| ())
+    }
+
+    /// Starts a plaintext group. `configure` adjusts the configuration of every member.
+    pub(crate) fn start_with(
+        size: usize,
+        configure: impl Fn(&mut Config) + Send + Sync + 'static,
+    ) -> Self {
+        Self::launch(size, None, Box::new(configure))
+    }
+
+    /// Starts a group that requires TLS. `configure` adjusts the configuration of every member.
+    pub(crate) fn start_secure(
+        size: usize,
+        configure: impl Fn(&mut Config) + Send + Sync + 'static,
+    ) -> Self {
+        Self::launch(size, Some(Authority::generate().expect("a CA")), Box::new(configure))
+    }
+
+    fn launch(
+        size: usize,
+        authority: Option<Authority>,
+        configure: Box<dyn Fn(&mut Config) + Send + Sync>,
+    ) -> Self {
         let log = tracing_subscriber::EnvFilter::from_default_env();
         drop(tracing_subscriber::fmt().with_env_filter(log).with_test_writer().try_init());
         let names = (1..=size).map(|number| format!("c{number}"));
         let addresses = names.map(|name| (name, free_address())).collect();
         let directory = TempDir::new().expect("directory");
-        let mut group = Self { directory, addresses, running: BTreeMap::new() };
+        let (running, token) = Default::default();
+        let mut group = Self { directory, addresses, running, authority, configure, token };
+        if let Some(authority) = &group.authority {
+            std::fs::write(group.directory("ca.crt"), authority.cert_pem()).expect("writes");
+            std::fs::write(group.directory("ca.key"), authority.key_pem()).expect("writes");
+        }
         for name in group.names() {
             group.start_one(&name);
         }
@@ -82,34 +136,66 @@ impl Group {
 
     /// Returns the configuration of an initial member.
     pub(crate) fn config(&self, name: &str) -> Config {
-        Config {
-            name: name.to_owned(),
-            listen: self.addresses[name].clone(),
-            advertise: None,
-            data_dir: self.directory(name),
-            bootstrap: false,
-            bootstrap_wait: Some(Period(0)),
-            join: Vec::new(),
-            peers: self.addresses.clone(),
-            secret_key_file: Some(self.secret_key()),
-            timing: test_timing(),
-        }
+        let listen = &self.addresses[name];
+        self.complete(
+            name,
+            json!({"listen": listen, "bootstrapWait": "0s", "peers": self.addresses}),
+        )
     }
 
     /// Returns the configuration of a new member that joins through `at`.
     pub(crate) fn join_config(&self, name: &str, at: &str) -> Config {
-        Config {
-            name: name.to_owned(),
-            listen: free_address(),
-            advertise: None,
-            data_dir: self.directory(name),
-            bootstrap: false,
-            bootstrap_wait: None,
-            join: vec![self.addresses[at].clone()],
-            peers: BTreeMap::new(),
-            secret_key_file: Some(self.secret_key()),
-            timing: test_timing(),
+        self.complete(name, json!({"listen": free_address(), "join": [self.addresses[at]]}))
+    }
+
+    /// Adds the settings that all members have, and the defaults.
+    fn complete(&self, name: &str, mut keys: Value) -> Config {
+        keys["name"] = json!(name);
+        keys["dataDir"] = json!(self.directory(name));
+        keys["secretKeyFile"] = json!(self.secret_key());
+        let mut config: Config = serde_json::from_value(keys).expect("a configuration");
+        config.timing = test_timing();
+        config.tls = self.authority.as_ref().map(|_| self.tls(Role::Coordinator, name));
+        (self.configure)(&mut config);
+        config
+    }
+
+    /// Returns a member's certificate files, which are issued on first use.
+    pub(crate) fn tls(&self, role: Role, name: &str) -> TlsConfig {
+        let [cert, key] = ["crt", "key"].map(|it| self.directory(&format!("{role}-{name}.{it}")));
+        if !cert.exists() {
+            let authority = self.authority.as_ref().expect("a secure group");
+            let (identity, hosts) = (PeerIdentity::new(role, name), ["127.0.0.1".to_owned()]);
+            let issued = authority.issue(&identity, &hosts, MEMBER_VALIDITY).expect("issues");
+            std::fs::write(&cert, &issued.cert).expect("writes");
+            std::fs::write(&key, &issued.key).expect("writes");
         }
+        TlsConfig { ca: self.directory("ca.crt"), cert, key, mode: TlsMode::Require }
+    }
+
+    /// Returns a dialer that presents a member's certificate.
+    pub(crate) fn member_dialer(&self, role: Role, name: &str) -> Dialer {
+        let dialer = Dialer::for_member(Some(&self.tls(role, name)), role, name);
+        dialer.expect("valid files").with_timeouts(WAIT_TIMEOUT, WAIT_TIMEOUT)
+    }
+
+    /// Returns a dialer without a certificate. It uses TLS if the group is secure.
+    pub(crate) fn client_dialer(&self) -> Dialer {
+        let dialer = match self.authority {
+            Some(_) => Dialer::client(&self.directory("ca.crt"), None).expect("a valid CA"),
+            None => Dialer::plaintext(),
+        };
+        dialer.with_timeouts(WAIT_TIMEOUT, WAIT_TIMEOUT)
+    }
+
+    /// Returns a channel to one member, without a certificate or token.
+    pub(crate) fn channel(&self, name: &str) -> Channel {
+        self.client_dialer().channel(&self.addresses[name]).expect("address")
+    }
+
+    /// Sets the API token that [`Group::client`] sends.
+    pub(crate) fn set_token(&mut self, token: &str) {
+        self.token = Bearer(Some(format!("Bearer {token}").parse().expect("ASCII")));
     }
 
     /// Returns the key file that all members share.
@@ -183,8 +269,8 @@ impl Group {
     }
 
     /// A client of one member.
-    pub(crate) fn client(&self, name: &str) -> AdminServiceClient<Channel> {
-        client(&self.addresses[name])
+    pub(crate) fn client(&self, name: &str) -> Admin {
+        admin(self.channel(name), self.token.clone())
     }
 
     /// Fetches the cluster status through a member.
@@ -258,9 +344,14 @@ impl Drop for Group {
 }
 
 /// A client of the coordinator at an address.
-pub(crate) fn client(address: &str) -> AdminServiceClient<Channel> {
+pub(crate) fn client(address: &str) -> Admin {
     let endpoint = Channel::from_shared(format!("http://{address}")).expect("address");
-    admin_client(endpoint.connect_lazy())
+    admin(endpoint.connect_lazy(), Bearer::default())
+}
+
+fn admin(channel: Channel, token: Bearer) -> Admin {
+    AdminServiceClient::with_interceptor(channel, token)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Polls until `poll` returns a value. Panics after [`WAIT_TIMEOUT`].

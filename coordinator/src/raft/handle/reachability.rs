@@ -9,13 +9,21 @@ use tidewire_coordinator_core::{Rejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_shared::version;
+use tidewire_tls::{TlsMode, handshake_fault};
 use tonic::Code;
 
 use super::{GroupStatus, Handle, MemberStatus};
-use crate::raft::network::{channel, is_up};
+use crate::raft::network::is_up;
 
 /// A coordinator that does not answer a probe within this time counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What a coordinator reports about itself in answer to a probe.
+struct Capabilities {
+    /// The newest cluster version that it supports.
+    version: u32,
+    tls_mode: Option<TlsMode>,
+}
 
 /// Which voters answered a probe.
 #[derive(Debug)]
@@ -63,8 +71,12 @@ impl Handle {
         let mut status = self.status();
         let probes = status.members.iter_mut().map(|member| async move {
             if member.healthy {
-                member.supported_version = self.probe(member).await.ok();
-                member.healthy = member.supported_version.is_some();
+                let found = self.probe(member).await.ok();
+                member.healthy = found.is_some();
+                member.supported_version = found.as_ref().map(|it| it.version);
+                member.tls_mode = found.map(|it| {
+                    it.tls_mode.map_or_else(|| "off".to_owned(), |mode| mode.to_string())
+                });
             }
         });
         join_all(probes).await;
@@ -81,7 +93,7 @@ impl Handle {
         }
         let probes = self.status().members.into_iter().map(|member| async move {
             let name = &member.name;
-            match self.probe(&member).await {
+            match self.probe(&member).await.map(|it| it.version) {
                 Ok(version::NEWEST..) => None,
                 Ok(older) => Some(format!("coordinator {name} supports only version {older}")),
                 Err(cause) => {
@@ -99,28 +111,30 @@ impl Handle {
             .with_remedy("start these coordinators with the new release, then retry"))
     }
 
-    /// Checks that the process at the member's address is that member. Returns the newest cluster
-    /// version that it supports, or the cause of the failure.
-    async fn probe(&self, member: &MemberStatus) -> Result<u32, String> {
+    /// Checks that the process at the member's address is that member. The error is the cause.
+    async fn probe(&self, member: &MemberStatus) -> Result<Capabilities, String> {
         if member.id == self.identity.id {
-            return Ok(version::NEWEST);
+            return Ok(Capabilities { version: version::NEWEST, tls_mode: self.dialer().mode() });
         }
         let result = tokio::time::timeout(PROBE_TIMEOUT, self.verify_identity(member)).await;
         result.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
 
-    async fn verify_identity(&self, member: &MemberStatus) -> Result<u32, String> {
-        let channel = channel(&member.address).map_err(|error| error.to_string())?;
+    async fn verify_identity(&self, member: &MemberStatus) -> Result<Capabilities, String> {
+        let channel = self.dialer().channel(&member.address).map_err(|error| error.to_string())?;
         let found = match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
             Ok(response) => response.into_inner(),
             // Release 0.1.0 cannot identify itself.
             Err(status) if status.code() == Code::Unimplemented => {
-                return is_up(&member.address)
+                return is_up(self.dialer(), &member.address)
                     .await
-                    .then_some(version::OLDEST)
+                    .then_some(Capabilities { version: version::OLDEST, tls_mode: None })
                     .ok_or_else(|| "starting".to_owned());
             }
             Err(status) => {
+                if let Some(fault) = handshake_fault(&status) {
+                    return Err(fault.message.clone());
+                }
                 let detail = tidewire_proto::convert::detail_of(&status);
                 return Err(detail.map_or_else(|| "unreachable".to_owned(), |it| it.message));
             }
@@ -131,6 +145,7 @@ impl Handle {
         if found.member_id != member.id {
             return Err("the address belongs to another member".to_owned());
         }
-        Ok(found.supported_version.max(version::OLDEST))
+        let version = found.supported_version.max(version::OLDEST);
+        Ok(Capabilities { version, tls_mode: found.tls_mode.parse().ok() })
     }
 }

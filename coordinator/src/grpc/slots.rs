@@ -1,0 +1,166 @@
+//! Counts connections against their limits.
+//!
+//! A connection is *pending* until one of its requests is admitted, and then counts in one [`Pool`].
+//! A new connection is never turned away before it can show that it is a member's: when too many are
+//! pending, the oldest one from the address that has the most is closed instead.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use tidewire_tls::Role;
+use tokio_util::sync::CancellationToken;
+
+/// Maximum number of pending connections.
+pub(super) const PENDING_MAX: usize = 512;
+/// Maximum number of connections in each pool of members.
+const MEMBER_CONNECTIONS_MAX: usize = 4_096;
+
+/// A group of connections with its own limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Pool {
+    Clients,
+    /// Connections with a member's certificate.
+    Members(Role),
+    /// Plaintext connections that call the Raft or node API.
+    PlaintextMembers,
+}
+
+/// The connections of one listener.
+#[derive(Debug)]
+pub(super) struct Slots {
+    clients_max: usize,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    last_id: u64,
+    pending: BTreeMap<u64, (IpAddr, CancellationToken)>,
+    admitted: HashMap<Pool, usize>,
+}
+
+/// One connection's share of the limits. Dropping it releases the share.
+#[derive(Debug)]
+pub(super) struct Slot {
+    slots: Arc<Slots>,
+    id: u64,
+    pool: OnceLock<Pool>,
+    /// Cancelled when the connection has to close or has closed.
+    pub(super) closed: CancellationToken,
+}
+
+impl Slots {
+    pub(super) fn new(clients_max: usize) -> Arc<Self> {
+        Arc::new(Self { clients_max, counts: Mutex::default() })
+    }
+
+    /// Registers a pending connection.
+    pub(super) fn open(self: &Arc<Self>, remote: IpAddr) -> Slot {
+        let mut counts = self.lock();
+        if counts.pending.len() >= PENDING_MAX
+            && let Some(id) = counts.eviction_candidate()
+        {
+            counts.close_pending(id);
+        }
+        counts.last_id += 1;
+        let (id, closed) = (counts.last_id, CancellationToken::new());
+        counts.pending.insert(id, (remote, closed.clone()));
+        Slot { slots: Arc::clone(self), id, pool: OnceLock::new(), closed }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Counts {
+    fn eviction_candidate(&self) -> Option<u64> {
+        let mut by_address = HashMap::new();
+        for (id, (address, _)) in &self.pending {
+            by_address.entry(address).or_insert((0, Reverse(*id))).0 += 1;
+        }
+        by_address.into_values().max().map(|(_, Reverse(oldest))| oldest)
+    }
+
+    fn close_pending(&mut self, id: u64) {
+        if let Some((_, closed)) = self.pending.remove(&id) {
+            closed.cancel();
+        }
+    }
+}
+
+impl Slot {
+    /// Moves a pending connection to `pool`. An admitted connection stays in its pool.
+    ///
+    /// # Errors
+    /// Returns the pool's limit if it is full.
+    pub(super) fn admit(&self, pool: Pool) -> Result<(), usize> {
+        let mut counts = self.slots.lock();
+        if self.pool.get().is_some() {
+            return Ok(());
+        }
+        let limit = match pool {
+            Pool::Clients => self.slots.clients_max,
+            Pool::Members(_) | Pool::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
+        };
+        let count = counts.admitted.entry(pool).or_default();
+        if *count >= limit {
+            return Err(limit);
+        }
+        *count += 1;
+        counts.pending.remove(&self.id);
+        self.pool.get_or_init(|| pool);
+        Ok(())
+    }
+
+    /// Closes the connection unless it has been admitted.
+    pub(super) fn close_if_pending(&self) {
+        self.slots.lock().close_pending(self.id);
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut counts = self.slots.lock();
+        counts.pending.remove(&self.id);
+        if let Some(pool) = self.pool.get() {
+            counts.admitted.entry(*pool).and_modify(|count| *count -= 1);
+        }
+        self.closed.cancel();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(number: u8) -> IpAddr {
+        [127, 0, 0, number].into()
+    }
+
+    #[test]
+    fn a_full_pool_refuses_only_its_own_kind_until_a_connection_closes() {
+        let slots = Slots::new(1);
+        let [first, second, node] = [1, 1, 1].map(|it| slots.open(host(it)));
+        assert_eq!((first.admit(Pool::Clients), first.admit(Pool::Clients)), (Ok(()), Ok(())));
+        assert_eq!(second.admit(Pool::Clients), Err(1));
+        assert_eq!(node.admit(Pool::Members(Role::Node)), Ok(()));
+        drop(first);
+        assert_eq!(second.admit(Pool::Clients), Ok(()));
+    }
+
+    #[test]
+    fn a_host_with_many_pending_connections_displaces_only_its_own() {
+        let slots = Slots::new(1);
+        let (other_host, admitted) = (slots.open(host(1)), slots.open(host(2)));
+        admitted.admit(Pool::Clients).unwrap();
+        admitted.close_if_pending();
+        let idle: Vec<_> = (0..PENDING_MAX + 9).map(|_| slots.open(host(2))).collect();
+        assert!(!other_host.closed.is_cancelled() && !admitted.closed.is_cancelled());
+        for (index, slot) in idle.iter().enumerate() {
+            assert_eq!(slot.closed.is_cancelled(), index < 10);
+        }
+    }
+}
