@@ -85,7 +85,8 @@ pub(crate) fn move_fault_binary() -> Result<PathBuf> {
     Ok(path)
 }
 
-fn target() -> PathBuf {
+/// Returns the directory that cargo builds in.
+pub(crate) fn target() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| repo_root().join("target"), PathBuf::from)
 }
 

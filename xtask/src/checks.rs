@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Result, bail};
-use tidewire_testbed::previous_release;
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{maven, postgres};
+use tidewire_testbed::{previous_release, process, tools};
 
 use crate::{cargo, screen, tidy};
 
@@ -15,6 +16,7 @@ use crate::{cargo, screen, tidy};
 pub(crate) fn verify() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
+    check_shell_scripts()?;
     let clippy = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
     cargo::run("lints", &clippy, &[])
 }
@@ -50,7 +52,7 @@ pub(crate) enum TestScope {
 pub(crate) fn test(scope: TestScope) -> Result<()> {
     screen::step("fetch the test servers", fetch_servers)?;
     // The getting-started page uses psql, which the PostgreSQL archives do not include.
-    maven::install(&[("psql", "postgresql-client")])?;
+    maven::install(&[("psql", "postgresql-client"), ("shellcheck", "shellcheck")])?;
     verify()?;
     if scope == TestScope::All {
         // Compiling during the cluster tests would cause timeouts.
@@ -128,4 +130,14 @@ pub(crate) fn check_tidy() -> Result<()> {
         0 => Ok(()),
         count => bail!("tidy: {count} findings"),
     }
+}
+
+/// Runs ShellCheck on every shell script in the repository.
+fn check_shell_scripts() -> Result<()> {
+    let root = cargo::repo_root();
+    let search = ["grep", "--untracked", "--line-number", "--extended-regexp", "^#!/.*sh$"];
+    let matches = process::run(Command::new("git").current_dir(root).args(search))?;
+    let scripts = matches.lines().filter_map(|line| Some(line.split_once(":1:")?.0));
+    let mut shellcheck = tools::require("shellcheck", "apt install shellcheck")?;
+    process::run(shellcheck.current_dir(root).args(scripts)).map(drop)
 }

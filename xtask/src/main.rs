@@ -11,6 +11,7 @@ mod cargo;
 mod chaos;
 mod checks;
 mod demo;
+mod dist;
 mod parity;
 mod screen;
 mod servers;
@@ -47,6 +48,8 @@ enum Command {
     Parity(parity::ParityArguments),
     /// Run rounds of randomized fault injection
     Chaos(chaos::ChaosArguments),
+    /// Build a tarball and a Debian package
+    Dist(dist::DistArguments),
     /// Run all static checks without modifying files
     Verify,
     /// Run only the repository's own lint rules (part of verify)
@@ -87,6 +90,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Bench { options } => bench(&options)?,
         Command::Parity(arguments) => parity::run(&arguments)?,
         Command::Chaos(arguments) => return chaos::run(&arguments),
+        Command::Dist(arguments) => dist::run(arguments)?,
         Command::Verify => checks::verify()?,
         Command::Tidy => checks::check_tidy()?,
         Command::Fix => checks::fix()?,

@@ -1,0 +1,20 @@
+//! Implements `tidewire man`.
+
+use std::fs;
+use std::path::Path;
+
+use clap::CommandFactory;
+use serde_json::json;
+
+use crate::args::Args;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+
+/// Writes one page per command into `dir`.
+pub(super) fn run(dir: &Path, format: Format) -> Result<(), Failure> {
+    let shown = dir.display().to_string();
+    fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(Args::command(), dir))
+        .map_err(|error| Failure::failed(&shown, error).remedy("choose a writable directory"))?;
+    output::print(format, &json!({ "dir": shown }), |_| format!("wrote man pages to {shown}"))
+}

@@ -1,0 +1,135 @@
+//! Support for tests that deploy Tidewire on the hosts of a [`Network`], as the guides describe.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tidewire_testbed::network::{Host, Network};
+use tidewire_testbed::{cluster, process};
+
+use crate::fault_target::SETTLE_TIMEOUT;
+use crate::kafka;
+
+/// Returns the location of a file of the repository.
+#[must_use]
+pub fn repository_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+/// Returns the first shell block after a heading of a page in `docs/guides`.
+///
+/// # Errors
+/// Fails if there is no such block.
+pub fn guide_block(page: &str, heading: &str) -> Result<String> {
+    let text = fs::read_to_string(repository_path("docs/guides").join(page))?;
+    text.split_once(&format!("# {heading}\n"))
+        .and_then(|(_, section)| section.split_once("```sh\n")?.1.split_once("```"))
+        .map(|(block, _)| block.to_owned())
+        .with_context(|| format!("{page} has no shell block under {heading:?}"))
+}
+
+/// Puts the binary under test on every host's `PATH`.
+///
+/// # Errors
+/// Fails if the binary is missing.
+pub fn install_binary(network: &Network) -> Result<()> {
+    let binary = cluster::binary()?.canonicalize()?;
+    network.hosts().iter().try_for_each(|host| host.mount(&binary, "/usr/local/bin/tidewire", true))
+}
+
+/// Serves the shared broker on every host, at port 9092 and at the loopback port that it advertises.
+///
+/// # Errors
+/// Fails if a port is in use.
+pub fn forward_kafka(network: &Network) -> Result<()> {
+    let port = kafka().broker_ports()[0];
+    for host in network.hosts() {
+        host.forward(9092, port)?;
+        host.forward(port, port)?;
+    }
+    Ok(())
+}
+
+/// Returns a command that runs its arguments on `host` as an unprivileged user, like a container.
+#[must_use]
+pub fn as_user(host: &Host, id: &str) -> Command {
+    let mut command = host.command("setpriv");
+    command.args(["--reuid", id, "--regid", id, "--clear-groups", "--no-new-privs"]);
+    command
+}
+
+/// Repeats `attempt` until it succeeds.
+///
+/// # Errors
+/// Returns the last error after [`SETTLE_TIMEOUT`].
+pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        match attempt() {
+            Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
+            result => return result,
+        }
+    }
+}
+
+/// The CLI of a deployment. The function returns a `tidewire` command with admin credentials.
+#[expect(missing_debug_implementations, reason = "functions do not implement Debug")]
+pub struct Cli<'a>(pub &'a dyn Fn() -> Command);
+
+impl Cli<'_> {
+    /// Runs the CLI with space-separated arguments and returns its standard output.
+    ///
+    /// # Errors
+    /// Fails if the command does.
+    pub fn run(&self, arguments: &str) -> Result<String> {
+        process::run(self.0().args(arguments.split(' ')))
+            .with_context(|| format!("tidewire {arguments}"))
+    }
+
+    /// Repeats a command until its JSON output satisfies `condition`, and returns that output.
+    ///
+    /// # Errors
+    /// Fails with the last output after [`SETTLE_TIMEOUT`].
+    pub fn wait_for(&self, arguments: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
+        retry(|| {
+            let output = serde_json::from_str(&self.run(&format!("{arguments} -o json"))?)?;
+            ensure!(condition(&output), "tidewire {arguments} still returns {output}");
+            Ok(output)
+        })
+    }
+
+    /// Waits for three healthy voters that require TLS and for `nodes` ready nodes, and returns the
+    /// cluster's status.
+    ///
+    /// # Errors
+    /// As [`Cli::wait_for`].
+    pub fn wait_for_secure_cluster(&self, nodes: usize) -> Result<Value> {
+        let is_secure_voter = |it: &&Value| {
+            it["healthy"] == true && it["role"] != "learner" && it["tlsMode"] == "require"
+        };
+        self.wait_for("cluster status", |status| {
+            items(&status["members"]).filter(is_secure_voter).count() == 3
+                && items(&status["nodes"]).filter(|it| it["state"] == "ready").count() == nodes
+        })
+    }
+
+    /// Waits until the task `orders` has delivered a record that contains `text`.
+    ///
+    /// # Errors
+    /// Fails after [`SETTLE_TIMEOUT`].
+    pub fn wait_for_record(&self, text: &str) -> Result<()> {
+        retry(|| {
+            let records = self.run("task tail orders")?;
+            ensure!(records.contains(text), "no record contains {text:?}: {records}");
+            Ok(())
+        })
+    }
+}
+
+/// Iterates over a JSON array. Any other value has no items.
+pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}

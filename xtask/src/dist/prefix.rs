@@ -1,0 +1,54 @@
+//! The files of an installation, relative to a prefix such as `/usr`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use tidewire_testbed::process;
+
+use crate::cargo;
+
+/// Files and directories of the repository, and where they are installed.
+const COPIES: [(&str, &str); 9] = [
+    (
+        "docker/systemd/tidewire-coordinator.service",
+        "lib/systemd/system/tidewire-coordinator.service",
+    ),
+    ("docker/systemd/tidewire-node.service", "lib/systemd/system/tidewire-node.service"),
+    ("docker/monitoring", "share/tidewire/monitoring"),
+    ("proto/tidewire", "share/tidewire/proto/tidewire"),
+    ("examples", "share/doc/tidewire/examples"),
+    ("docs", "share/doc/tidewire/docs"),
+    ("README.md", "share/doc/tidewire/README.md"),
+    ("CHANGELOG.md", "share/doc/tidewire/CHANGELOG.md"),
+    ("LICENSE", "share/doc/tidewire/copyright"),
+];
+
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/tidewire"),
+    ("fish", "share/fish/vendor_completions.d/tidewire.fish"),
+    ("zsh", "share/zsh/site-functions/_tidewire"),
+];
+
+/// Installs everything under `prefix`. The binary generates its own completions and man pages.
+pub(super) fn fill(prefix: &Path, binary: &Path) -> Result<()> {
+    let target = |path: &str| -> Result<PathBuf> {
+        let path = prefix.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(prefix))?;
+        Ok(path)
+    };
+    process::run(Command::new("install").arg("--strip").arg(binary).arg(target("bin/tidewire")?))?;
+    for (from, to) in COPIES {
+        process::run(
+            Command::new("cp").arg("-R").arg(cargo::repo_root().join(from)).arg(target(to)?),
+        )?;
+    }
+    for (shell, to) in COMPLETIONS {
+        fs::write(target(to)?, process::run(Command::new(binary).args(["completion", shell]))?)?;
+    }
+    let pages = target("share/man/man1")?;
+    process::run(Command::new(binary).arg("man").arg(&pages))?;
+    process::run(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(&pages))?;
+    super::normalize_modes(prefix)
+}
