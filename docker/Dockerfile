@@ -1,4 +1,4 @@
-# The tidewire binary, alone and without privileges. Build from the top of the repository:
+# Build from the repository root:
 #   docker build -f docker/Dockerfile -t tidewire .
 FROM rust:1.95-slim-bookworm AS build
 # librdkafka is compiled from source.
@@ -12,13 +12,17 @@ RUN cargo build --release --locked --package tidewire \
     && install -D target/release/tidewire /out/tidewire
 
 FROM debian:bookworm-slim
+# curl is for health checks.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates libssl3 libzstd1 zlib1g libcurl4 \
+    && apt-get install --yes --no-install-recommends ca-certificates curl libssl3 zlib1g \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --uid 10001 --home-dir /var/lib/tidewire --create-home tidewire
+    && groupadd --gid 10001 tidewire \
+    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/tidewire --shell /usr/sbin/nologin tidewire \
+    && install -d -o tidewire -g tidewire -m 700 /var/lib/tidewire
 COPY --from=build /out/tidewire /usr/local/bin/tidewire
-USER 10001
+USER 10001:10001
 VOLUME /var/lib/tidewire
-EXPOSE 7400
+# gRPC, then the metrics and health endpoints of a coordinator and of a node.
+EXPOSE 7400 7480 7481
 ENTRYPOINT ["tidewire"]
 CMD ["--help"]

@@ -1,0 +1,15 @@
+# Replicates the table of shop.sql between the servers of compose.yaml.
+apiVersion: tidewire/v1
+kind: postgres_to_kafka
+name: orders
+source:
+  hosts: [postgres:5432]
+  database: shop
+  user: postgres
+  password: {file: /run/postgres-password/password}
+target:
+  brokers: [kafka:9092]
+  createTopics: {enabled: true, partitions: 3, replicationFactor: 1}
+objects:
+  - tables: [public.orders]
+    topic: shop.orders
