@@ -270,7 +270,8 @@ impl Group {
 
     /// A client of one member.
     pub(crate) fn client(&self, name: &str) -> Admin {
-        admin(self.channel(name), self.token.clone())
+        AdminServiceClient::with_interceptor(self.channel(name), self.token.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Fetches the cluster status through a member.
@@ -341,17 +342,6 @@ impl Drop for Group {
             running.runtime.shutdown_background();
         }
     }
-}
-
-/// A client of the coordinator at an address.
-pub(crate) fn client(address: &str) -> Admin {
-    let endpoint = Channel::from_shared(format!("http://{address}")).expect("address");
-    admin(endpoint.connect_lazy(), Bearer::default())
-}
-
-fn admin(channel: Channel, token: Bearer) -> Admin {
-    AdminServiceClient::with_interceptor(channel, token)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Polls until `poll` returns a value. Panics after [`WAIT_TIMEOUT`].
