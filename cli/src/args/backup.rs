@@ -19,7 +19,7 @@ pub(crate) enum BackupCommand {
     /// Works offline. Stop all old coordinators first, and restore on one coordinator only: the
     /// others join it with empty data directories.
     #[command(after_help = "Examples:
-  tidewire cluster restore tidewire.backup --config /etc/tidewire/coordinator.yaml
+  tidewire cluster restore tidewire.backup --config /etc/tidewire/coordinator/coordinator.yaml
   tidewire cluster restore /var/lib/tidewire/c2.old --name c2 --data-dir /var/lib/tidewire/c2")]
     Restore(RestoreArgs),
 }

@@ -93,7 +93,8 @@ impl LineageCheck<'_> {
         if own.iter().any(|it| it.deleted) {
             return Err(self.fault(
                 "show that the task was deleted after the backup",
-                "run `tidewire task delete <task>`",
+                "run `tidewire task delete <task>`; if another task took over its slot, apply that \
+                 one again first, so that the slot is kept",
             ));
         }
         if !own.iter().all(|it| self.fits_layout(it)) {
