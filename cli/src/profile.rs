@@ -73,7 +73,10 @@ pub(crate) fn parse<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
     Figment::from(Yaml::string(&input::read_text(file)?)).extract().map_err(|error| {
         let reason = match error.kind {
             figment::error::Kind::UnknownField(..) => error.kind.to_string(),
-            _ if error.path.is_empty() => "is not a valid YAML mapping".to_owned(),
+            _ if error.path.is_empty() => match error.kind.to_string().rsplit_once(" at line ") {
+                Some((_, position)) => format!("has invalid YAML at line {position}"),
+                None => "is not a YAML mapping".to_owned(),
+            },
             _ => format!("{} has the wrong type", error.path.join(".")),
         };
         Failure::invalid(file.display().to_string(), reason)

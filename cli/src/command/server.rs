@@ -15,6 +15,7 @@ use heck::ToKebabCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidewire_node::NodeConfig;
+use tidewire_tls::TlsMode;
 use tokio::runtime::Builder;
 
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
@@ -49,8 +50,9 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
         return Err(missing("node", "coordinators"));
     }
     enroll::node(&mut config, args.enroll.join_token.as_ref())?;
+    let dials_tls = config.tls.as_ref().is_some_and(|tls| tls.mode != TlsMode::Allow);
     for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
-        endpoint.insert_str(0, "http://");
+        endpoint.insert_str(0, if dials_tls { "https://" } else { "http://" });
     }
     Ok(tidewire_node::run_blocking(config)?)
 }

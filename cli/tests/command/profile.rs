@@ -75,6 +75,10 @@ fn profiles_are_stored_privately_selected_and_deleted() {
         shell.json("profile list"),
         json!([{"name": "a", "current": false, "endpoints": [url], "ca": null, "hasToken": true}])
     );
-    fs::write(shell.path("config/profiles.yaml"), "profiles: {a: s3cret}").unwrap();
-    assert!(!shell.fails("profile list", 2, "profiles.a").contains("s3cret"));
+    for (text, location) in
+        [("profiles: {a: s3cret}", "profiles.a"), ("profiles:\n\ts3cret", "line 2")]
+    {
+        fs::write(shell.path("config/profiles.yaml"), text).unwrap();
+        assert!(!shell.fails("profile list", 2, location).contains("s3cret"));
+    }
 }
