@@ -36,14 +36,16 @@ async fn refresh(client: &Client, args: &TopArgs, first: TopView) -> Result<(), 
         let (height, width) = Term::stdout().size();
         // The cursor occupies the last row.
         let height = usize::from(height).saturating_sub(1);
-        let text = match latest {
-            Ok(view) => view.render(height),
+        let screen = match latest {
+            Ok(view) => frame(&view.render(height), width.into(), height),
             Err(failure) if failure.exit == Exit::Unreachable => {
-                format!("{}\n\nretrying; press Ctrl-C to quit", failure.lines())
+                let text = format!("{}\n\nretrying; press Ctrl-C to quit", failure.lines());
+                // Long lines wrap, so that the whole remedy is visible.
+                frame(&text, usize::MAX, height)
             }
             Err(failure) => return Err(failure),
         };
-        write(&frame(&text, width.into(), height))?;
+        write(&screen)?;
         tokio::time::sleep(args.interval.duration()).await;
         latest = sample(&client.with_default_timeout(REFRESH_TIMEOUT), args.sort).await;
     }
