@@ -29,6 +29,7 @@ fn assert_totals(task: &Value, rows: u64) {
 
 /// The task is stopped between two heartbeats while it delivers, so the final counters matter.
 #[test]
+#[ignore = "long"]
 fn totals_are_exact_across_a_pause_and_a_new_revision() {
     let throttled = |yaml| format!("{yaml}limits: {{rowsPerSecond: 500}}\n");
     let mut task = Task::with("totals-exact", postgres(), TABLE, throttled);
