@@ -1,4 +1,4 @@
-//! Tests an interrupted membership change, and the openraft behaviour that membership relies on.
+//! Tests an interrupted membership change, a hung disk, and the openraft behaviour behind transfers.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -17,7 +17,7 @@ use tidewire_tls::Dialer;
 use super::{entry, start};
 use crate::raft::log_store::LogStore;
 use crate::raft::start::Stores;
-use crate::raft::types::{Entry, Membership, Vote};
+use crate::raft::types::{Entry, Membership, Proposal, Vote};
 use crate::raft::{Identity, Member};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,4 +78,23 @@ async fn ending_a_term_frees_the_vote_only_for_a_candidate_with_the_whole_log() 
     assert_eq!(vote_after_request(2, 1).await, Vote::new(2, 3));
     voter.end_term(1, true).await.expect("ignored");
     assert_eq!(vote_after_request(99, 0).await, Vote::new(2, 3), "a late call keeps the vote");
+}
+
+#[tokio::test]
+async fn leader_with_a_hung_log_steps_down_and_names_the_file() {
+    let directory = TempDir::new().expect("directory");
+    let leader = super::upgrade::leader(&directory).await;
+    while leader.leader_term().is_none() {
+        tokio::task::yield_now().await;
+    }
+    // redb allows one write transaction at a time, so this blocks the writer thread.
+    let log = leader.files[0].upgrade().expect("open");
+    let _blocking = log.begin_write().expect("transaction");
+    tokio::time::pause();
+    let write = leader.raft.client_write(Proposal::TakeMemberId);
+    tokio::time::timeout(Duration::from_secs(10), write).await.expect_err("blocked");
+    assert_eq!(leader.leader_term(), None);
+    assert!(leader.disk_fault().expect("stalled").message.contains("pending"));
+    let fault = leader.failed().await;
+    assert!(fault.object.ends_with("log.redb") && fault.message.contains("30 s"), "{fault}");
 }

@@ -19,7 +19,7 @@ fn raise(version: u32) -> Command {
 }
 
 /// Starts the only member of a cluster at version 1.
-async fn leader(directory: &TempDir) -> Handle {
+pub(super) async fn leader(directory: &TempDir) -> Handle {
     let leader = start(directory.path(), 1).await.expect("start");
     leader.raft.wait(None).current_leader(1, "election").await.expect("election");
     let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
