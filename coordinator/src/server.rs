@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tidewire_proto::admin::v1::admin_service_server::AdminServiceServer;
 use tidewire_proto::node::v1::node_service_server::NodeServiceServer;
 use tidewire_proto::raft::v1::raft_service_server::RaftServiceServer;
@@ -35,6 +36,16 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the configuration is invalid, the address is in use, storage is corrupt or fails, or
 /// the cluster rejects this coordinator.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), Fault> {
+    run_boxed(config, Box::pin(shutdown)).await
+}
+
+/// Erases the future's type, so that the coordinator is compiled here and not in each calling crate.
+#[inline(never)]
+fn run_boxed(config: Config, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Fault>> {
+    Box::pin(serve(config, shutdown))
+}
+
+async fn serve(config: Config, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
     config.validate()?;
     let dialer = Dialer::for_member(config.tls.as_ref(), Role::Coordinator, &config.name)?;
     let vault = Vault::for_config(&config)?;
