@@ -1,6 +1,6 @@
 //! Executes the running drill, one stage at a time, on whichever coordinator leads.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use tidewire_coordinator_core::drill::{
@@ -32,6 +32,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(150);
 /// How long the target is read after the recovery, to catch late writes of the victim.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Distinguishes this process from one that a drill killed.
+static INSTANCE: LazyLock<u64> = LazyLock::new(rand::random);
 
 /// Why a stage did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -179,7 +182,7 @@ impl Leader {
         drill.report.injected_at_ms = Some(clock::wall_ms());
         let stored = self.store(drill).await;
         // The next leader takes this stage as proof of the exit, so exit if it may have committed.
-        if let (Victim::Leader(_), Ok(()) | Err(ProposeError::Unknown)) = (&plan.victim, &stored) {
+        if let (Victim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) = (&plan.victim, &stored) {
             tracing::warn!(drill = id, "exiting abruptly for a drill");
             std::process::exit(KILLED_EXIT_STATUS);
         }
@@ -270,6 +273,7 @@ impl Leader {
             state: &state,
             observed: &term.observed,
             leader: &self.handle.identity().name,
+            instance: *INSTANCE,
             term: term.number,
             now: clock::now(),
         };

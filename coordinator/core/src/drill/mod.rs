@@ -41,6 +41,8 @@ pub struct LeaderView<'a> {
     pub observed: &'a Observed,
     /// The leader's name.
     pub leader: &'a str,
+    /// Identifies the leader's process. A leader that restarts before an election keeps its term.
+    pub instance: u64,
     /// The leader's Raft term.
     pub term: u64,
     /// The current time.
@@ -143,8 +145,8 @@ impl DrillPlan {
 pub enum Victim {
     /// A node, with the instance ID of its process.
     Node(NodeName, u64),
-    /// The coordinator that leads when the drill starts.
-    Leader(String),
+    /// The coordinator that leads when the drill starts, with the instance ID of its process.
+    Leader(String, u64),
 }
 
 impl Victim {
@@ -153,7 +155,7 @@ impl Victim {
     pub fn name(&self) -> &str {
         match self {
             Self::Node(name, _) => name.as_str(),
-            Self::Leader(name) => name,
+            Self::Leader(name, _) => name,
         }
     }
 
@@ -162,7 +164,7 @@ impl Victim {
     pub fn node(&self) -> Option<&NodeName> {
         match self {
             Self::Node(name, _) => Some(name),
-            Self::Leader(_) => None,
+            Self::Leader(..) => None,
         }
     }
 }

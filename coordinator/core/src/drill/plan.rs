@@ -38,7 +38,7 @@ pub fn plan(
     let mut survivors = candidates(state, observed, now.mono_ms);
     let victim = if fault == DrillFault::KillLeader {
         check_quorum(coordinators)?;
-        Victim::Leader(view.leader.to_owned())
+        Victim::Leader(view.leader.to_owned(), view.instance)
     } else {
         survivors.retain(|candidate| candidate.node != *owner.name());
         place_shards(view, owner, &mut survivors)?;

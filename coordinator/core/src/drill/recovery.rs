@@ -88,7 +88,10 @@ impl Recovery {
 }
 
 fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {
-    let Victim::Node(node, instance) = &plan.victim else { return view.term > plan.term };
+    let (node, instance) = match &plan.victim {
+        Victim::Node(node, instance) => (node, instance),
+        Victim::Leader(_, instance) => return view.instance != *instance,
+    };
     plan.shard_ids().all(|id| {
         let owner = view.state.shard(&id).and_then(Shard::assignment);
         owner.is_some_and(|owner| (&owner.node, &owner.instance) != (node, instance))
@@ -107,8 +110,13 @@ pub fn fault_evidence(
     let name = plan.victim.name();
     let Victim::Node(node, instance) = &plan.victim else {
         let LeaderView { leader, term, .. } = view;
-        if term <= plan.term {
+        if !is_replaced(plan, view) {
             return Err(format!("{name} still leads"));
+        }
+        if term == plan.term {
+            return Ok(format!(
+                "{name} exited, and a new process resumed its term before an election"
+            ));
         }
         return Ok(format!("{name} exited in term {}; {leader} leads in term {term}", plan.term));
     };

@@ -31,7 +31,7 @@ fn streaming(shards: u32) -> Cluster {
 
 fn view(cluster: &Cluster) -> LeaderView<'_> {
     let Cluster { state, observed, now, .. } = cluster;
-    LeaderView { state, observed, leader: "c1", term: 1, now: *now }
+    LeaderView { state, observed, leader: "c1", instance: 1, term: 1, now: *now }
 }
 
 fn planned(
@@ -143,4 +143,15 @@ fn verdict_follows_the_findings_and_the_delivery_guarantee() {
     assert_eq!(exact(|it| it.records.reordered = true), None);
     assert_eq!(passes(Delivery::AtLeastOnce, |it| it.records.surplus = 1), Some(1_400));
     assert_eq!(passes(Delivery::AtLeastOnce, |it| it.records.missing = 1), None);
+}
+
+#[test]
+fn killed_leader_is_replaced_by_a_new_process_even_in_the_same_term() {
+    let cluster = streaming(1);
+    let plan = planned(&cluster, HEALTHY, DrillFault::KillLeader).unwrap().plan;
+    let evidence =
+        |instance, term| fault_evidence(&plan, LeaderView { instance, term, ..view(&cluster) }, 0);
+    assert!(evidence(2, 1).unwrap().contains("before an election"));
+    assert!(evidence(2, 2).unwrap().contains("leads in term 2"));
+    assert!(evidence(1, 2).is_err(), "the same process was reelected");
 }
