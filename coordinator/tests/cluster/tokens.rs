@@ -1,0 +1,217 @@
+//! Tests tokens over time: creation, revocation, expiry, failed logins, lost quorum and auditing.
+
+use tidewire_coordinator::{Config, generate_token, hash_token};
+use tidewire_proto::admin::v1::{
+    AuditLogRequest, ListTasksRequest, SetSecretRequest, TaskLogsRequest,
+};
+use tidewire_proto::convert::{CALLER_METADATA, detail_of};
+use tidewire_proto::raft::v1::CheckQuorumRequest;
+use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
+use tidewire_proto::token::v1::token_service_client::TokenServiceClient;
+use tidewire_proto::token::v1::{CreateTokenRequest, RevokeTokenRequest};
+use tidewire_proto::transport::{NO_QUORUM_METADATA, admin_client};
+use tidewire_tls::TlsMode;
+use tokio::time::timeout;
+use tonic::{Code, Request, Status};
+
+use crate::group::{Group, WAIT_TIMEOUT, eventually};
+
+/// A secure group and its first admin token.
+pub(crate) struct SecureGroup {
+    pub(crate) group: Group,
+    pub(crate) admin: String,
+    pub(crate) leader: String,
+}
+
+impl SecureGroup {
+    pub(crate) async fn start(size: usize, mode: TlsMode) -> Self {
+        let admin = generate_token();
+        let hash = hash_token(&admin);
+        let mut group = Group::start_secure(size, move |config| {
+            config.ca_key_file = Some(config.data_dir.with_file_name("ca.key"));
+            config.admin_token_hash = Some(hash.clone());
+            config.tls.as_mut().expect("TLS").mode = mode;
+        });
+        group.set_token(&admin);
+        let leader = group.settled(size).await;
+        Self { group, admin, leader }
+    }
+
+    pub(crate) fn follower(&self) -> String {
+        self.group.names().into_iter().find(|name| *name != self.leader).expect("a follower")
+    }
+
+    pub(crate) async fn create(&self, name: &str, role: &str, ttl: &str) -> String {
+        let request = CreateTokenRequest { name: name.into(), role: role.into(), ttl: ttl.into() };
+        let mut client = TokenServiceClient::new(self.group.channel(&self.leader));
+        client.create_token(with_token(&self.admin, request)).await.expect(name).into_inner().secret
+    }
+
+    pub(crate) async fn revoke(&self, name: &str) {
+        let request = RevokeTokenRequest { name: name.into(), request_id: String::new() };
+        let mut client = TokenServiceClient::new(self.group.channel(&self.leader));
+        client.revoke_token(with_token(&self.admin, request)).await.expect(name);
+    }
+
+    async fn list_tasks(&self, at: &str, token: &str) -> Result<(), Status> {
+        let mut client = admin_client(self.group.channel(at));
+        client.list_tasks(with_token(token, ListTasksRequest::default())).await.map(drop)
+    }
+
+    /// Returns `ok` or the error code of a login. Like the CLI, retries while unavailable.
+    pub(crate) async fn login(&self, at: &str, token: &str) -> String {
+        eventually("a definite answer", async || match self.list_tasks(at, token).await {
+            Ok(()) => Some("ok".to_owned()),
+            Err(status) => detail_of(&status).map(|it| it.code).filter(|it| it != "unavailable"),
+        })
+        .await
+    }
+}
+
+pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let header = format!("Bearer {token}").parse().expect("ASCII");
+    request.metadata_mut().insert("authorization", header);
+    request
+}
+
+/// Makes a change under a self-reported name, and returns the name that the audit log records.
+async fn audited_as(group: &Group, at: &str, token: Option<&str>, claimed: &str) -> String {
+    let name = format!("t{}", rand::random::<u64>());
+    let change = SetSecretRequest { name: name.clone(), value: "v".into(), ..Default::default() };
+    let mut request = match token {
+        Some(token) => with_token(token, change),
+        None => Request::new(change),
+    };
+    request.metadata_mut().insert(CALLER_METADATA, claimed.parse().expect("ASCII"));
+    admin_client(group.channel(at)).set_secret(request).await.expect("created");
+    let log =
+        group.client(at).audit_log(AuditLogRequest { object: format!("secret {name}") }).await;
+    log.expect("the log").into_inner().entries.remove(0).by
+}
+
+async fn assert_anonymous_callers_cannot_change_tokens(group: &Group) {
+    let mut client = TokenServiceClient::new(group.channel("c1"));
+    let created = client.create_token(CreateTokenRequest::default()).await.expect_err("refused");
+    let revoked = client.revoke_token(RevokeTokenRequest::default()).await.expect_err("refused");
+    assert_eq!([created.code(), revoked.code()], [Code::Unauthenticated; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_follower_neither_refuses_new_tokens_nor_accepts_revoked_ones() {
+    let mut cluster = SecureGroup::start(3, TlsMode::Require).await;
+    let follower = cluster.follower();
+    for _ in 0..5 {
+        let token = cluster.create("brief", "viewer", "").await;
+        assert_eq!(cluster.login(&follower, &token).await, "ok");
+        cluster.revoke("brief").await;
+        assert_eq!(cluster.login(&follower, &token).await, "unauthenticated");
+    }
+    let old = cluster.create("old", "admin", "").await;
+    assert_eq!(audited_as(&cluster.group, &follower, Some(&old), "token:ann").await, "token:old");
+
+    // The follower misses both changes and returns to a cluster without a quorum.
+    cluster.group.stop(&follower).await;
+    let new = cluster.create("new", "viewer", "").await;
+    cluster.revoke("old").await;
+    for name in cluster.group.names().iter().filter(|name| **name != follower) {
+        cluster.group.kill(name);
+    }
+    cluster.group.start_one(&follower);
+    let quorum = eventually("the follower starts", async || {
+        let mut client = MemberServiceClient::new(cluster.group.channel(&follower));
+        client.check_quorum(with_token(&cluster.admin, CheckQuorumRequest {})).await.ok()
+    });
+    assert!(!quorum.await.into_inner().has_quorum);
+    // More attempts than the limit of failed logins, because none of them counts as one.
+    for token in [&new; 25].into_iter().chain([&old, &cluster.admin]) {
+        let status = cluster.list_tasks(&follower, token).await.expect_err("no quorum");
+        assert!(status.message().contains("1 of 3 coordinators answer"), "{status}");
+        assert!(status.metadata().contains_key(NO_QUORUM_METADATA), "{status}");
+    }
+
+    cluster.group.start_one(&cluster.leader);
+    let logins = tokio::join!(cluster.login(&follower, &new), cluster.login(&follower, &old));
+    assert_eq!(logins, ("ok".to_owned(), "unauthenticated".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_and_expiry_end_open_streams() {
+    let cluster = SecureGroup::start(2, TlsMode::Require).await;
+    cluster.group.apply(&cluster.leader, "r1", "orders").await.expect("created");
+    let follow = async |at: &str, token: &str| {
+        let request = with_token(token, TaskLogsRequest { name: "orders".into(), follow: true });
+        admin_client(cluster.group.channel(at)).task_logs(request).await
+    };
+    let token = cluster.create("ann", "viewer", "").await;
+    let mut streams = Vec::new();
+    for at in cluster.group.names() {
+        streams.push((follow(&at, &token).await.expect("a stream"), "has been revoked"));
+    }
+    let expiring = eventually("a stream opens before its token expires", async || {
+        follow(&cluster.leader, &cluster.create("brief", "viewer", "800ms").await).await.ok()
+    });
+    streams.push((expiring.await, "has expired"));
+    cluster.revoke("ann").await;
+    for (mut stream, reason) in streams {
+        let end = timeout(WAIT_TIMEOUT, stream.get_mut().trailers()).await.expect(reason);
+        let status = end.expect_err(reason);
+        assert_eq!(status.code(), Code::Unauthenticated);
+        assert!(status.message().contains(reason), "{status}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_login_limit_spares_valid_tokens_and_members_at_the_same_address() {
+    let mut cluster = SecureGroup::start(2, TlsMode::Require).await;
+    let follower = cluster.follower();
+    for at in [&follower, &cluster.leader] {
+        for _ in 0..20 {
+            assert_eq!(cluster.login(at, &generate_token()).await, "unauthenticated");
+        }
+        assert_eq!(cluster.login(at, &generate_token()).await, "too_many_failed_logins");
+        assert_eq!(cluster.login(at, &cluster.admin).await, "ok");
+    }
+    // Committing this takes Raft traffic from the limited address.
+    let token = cluster.create("ann", "viewer", "").await;
+    assert_eq!(cluster.login(&cluster.leader, &token).await, "ok");
+    // Past the limit, a refusal no longer involves the leader.
+    cluster.group.kill(&cluster.leader);
+    assert_eq!(cluster.login(&follower, &generate_token()).await, "too_many_failed_logins");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoked_initial_token_stays_revoked_and_a_new_hash_restores_access() {
+    let mut cluster = SecureGroup::start(1, TlsMode::Require).await;
+    let successor = cluster.create("ann", "admin", "never").await;
+    cluster.revoke("initial-admin").await;
+    let rescue = generate_token();
+    for (configured, expected) in [(&cluster.admin, "unauthenticated"), (&rescue, "ok")] {
+        cluster.group.stop("c1").await;
+        let admin_token_hash = Some(hash_token(configured));
+        cluster.group.run(Config { admin_token_hash, ..cluster.group.config("c1") });
+        assert_eq!(cluster.login("c1", configured).await, expected);
+        assert_eq!(cluster.login("c1", &successor).await, "ok");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transitional_modes_admit_anonymous_callers_but_check_tokens() {
+    for mode in [TlsMode::Allow, TlsMode::Prefer] {
+        let cluster = SecureGroup::start(1, mode).await;
+        let (group, admin) = (&cluster.group, Some(cluster.admin.as_str()));
+        assert_eq!(audited_as(group, "c1", None, "ann").await, "unauthenticated:ann");
+        assert_anonymous_callers_cannot_change_tokens(group).await;
+        assert_eq!(audited_as(group, "c1", admin, "ann").await, "token:initial-admin");
+        assert_eq!(cluster.login("c1", &generate_token()).await, "unauthenticated");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plaintext_cluster_ignores_tokens_and_marks_names_that_imitate_one() {
+    let group = Group::start(1);
+    group.settled(1).await;
+    assert_eq!(audited_as(&group, "c1", Some("anything"), "ann@laptop").await, "ann@laptop");
+    assert_eq!(audited_as(&group, "c1", None, "token:ann").await, "unauthenticated:token:ann");
+    assert_anonymous_callers_cannot_change_tokens(&group).await;
+}
