@@ -106,7 +106,7 @@ pub enum CommandKind {
         /// The task.
         task: TaskId,
         /// The requested action.
-        wish: TaskAction,
+        action: TaskAction,
     },
     /// Records the result of a precheck.
     RecordPrecheck {

@@ -73,7 +73,7 @@ pub(super) async fn request_action(
     let waivers = RequestedWaivers::parse(request.waive)?;
     let (id, object) = resolve(&leader, &request.name).await?;
     waivers.store(&leader, &request_id, &id, &object).await?;
-    let kind = CommandKind::SetDesired { task: id.clone(), wish: action };
+    let kind = CommandKind::SetDesired { task: id.clone(), action };
     propose(&leader, request_id, kind, &object).await?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
 }
@@ -90,7 +90,7 @@ pub(super) async fn delete(
         return Ok(pb::DeleteTaskResponse { left: Vec::new() });
     }
     let (task, object) = resolved?;
-    let kind = CommandKind::SetDesired { task: task.clone(), wish: TaskAction::Delete };
+    let kind = CommandKind::SetDesired { task: task.clone(), action: TaskAction::Delete };
     propose(&leader, request_id, kind, &object).await?;
     let mut states = leader.handle().watch_state();
     loop {

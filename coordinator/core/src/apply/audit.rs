@@ -130,7 +130,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         }
         CommandKind::ResumeNode { node } => (format!("node {node}"), "resume".into()),
         CommandKind::CreateTask { spec, .. } => (format!("task {}", spec.name()), "create".into()),
-        CommandKind::SetDesired { task: id, wish } => (task(id), wish.to_string()),
+        CommandKind::SetDesired { task: id, action } => (task(id), action.to_string()),
         CommandKind::TaskFailed { shard, node, fault, .. } => {
             (task(&shard.task), format!("{FAILURE_PREFIX}{node}: {fault}"))
         }

@@ -69,7 +69,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
             task::create(state, task, spec, request)
         }
-        CommandKind::SetDesired { task, wish } => task::set_desired(state, task, *wish, at_ms),
+        CommandKind::SetDesired { task, action } => task::set_desired(state, task, *action, at_ms),
         CommandKind::RecordPrecheck { task, revision, report } => {
             task::record_precheck(state, task, *revision, report, at_ms)
         }

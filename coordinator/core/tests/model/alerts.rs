@@ -66,7 +66,7 @@ impl Fixture {
         let create = CommandKind::CreateTask { task: sample::task(0), spec: spec_with(vec![rule]) };
         fixture.submit(create).expect("created");
         fixture
-            .submit(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Start })
+            .submit(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Start })
             .expect("started");
         fixture.run_seconds(5);
         fixture
@@ -111,7 +111,7 @@ impl Fixture {
     }
 
     fn resume(&mut self) {
-        let kind = CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Resume };
+        let kind = CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Resume };
         self.submit(kind).expect("resumed");
     }
 
@@ -220,7 +220,7 @@ fn task_without_nodes_fires_delay_alert() {
 fn paused_task_does_not_fire_delay_alert() {
     let mut fixture = Fixture::running(rule(Some(30), &[], 0, 0));
     fixture
-        .submit(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Pause })
+        .submit(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Pause })
         .expect("paused");
     fixture.run_seconds(120);
     assert_eq!(fixture.kinds(), [] as [&str; 0]);
@@ -234,7 +234,7 @@ fn precheck_alert_lists_failed_items() {
     fixture.cluster.with(0, |node| node.work_error = Some(FaultKind::SourceBusy));
     fixture.cluster.with(1, |node| node.work_error = Some(FaultKind::SourceBusy));
     fixture
-        .submit(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Start })
+        .submit(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Start })
         .expect("started");
     let item = |name: &str| CheckItem {
         name: name.to_owned(),
@@ -266,7 +266,7 @@ fn copy_task_retains_no_wal() {
         let number = u64::try_from(number).expect("small");
         cluster.create_with(number, spec);
         let task = cluster.task(number);
-        cluster.propose(CommandKind::SetDesired { task, wish: TaskAction::Start });
+        cluster.propose(CommandKind::SetDesired { task, action: TaskAction::Start });
     }
     cluster.steps(50);
     let retained = |number| {
@@ -331,7 +331,7 @@ fn deleting_task_resolves_alert() {
     fixture.fail();
     fixture.run_seconds(5);
     fixture
-        .submit(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Delete })
+        .submit(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Delete })
         .expect("deleted");
     fixture.run_seconds(10);
     assert!(fixture.cluster.state.task(&sample::task(0)).is_none());
@@ -443,7 +443,7 @@ proptest! {
                 Incident::Fail => {}
                 Incident::Resume => drop(fixture.submit(CommandKind::SetDesired {
                     task: sample::task(0),
-                    wish: TaskAction::Resume,
+                    action: TaskAction::Resume,
                 })),
                 Incident::NewLeader => fixture.new_leader(),
                 Incident::Kill => {

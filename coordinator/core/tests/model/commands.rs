@@ -106,7 +106,7 @@ fn task_kinds() -> impl Strategy<Value = CommandKind> {
         1 => (0..TASKS).prop_map(|task| CommandKind::ForgetLeftovers { task: sample::task(task) }),
         2 => create,
         6 => (0..TASKS, action)
-            .prop_map(|(task, action)| CommandKind::SetDesired { task: sample::task(task), wish: action }),
+            .prop_map(|(task, action)| CommandKind::SetDesired { task: sample::task(task), action }),
         4 => precheck,
         1 => (0..TASKS).prop_map(|task| CommandKind::ClearFault { task: sample::task(task) }),
         1 => (0..TASKS).prop_map(move |task| CommandKind::RemoveTask {

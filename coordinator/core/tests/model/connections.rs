@@ -79,7 +79,7 @@ fn running() -> Cluster {
     register(&mut cluster, shop_db("old")).expect("registered");
     register(&mut cluster, kafka("bus")).expect("registered");
     create(&mut cluster).expect("created");
-    cluster.propose(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Start });
+    cluster.propose(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Start });
     cluster.until("running", is_running);
     cluster
 }
@@ -158,7 +158,7 @@ fn deleting_used_connection_is_rejected_and_lists_tasks() {
         (refused.code.as_str(), refused.message.as_str()),
         ("refused", "in use by tasks task-0")
     );
-    cluster.propose(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Delete });
+    cluster.propose(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Delete });
     cluster.until("deleted", |it| it.state.task(&sample::task(0)).is_none());
     assert_eq!(delete(&mut cluster, "shop-db"), Ok(Outcome::Done));
     assert_eq!(
@@ -170,7 +170,7 @@ fn deleting_used_connection_is_rejected_and_lists_tasks() {
 #[test]
 fn connection_needed_for_cleanup_cannot_be_deleted() {
     let mut cluster = running();
-    cluster.propose(CommandKind::SetDesired { task: sample::task(0), wish: TaskAction::Delete });
+    cluster.propose(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Delete });
     cluster.until("the shard is released", |it| {
         it.state.shard(&sample::shard(0)).is_some_and(|shard| shard.assignment().is_none())
     });

@@ -113,7 +113,7 @@ impl Cluster {
             Incident::Request(task, task_action) => {
                 self.propose(CommandKind::SetDesired {
                     task: self.task(*task),
-                    wish: *task_action,
+                    action: *task_action,
                 });
             }
             Incident::Modify(task, more) => {

@@ -22,7 +22,7 @@ fn streaming(shards: u32) -> Cluster {
     cluster.steps(5);
     cluster.create_with(0, sample::copy("task-0", shards));
     let task = cluster.task(0);
-    cluster.propose(CommandKind::SetDesired { task: task.clone(), wish: TaskAction::Start });
+    cluster.propose(CommandKind::SetDesired { task: task.clone(), action: TaskAction::Start });
     cluster.until("it streams", |it| {
         it.state.task(&task).is_some_and(|task| it.observed.is_streaming(task, it.now.mono_ms))
     });

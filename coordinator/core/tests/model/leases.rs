@@ -15,7 +15,7 @@ fn started() -> (Cluster, ShardId) {
     cluster.steps(5);
     cluster.create_with(0, sample::copy_with_delivery("task-0", 1, Delivery::AtLeastOnce));
     let task = cluster.task(0);
-    cluster.propose(CommandKind::SetDesired { task: task.clone(), wish: TaskAction::Start });
+    cluster.propose(CommandKind::SetDesired { task: task.clone(), action: TaskAction::Start });
     let shard = ShardId { task, index: 0 };
     cluster.until("it runs", |it| it.processes[&sample::node(0)].shards.contains_key(&shard));
     (cluster, shard)
@@ -23,7 +23,7 @@ fn started() -> (Cluster, ShardId) {
 
 /// Pauses the task and returns the milliseconds until its shard is released.
 fn pause_until_released(cluster: &mut Cluster, shard: &ShardId) -> u64 {
-    let pause = CommandKind::SetDesired { task: shard.task.clone(), wish: TaskAction::Pause };
+    let pause = CommandKind::SetDesired { task: shard.task.clone(), action: TaskAction::Pause };
     cluster.propose(pause);
     let free = |it: &Cluster| it.state.shard(shard).is_some_and(|it| it.assignment().is_none());
     cluster.until("the shard is released", free)

@@ -41,7 +41,7 @@ impl Cluster {
 
     fn request(&mut self, action: TaskAction) -> CommandResult {
         let task = self.task(0);
-        self.command(CommandKind::SetDesired { task, wish: action })
+        self.command(CommandKind::SetDesired { task, action })
     }
 
     fn modify(&mut self, spec: Arc<TaskSpec>) -> CommandResult {
@@ -409,7 +409,7 @@ fn new_node_receives_shards_once_stable() {
         cluster.create(number);
         let task = cluster.task(number);
         cluster
-            .command(CommandKind::SetDesired { task, wish: TaskAction::Start })
+            .command(CommandKind::SetDesired { task, action: TaskAction::Start })
             .expect("started");
     }
     cluster.steps(20);
@@ -433,7 +433,7 @@ fn successive_joins_move_each_shard_at_most_once() {
         cluster.create(number);
         let task = cluster.task(number);
         cluster
-            .command(CommandKind::SetDesired { task, wish: TaskAction::Start })
+            .command(CommandKind::SetDesired { task, action: TaskAction::Start })
             .expect("started");
     }
     cluster.steps(20);
@@ -511,7 +511,7 @@ fn newest_task_is_responsible_for_reused_slot() {
         }
         let mut terminate = |number| {
             let task = sample::task(number);
-            command(CommandKind::SetDesired { task, wish: TaskAction::Terminate })
+            command(CommandKind::SetDesired { task, action: TaskAction::Terminate })
         };
         assert_eq!(terminate(0), [true, false, false]);
         assert_eq!(terminate(1), [true, true, false], "the third task is not terminated");

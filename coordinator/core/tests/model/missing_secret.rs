@@ -22,7 +22,8 @@ fn started(nodes: u8, first: u8, tasks: u64) -> Cluster {
 }
 
 pub(crate) fn start(cluster: &mut Cluster, task: u64) {
-    cluster.propose(CommandKind::SetDesired { task: cluster.task(task), wish: TaskAction::Start });
+    cluster
+        .propose(CommandKind::SetDesired { task: cluster.task(task), action: TaskAction::Start });
 }
 
 pub(crate) fn phase(cluster: &Cluster, task: u64) -> Phase {
@@ -92,7 +93,7 @@ fn pause_resets_avoided_nodes() {
     assert_eq!(owner(&cluster, 0), Some(sample::node(1)));
     cluster.with(0, |process| process.missing_secret = false);
     for action in [TaskAction::Pause, TaskAction::Resume] {
-        cluster.propose(CommandKind::SetDesired { task: cluster.task(0), wish: action });
+        cluster.propose(CommandKind::SetDesired { task: cluster.task(0), action });
         cluster.steps(20);
     }
     cluster.kill(&sample::node(1));

@@ -38,7 +38,7 @@ impl Cluster {
 
     fn set_desired(&mut self, action: TaskAction) {
         let task = self.task(0);
-        self.try_apply(CommandKind::SetDesired { task, wish: action }).expect("legal");
+        self.try_apply(CommandKind::SetDesired { task, action }).expect("legal");
     }
 
     fn set_shards(&mut self, shards: u32) -> Result<Outcome, (RejectionCode, String)> {

@@ -26,8 +26,8 @@ fn start(cluster: &mut Cluster, number: u64, spec: Arc<TaskSpec>) {
     });
 }
 
-fn request(cluster: &mut Cluster, number: u64, wish: TaskAction) {
-    cluster.propose(CommandKind::SetDesired { task: cluster.task(number), wish });
+fn request(cluster: &mut Cluster, number: u64, action: TaskAction) {
+    cluster.propose(CommandKind::SetDesired { task: cluster.task(number), action });
 }
 
 /// Returns the names of the tasks that were held.

@@ -26,11 +26,11 @@ fn running(nodes: u8) -> Cluster {
 
 impl Cluster {
     fn propose_action(&mut self, action: TaskAction) {
-        self.propose(CommandKind::SetDesired { task: self.task(0), wish: action });
+        self.propose(CommandKind::SetDesired { task: self.task(0), action });
     }
 
     fn rejection_of(&mut self, action: TaskAction) -> Option<(RejectionCode, String)> {
-        let kind = CommandKind::SetDesired { task: self.task(0), wish: action };
+        let kind = CommandKind::SetDesired { task: self.task(0), action };
         let outcome = apply(&mut self.state, &Command::internal(0, kind));
         outcome.err().map(|rejection| (rejection.code, rejection.remedy()))
     }

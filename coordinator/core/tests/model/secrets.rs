@@ -104,7 +104,7 @@ fn secret_change_restarts_only_its_users() {
         create(&mut cluster, number, spec).expect("created");
         cluster.propose(CommandKind::SetDesired {
             task: sample::task(number),
-            wish: TaskAction::Start,
+            action: TaskAction::Start,
         });
     }
     let all_run = |it: &Cluster| {

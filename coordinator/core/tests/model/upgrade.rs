@@ -83,7 +83,7 @@ fn precheck_failover_and_cleanup_wait_for_a_capable_node() {
     assert_runs_on(&mut cluster, NEW);
     cluster.kill(&sample::node(NEW));
     assert_waits(&mut cluster, Phase::Retrying);
-    cluster.propose(CommandKind::SetDesired { task: cluster.task(0), wish: TaskAction::Delete });
+    cluster.propose(CommandKind::SetDesired { task: cluster.task(0), action: TaskAction::Delete });
     assert_waits(&mut cluster, Phase::Terminated);
     cluster.join(sample::node(NEW));
     cluster.until("the task is removed", |it| it.state.tasks().next().is_none());
