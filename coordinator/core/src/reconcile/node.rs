@@ -63,6 +63,9 @@ fn revoke(
 }
 
 /// Allows a node that is shutting down to exit once it neither owns nor reports any shards.
+///
+/// The report may predate a shard that the node has since started and lost. That is safe: the node
+/// stops all shards before it exits, and losing the shard did not depend on its cooperation.
 fn dismiss(plan: &mut Plan<'_>, node: &Node) {
     let reports_no_shards = plan
         .observed

@@ -1,6 +1,6 @@
 //! Tests how, and how quickly, a single task recovers from a single failure.
 
-use tidewire_coordinator_core::{Command, Outcome};
+use tidewire_coordinator_core::{Command, Directive, Outcome};
 use tidewire_coordinator_core::{
     CommandKind, DrainCause, NodeState, RejectionCode, TaskAction, admit, apply, node_state,
     phase_of,
@@ -404,4 +404,30 @@ fn stored_drop_slot_policy_applies_only_to_a_managed_slot_with_a_limit() {
         let source = sample::postgres(stored.spec()).source;
         assert_eq!(source.effective_wal_budget().at_limit, expected);
     }
+}
+
+#[test]
+fn leaving_node_is_dismissed_with_a_shard_that_it_lost_before_reporting_it() {
+    let mut cluster = Cluster::new();
+    let first = sample::node(0);
+    cluster.join(first.clone());
+    cluster.steps(5);
+    cluster.create(0);
+    cluster.propose_action(TaskAction::Start);
+    cluster.until("it starts the shard", |it| !it.processes[&first].shards.is_empty());
+    cluster.with(0, |process| process.frozen = true);
+    cluster.join(sample::node(1));
+    cluster.until("a takeover", |it| it.runs_elsewhere(&first));
+    cluster.until("a round of heartbeats", |it| it.now.mono_ms.is_multiple_of(500));
+    let epoch = cluster.epoch();
+
+    // After a stall, the leader no longer counts the silent node as gone.
+    cluster.advance(5_000);
+    cluster.with(0, |process| (process.frozen, process.leaving) = (false, true));
+    cluster.step();
+    let process = &cluster.processes[&first];
+    assert!(matches!(process.inbox[..], [Directive::Dismissed]) && !process.shards.is_empty());
+    cluster.steps(20);
+    assert!(!cluster.processes.contains_key(&first));
+    assert_eq!((cluster.phase(), cluster.epoch()), (Phase::Synchronizing, epoch));
 }

@@ -363,7 +363,10 @@ impl Cluster {
                 }
                 Directive::Prepare { .. } => {}
                 Directive::Dismissed => {
-                    assert!(process.leaving && process.shards.is_empty());
+                    // It may still run a shard that it has lost and not yet reported. Exiting stops
+                    // that shard as a revocation would.
+                    assert!(process.leaving, "{name} was dismissed without leaving");
+                    assert_eq!(self.state.load_of(name), 0, "{name} was dismissed as an owner");
                     return self.kill(name);
                 }
             }
