@@ -96,13 +96,7 @@ fn inline_secret_warning_omits_the_value() {
     assert!(!warnings[0].contains("hunter2"));
 }
 
-fn seeded() -> ProptestConfig {
-    ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() }
-}
-
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn explained_tasks_round_trip(spec in arbitrary::spec()) {
         let yaml = Explained::new(&spec).yaml().expect("it writes");

@@ -467,7 +467,7 @@ proptest! {
 #[test]
 #[ignore = "long"]
 fn generators_cover_important_transitions() {
-    let mut runner = TestRunner::deterministic();
+    let mut runner = TestRunner::default();
     let crashed =
         |state: &ClusterState| state.shards().any(|(_, _, shard)| !shard.crashed_on().is_empty());
     let (mut moved, mut failed, mut crashes_cleared, mut removed, mut revised) = (0, 0, 0, 0, 0);

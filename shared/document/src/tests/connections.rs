@@ -145,8 +145,6 @@ fn connections() -> impl Strategy<Value = Connection> {
 }
 
 proptest! {
-    #![proptest_config(super::seeded())]
-
     #[test]
     fn explained_connections_round_trip(connection in connections()) {
         let yaml = serde_saphyr::to_string(&ExplainedConnection::new(&connection)).expect("YAML");
