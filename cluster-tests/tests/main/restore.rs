@@ -102,6 +102,28 @@ fn changes_after_the_backup_stop_their_tasks_until_repaired() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn replacement_that_was_only_applied_before_the_backup_stops_the_old_task() -> Result<()> {
+    let cluster = &mut empty_cluster();
+    let (mut client, yaml) = postgres_task("rreplaced");
+    cluster.apply_and_start(&yaml)?;
+    let file = cluster.document("next", &yaml.replacen("rreplaced", "rreplacement", 1))?;
+    cluster.cli_ok(&["task", "apply", "-f", &file.to_string_lossy()])?;
+    // A pause stores the checkpoint.
+    cluster.cli_ok(&["task", "pause", "rreplaced", "--wait"])?;
+    cluster.cli_ok(&["task", "resume", "rreplaced", "--wait"])?;
+    let backup = back_up(cluster)?;
+
+    cluster.cli_ok(&["task", "terminate", "rreplaced"])?;
+    cluster.cli_ok(&["task", "start", "rreplacement", "--wait"])?;
+    insert(&mut client, "t", 1..=2);
+    cluster.wait("rreplacement", "caught-up", SETTLE_TIMEOUT)?;
+    lose_coordinators(cluster)?;
+    restore(cluster, &backup)?;
+    wait_for_failure(cluster, "rreplaced", "same topics: rreplacement")
+}
+
+#[test]
+#[ignore = "long"]
 fn directory_of_the_previous_release_restores_and_is_superseded() -> Result<()> {
     let binary = Some(previous_release::binary()?);
     let cluster = &mut Cluster::start(ClusterOptions {

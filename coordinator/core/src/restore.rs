@@ -58,6 +58,18 @@ impl ClusterState {
         self.restored
     }
 
+    /// Returns the tasks that come from the restored backup and have never had a position.
+    pub fn unstarted_in_backup(&self) -> impl Iterator<Item = &Task> {
+        self.tasks().filter(|task| self.is_idle_since_restore(task) && !task.started_before())
+    }
+
+    /// Returns whether a task comes from the restored backup and has had no checkpoint since.
+    pub(crate) fn is_idle_since_restore(&self, task: &Task) -> bool {
+        let checkpoints = task.shards.values().filter_map(|shard| shard.checkpoint());
+        let mut times = checkpoints.map(|it| it.at_ms).chain([task.created_at_ms]);
+        self.restored.is_some_and(|restored| times.all(|at_ms| at_ms <= restored.backup_at_ms))
+    }
+
     /// Prepares this state to start a restored cluster. Returns the tasks that were held back.
     pub fn restore(&mut self, now_ms: i64, options: RestoreOptions) -> Vec<RestoreNotice> {
         let backup_at_ms = self.last_change_ms();

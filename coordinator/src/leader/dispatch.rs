@@ -116,6 +116,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 shard_count: *count,
             }),
             backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
+            unstarted_task_ids: state.unstarted_in_backup().map(|it| it.id().to_string()).collect(),
         }),
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
             task_id: shard.task.to_string(),

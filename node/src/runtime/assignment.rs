@@ -3,7 +3,7 @@
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::report::PositionHint;
-use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
 
 /// A shard as assigned to this node.
 #[derive(Clone, Debug)]
@@ -29,6 +29,8 @@ pub(crate) struct Assignment {
     pub(crate) lineage: Option<Lineage>,
     /// The time of the last change in the backup that the cluster was restored from, or 0.
     pub(crate) backup_at_ms: i64,
+    /// Tasks that this backup contains without a position, and that have not run since the restore.
+    pub(crate) unstarted_tasks: Vec<TaskId>,
 }
 
 /// A shard that was replaced by resharding.

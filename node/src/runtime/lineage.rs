@@ -61,6 +61,7 @@ impl LineageChecker {
             shard,
             lineage,
             backup_at_ms: assignment.backup_at_ms,
+            unstarted_tasks: &assignment.unstarted_tasks,
             generations: ranges.chain(std::iter::once(first..first + count)).collect(),
             partitions: ordinals
                 .chain([(shard.index, assignment.ordinal)])

@@ -22,6 +22,7 @@ pub(crate) fn stopped_assignment(
         resumed_over: Vec::new(),
         lineage: None,
         backup_at_ms: 0,
+        unstarted_tasks: Vec::new(),
         ordinal: shard.ordinal,
         hint: shard.hint.map(TryInto::try_into).transpose()?,
         record: shard.record,

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::report::ShardReport;
-use tidewire_shared::{Epoch, Fault, ShardId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, ShardId, TaskId, TaskSpec};
 
 use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};
 use crate::runtime::meter::Meter;
@@ -35,6 +35,7 @@ impl Command {
         let bad = |error: &dyn std::fmt::Display| unreadable("assignment", error);
         let missing = || unreadable("assignment", &"the task is missing");
         let shard = shard_id(&assign.task_id, assign.shard)?;
+        let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
         Ok(Self::Run(Box::new(Assignment {
             predecessors: generations(&shard, assign.before)?,
             rank: rank(shard.index, assign.first_shard, assign.shard_count)?,
@@ -45,6 +46,7 @@ impl Command {
             record: assign.record,
             lineage: assign.lineage,
             backup_at_ms: assign.backup_at_ms,
+            unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
             resumed_over: assign.resumed_over,
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tidewire_shared::{Fault, FaultKind, ShardId};
+use tidewire_shared::{Fault, FaultKind, ShardId, TaskId};
 
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +49,8 @@ pub struct LineageCheck<'a> {
     pub lineage: Lineage,
     /// The time of the last change that the restored backup contains, in Unix milliseconds.
     pub backup_at_ms: i64,
+    /// Tasks that the backup contains without a position, and that have not run since the restore.
+    pub unstarted_tasks: &'a [TaskId],
     /// The shard numbers of the current generation and of those that the shard inherits from.
     pub generations: Vec<Range<u32>>,
     /// The number and the positions partition of each shard whose record this one reads.
@@ -126,9 +128,14 @@ impl LineageCheck<'_> {
     /// A task that was stopped after the backup leaves no trace of that, but its replacement does.
     fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
         let topics: BTreeSet<&String> = own.iter().flat_map(|it| &it.topics).collect();
+        let started_later = |record: &&PriorRecord| {
+            record.lineage.task_created_at_ms > self.backup_at_ms
+                || self.unstarted_tasks.contains(&record.shard.task)
+        };
         let successors: BTreeSet<&str> = all
             .iter()
-            .filter(|it| it.lineage.task_created_at_ms > self.backup_at_ms)
+            .filter(|it| it.shard.task != self.shard.task)
+            .filter(started_later)
             .filter(|it| it.topics.iter().any(|topic| topics.contains(topic)))
             .map(|it| it.task_name.as_str())
             .collect();
@@ -137,7 +144,7 @@ impl LineageCheck<'_> {
         }
         let names = Vec::from_iter(successors).join(", ");
         self.unless_acknowledged(self.fault(
-            &format!("show that tasks created after the backup wrote to the same topics: {names} (restore {})", self.lineage.restored_at_ms),
+            &format!("show that tasks started after the backup wrote to the same topics: {names} (restore {})", self.lineage.restored_at_ms),
             "if one of them replaced this task, terminate this one, because it would repeat their \
              records; otherwise `tidewire task resume <task>`",
         ))

@@ -26,6 +26,7 @@ fn check(resumed_over: &[String]) -> LineageCheck<'_> {
         shard: &SHARD,
         lineage: AFTER,
         backup_at_ms: 20,
+        unstarted_tasks: &[],
         generations: std::iter::once(2..4).collect(),
         partitions: vec![(2, 2)],
         resumed_over,
@@ -81,4 +82,15 @@ fn changes_after_the_backup_stop_the_task() {
         let resumed = check(&[fault.to_string()]).check_prior_records(&records);
         assert_eq!(resumed.is_ok(), may_resume, "{fault}");
     }
+}
+
+#[test]
+fn task_applied_before_the_backup_and_started_after_it_is_a_successor() {
+    let records = [record("ours", 2, BEFORE), record("next", 0, BEFORE)];
+    let outcome = |unstarted: &str| {
+        let unstarted_tasks = &[unstarted.parse().unwrap()];
+        LineageCheck { unstarted_tasks, ..check(&[]) }.check_prior_records(&records)
+    };
+    assert!(outcome("next").unwrap_err().message.contains("topics: next"));
+    assert_eq!(outcome("ours"), Ok(()));
 }
