@@ -52,7 +52,7 @@ impl Leader {
             let idle: Vec<&Task> = state.tasks().filter(needs_poll).collect();
             self.prune_idle_wal(&idle);
             for task in idle {
-                let Ok(spec) = self.resolve_spec(task.spec()) else { continue };
+                let Ok(spec) = self.resolve_spec(&state.idle_slot_spec(task)) else { continue };
                 let durable = task.shards().filter_map(|(_, shard)| shard.checkpoint());
                 let order = WeighWal {
                     spec: Some(spec),

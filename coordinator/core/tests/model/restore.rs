@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::restore::RestoreOptions;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction, check, phase_of};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::spec::{AtLimit, Delivery};
 use tidewire_shared::{Desired, Epoch, Phase, TaskSpec, version};
 
 use crate::sample;
@@ -110,4 +110,22 @@ fn nodes_that_cannot_check_lineage_get_no_shards() {
     let backup = cluster.state.clone();
     restore(&mut cluster, &backup, RestoreOptions::default());
     assert_eq!(running_epochs(&cluster), []);
+}
+
+#[test]
+fn restored_task_does_not_drop_its_slot_until_it_has_run_again() {
+    let mut cluster = with_running_task();
+    let mut spec = sample::postgres(&sample::spec("task-1"));
+    spec.source.wal_budget.at_limit = AtLimit::DropSlot;
+    start(&mut cluster, 1, Arc::new(spec.into()));
+    let policy = |it: &Cluster| {
+        let spec = it.state.idle_slot_spec(it.state.task(&it.task(1)).expect("the task"));
+        sample::postgres(&spec).source.wal_budget.at_limit
+    };
+    assert_eq!(policy(&cluster), AtLimit::DropSlot);
+    let backup = cluster.state.clone();
+    restore(&mut cluster, &backup, RestoreOptions { pause: true, ..RestoreOptions::default() });
+    assert_eq!(policy(&cluster), AtLimit::Alert);
+    request(&mut cluster, 1, TaskAction::Resume);
+    cluster.until("the policy applies again", |it| policy(it) == AtLimit::DropSlot);
 }
