@@ -135,8 +135,14 @@ fn restore_task(
     let fault = fault.remedy(remedy).of_task(task.name());
     if matches!(task.desired, Desired::Running | Desired::Paused) {
         let (shard, node) = (task.shards().next()?.0, "restore".parse().ok()?);
-        let failure = Failure { fault: fault.clone(), shard, node, quarantined: false, at_ms };
-        task.failure.get_or_insert(failure);
+        let mut fault = fault.clone();
+        // One resume acknowledges both errors, so the operator has to see both.
+        match task.fault() {
+            Some(held) if held.message.starts_with(message) => fault = held.clone(),
+            Some(earlier) => fault.message = format!("{message}; it had also failed: {earlier}"),
+            None => {}
+        }
+        task.failure = Some(Failure { fault, shard, node, quarantined: false, at_ms });
     }
     Some(RestoreNotice { task: task.name().clone(), message: fault.message, remedy: fault.remedy })
 }

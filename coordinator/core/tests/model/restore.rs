@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::restore::RestoreOptions;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction, check, phase_of};
 use tidewire_shared::spec::{AtLimit, Delivery};
-use tidewire_shared::{Desired, Epoch, Phase, TaskSpec, version};
+use tidewire_shared::{Desired, Epoch, FaultKind, Phase, TaskSpec, version};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -128,4 +128,20 @@ fn restored_task_does_not_drop_its_slot_until_it_has_run_again() {
     assert_eq!(policy(&cluster), AtLimit::Alert);
     request(&mut cluster, 1, TaskAction::Resume);
     cluster.until("the policy applies again", |it| policy(it) == AtLimit::DropSlot);
+}
+
+#[test]
+fn earlier_failure_does_not_hide_the_hold() {
+    let mut cluster = with_running_task();
+    start(&mut cluster, 1, sample::copy_with_delivery("task-1", 1, Delivery::AtLeastOnce));
+    cluster.fail(1, FaultKind::SourceState);
+    cluster.until("it fails", |it| it.state.task(&it.task(1)).unwrap().fault().is_some());
+    for _ in 0..2 {
+        let backup = cluster.state.clone();
+        restore(&mut cluster, &backup, RestoreOptions::default());
+        let message = &cluster.state.task(&cluster.task(1)).unwrap().fault().unwrap().message;
+        for cause in ["only the offsets in the backup", "was told to fail"] {
+            assert_eq!(message.matches(cause).count(), 1, "{message}");
+        }
+    }
 }
