@@ -180,6 +180,30 @@ fn counted_and_at_least_once_tasks_pass_and_a_repeated_record_fails() {
 
 #[test]
 #[ignore = "long"]
+fn stall_that_outlasts_the_recovery_counts_as_interruption() {
+    const STALL: Duration = Duration::from_secs(8);
+    let fixture = Fixture::start("drill_stall", 2, kafka()).unwrap();
+    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
+    let mut writer = Writer::start(kafka(), "none", Some("drill-stall")).unwrap();
+    let partitions = kafka().end_offsets(&fixture.topic).unwrap().written.into_keys();
+    let records: Vec<_> = partitions
+        .map(|partition| ProducerRecord { partition, ..ProducerRecord::value("") })
+        .collect();
+    let run = sabotage(cluster, &fixture.points, "--fault drain-node", || {
+        writer.begin().unwrap();
+        writer.send(&fixture.topic, &records).unwrap();
+    });
+    wait_for("the drill verifies", || {
+        cluster.json(&["drill", "get", "1"]).unwrap()["stage"] == "verifying"
+    });
+    std::thread::sleep(STALL);
+    writer.abort().unwrap();
+    let interruption_ms = finish(run, &[])["interruptionMs"].as_u64().unwrap();
+    assert!(Duration::from_millis(interruption_ms) >= STALL, "{interruption_ms} ms");
+}
+
+#[test]
+#[ignore = "long"]
 fn copy_passes_until_a_forged_position_skips_records() {
     const NAME: &str = "drill-source";
     const POSITIONS: &str = "__tidewire_positions";

@@ -199,10 +199,10 @@ impl Watch {
         &mut self,
         reported: &pb::ReportedPositions,
     ) -> Result<Vec<pb::ShardFindings>, Fault> {
-        // From here on, requests to the brokers delay the reading and would look like pauses.
-        let pauses: Vec<_> = self.shards.iter().map(|shard| shard.pauses).collect();
         self.adopt(reported)?;
+        // This also ends a pause that an open transaction is causing.
         self.read_to_end()?;
+        let pauses: Vec<_> = self.shards.iter().map(|shard| shard.pauses).collect();
         let ends: Vec<_> = self.shards.iter().map(|shard| shard.chain.last.clone()).collect();
         self.read_to_end()?;
         let mut findings = Vec::new();
@@ -249,7 +249,9 @@ impl Watch {
     /// Reads everything that has been written so far, waiting for open transactions to end.
     fn read_to_end(&mut self) -> Result<(), Fault> {
         let written = OffsetSpec::Latest(Isolation::Uncommitted);
+        let requested_ms = mono_ms();
         let ends = offsets(&self.topics, &partitions(&self.slots), written)?;
+        self.shards.iter_mut().for_each(|shard| shard.pauses.await_end(requested_ms, mono_ms()));
         let deadline = Instant::now() + READ_TIMEOUT;
         while self.slots.iter().zip(&ends).any(|(slot, end)| slot.next_offset < *end) {
             if Instant::now() >= deadline {

@@ -1,5 +1,8 @@
 //! Measures the pauses between the arrivals of a shard's records. Times are monotonic milliseconds.
 
+/// A written record that takes this long to arrive was held back by an open transaction.
+const STALL_MS: u64 = 1_000;
+
 /// Tracks the longest pause that ends after the fault.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pauses {
@@ -9,12 +12,23 @@ pub struct Pauses {
     /// the source than about the fault.
     flowing: bool,
     longest_ms: Option<u64>,
+    /// The start and end of the request for the end offsets, until a record follows it.
+    end_request_ms: Option<(u64, u64)>,
 }
 
 impl Pauses {
     /// Notes that a record arrived.
     pub fn record(&mut self, now_ms: u64) {
-        let pause_ms = self.last_ms.replace(now_ms).map(|last_ms| now_ms.saturating_sub(last_ms));
+        let mut pause_ms =
+            self.last_ms.replace(now_ms).map(|last_ms| now_ms.saturating_sub(last_ms));
+        if let Some((from_ms, to_ms)) = self.end_request_ms.take() {
+            pause_ms = pause_ms.map(|ms| ms.saturating_sub(to_ms.saturating_sub(from_ms)));
+            let waited_ms = now_ms.saturating_sub(to_ms);
+            // The stall may have hidden the flow. Earlier pauses say nothing, so only the wait counts.
+            if !self.flowing && waited_ms >= STALL_MS {
+                (self.flowing, self.longest_ms, pause_ms) = (true, Some(waited_ms), None);
+            }
+        }
         match self.fault_ms {
             None => self.flowing |= pause_ms > Some(0),
             Some(_) => self.longest_ms = self.longest_ms.max(pause_ms),
@@ -24,6 +38,12 @@ impl Pauses {
     /// Notes the time of the fault.
     pub fn fault(&mut self, now_ms: u64) {
         self.fault_ms = Some(now_ms);
+    }
+
+    /// Notes that the reader stopped between these times to request the end offsets, and now waits
+    /// for the records before them. The request does not count towards the current pause.
+    pub fn await_end(&mut self, from_ms: u64, to_ms: u64) {
+        self.end_request_ms = Some((from_ms, to_ms));
     }
 
     /// Returns whether no record has arrived since `since_ms`.

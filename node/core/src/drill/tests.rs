@@ -125,3 +125,18 @@ fn pause_counts_only_if_records_flow_around_the_fault() {
     assert_eq!(longest(&[500, 500], &[9_000]), None);
     assert_eq!(longest(&[0, 1_900], &[]), None);
 }
+
+#[test]
+fn pause_that_ends_during_verification_counts_without_the_offset_request() {
+    let longest = |before: &[u64], arrival_ms| {
+        let mut pauses = Pauses::default();
+        before.iter().for_each(|at| pauses.record(*at));
+        pauses.fault(2_000);
+        pauses.await_end(5_000, 5_300);
+        pauses.record(arrival_ms);
+        pauses.longest_ms()
+    };
+    assert_eq!(longest(&[0, 1_900], 20_000), Some(17_800));
+    assert_eq!(longest(&[], 20_000), Some(14_700), "stalled since before the drill");
+    assert_eq!(longest(&[], 5_400), None, "an idle source wrote a record");
+}
