@@ -50,7 +50,12 @@ impl Source for CoordinatorStatus {
         let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
         match (this.map(|it| it.role), group.leader) {
             (Some("leader"), _) if member.quorum_term().is_some() => Ok("leader".to_owned()),
-            (Some("follower"), Some(leader)) => Ok(format!("follower of {leader}")),
+            (Some("follower"), Some(leader)) if member.handle().is_replicated_to() => {
+                Ok(format!("follower of {leader}"))
+            }
+            (Some("follower"), Some(leader)) => {
+                Err(format!("no leader: {leader} has not contacted this follower recently"))
+            }
             (Some("leader"), _) => {
                 Err("no quorum has acknowledged this leader recently".to_owned())
             }

@@ -82,6 +82,8 @@ pub(crate) struct Handle {
     pub(super) identity: Arc<Identity>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
     pub(super) contacts: PeerContacts,
+    /// When this process last accepted an `AppendEntries` request, on the monotonic clock.
+    pub(super) followed_ms: watch::Sender<Option<u64>>,
     pub(super) dialer: Dialer,
     /// Held for the duration of a membership change or leadership transfer.
     pub(super) changes: Arc<Mutex<()>>,
@@ -262,7 +264,19 @@ impl Handle {
         &self,
         message: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<MemberId>, RaftError<MemberId>> {
-        self.raft.append_entries(message).await
+        use AppendEntriesResponse::{PartialSuccess, Success};
+        let response = self.raft.append_entries(message).await?;
+        if matches!(response, Success | PartialSuccess(_)) {
+            self.followed_ms.send_replace(Some(clock::mono_ms()));
+        }
+        Ok(response)
+    }
+
+    /// Whether a leader has replicated to this process recently. After a restart, Raft names the
+    /// leader from the stored vote even if that leader is gone.
+    pub(crate) fn is_replicated_to(&self) -> bool {
+        let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
+        self.followed_ms.borrow().is_some_and(|at_ms| age(at_ms) < self.health_timeout)
     }
 
     /// Handles a vote request from a candidate.

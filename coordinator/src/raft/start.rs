@@ -126,6 +126,7 @@ impl Stores {
             identity: Arc::new(identity),
             state,
             contacts,
+            followed_ms: tokio::sync::watch::Sender::default(),
             dialer: dialer.clone(),
             changes: Arc::default(),
             proposals: Arc::default(),
