@@ -75,8 +75,9 @@ pub(crate) fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .layer(AdmissionLayer::new(dialer.mode()))
+        .layer(AdmissionLayer::transport(dialer.mode()))
         .layer(AuthLayer::new(config, context))
+        .layer(AdmissionLayer::limits(dialer.mode()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     Ok((tokio::spawn(serving), health))

@@ -7,49 +7,57 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::Either;
+use http::request::Parts;
 use http::{Request, Response};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::status;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_proto::raft::v1::member_service_server::SERVICE_NAME as MEMBER_SERVICE;
 use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
-use tidewire_tls::TlsMode;
+use tidewire_tls::{ConnectionInfo, TlsMode};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::listener::{LogThrottle, Origin};
 use super::slots::Pool;
+use crate::auth::Caller;
 
-/// The outermost layer. Adds [`tidewire_tls::ConnectionInfo`] to the requests that it admits.
+/// Runs one of the two checks that surround authorization.
 #[derive(Clone, Debug)]
 pub(super) struct AdmissionLayer {
+    check: fn(&Self, &mut Parts, &Origin) -> Result<(), Status>,
     mode: Option<TlsMode>,
     warnings: Arc<LogThrottle>,
 }
 
 impl AdmissionLayer {
-    pub(super) fn new(mode: Option<TlsMode>) -> Self {
-        Self { mode, warnings: Arc::default() }
+    /// The outermost layer. Checks for TLS, and adds [`ConnectionInfo`] to requests.
+    pub(super) fn transport(mode: Option<TlsMode>) -> Self {
+        Self { check: Self::check_transport, mode, warnings: Arc::default() }
     }
 
-    fn admit<B>(&self, request: &mut Request<B>) -> Result<(), Status> {
-        let origin = request.extensions_mut().remove::<Origin>();
+    /// Counts a connection against its limit. This layer follows authorization, so a connection
+    /// whose calls are all refused stays pending and times out.
+    pub(super) fn limits(mode: Option<TlsMode>) -> Self {
+        Self { check: Self::check_limit, mode, warnings: Arc::default() }
+    }
+
+    fn admit(&self, call: &mut Parts) -> Result<(), Status> {
+        let origin = call.extensions.get::<Origin>().cloned();
         let origin = origin.ok_or_else(|| Status::internal("the request has no connection"))?;
-        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-        let remote = origin.info.remote;
-        self.check(&origin, service).inspect_err(|status| {
+        (self.check)(self, call, &origin).inspect_err(|status| {
             if self.warnings.allows() {
+                let remote = origin.info.remote;
                 tracing::warn!(%remote, reason = status.message(), "refused a connection");
             }
-        })?;
-        if self.mode == Some(TlsMode::Prefer) && !origin.info.tls && self.warnings.allows() {
-            tracing::warn!(%remote, "served a plaintext request, which tls.mode require will refuse");
-        }
-        request.extensions_mut().insert(origin.info);
-        Ok(())
+        })
     }
 
-    fn check(&self, Origin { info, slot }: &Origin, service: &str) -> Result<(), Status> {
+    fn check_transport(
+        &self,
+        call: &mut Parts,
+        Origin { info, .. }: &Origin,
+    ) -> Result<(), Status> {
         if self.mode == Some(TlsMode::Require) && !info.tls {
             return Err(refusal(
                 Code::Unauthenticated,
@@ -59,15 +67,20 @@ impl AdmissionLayer {
                  --key, and tls.mode prefer or require",
             ));
         }
-        let pool = match (&info.peer, service) {
-            (Some(peer), _) => Pool::Members(peer.role),
-            (None, RAFT_SERVICE | NODE_SERVICE) if !info.tls => Pool::PlaintextMembers,
-            (None, _) => Pool::Clients,
-        };
-        match slot.admit(pool) {
+        if self.mode == Some(TlsMode::Prefer) && !info.tls && self.warnings.allows() {
+            let remote = info.remote;
+            tracing::warn!(%remote, "served a plaintext request, which tls.mode require will refuse");
+        }
+        call.extensions.insert(info.clone());
+        Ok(())
+    }
+
+    fn check_limit(&self, call: &mut Parts, Origin { info, slot }: &Origin) -> Result<(), Status> {
+        call.extensions.remove::<Origin>();
+        match slot.admit(self.pool(call, info)) {
             Ok(()) => Ok(()),
             // In plaintext, a member's probe looks like a client's. The connection stays pending.
-            Err(_) if service == MEMBER_SERVICE && !info.tls => Ok(()),
+            Err(_) if service(call) == MEMBER_SERVICE && !info.tls => Ok(()),
             Err(limit) => Err(refusal(
                 Code::ResourceExhausted,
                 "too_many_connections",
@@ -77,6 +90,23 @@ impl AdmissionLayer {
             )),
         }
     }
+
+    fn pool(&self, call: &Parts, info: &ConnectionInfo) -> Pool {
+        match (&info.peer, call.extensions.get::<Caller>()) {
+            (Some(peer), _) => Pool::Members(peer.role),
+            (None, _) if !info.tls && matches!(service(call), RAFT_SERVICE | NODE_SERVICE) => {
+                Pool::PlaintextMembers
+            }
+            (None, Some(Caller::Anonymous)) if self.mode == Some(TlsMode::Require) => {
+                Pool::HealthChecks
+            }
+            (None, _) => Pool::Clients,
+        }
+    }
+}
+
+fn service(call: &Parts) -> &str {
+    call.uri.path().split('/').nth(1).unwrap_or_default()
 }
 
 fn refusal(code: Code, label: &str, message: &str, remedy: &str) -> Status {
@@ -118,9 +148,10 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: Request<In>) -> Self::Future {
-        match self.layer.admit(&mut request) {
-            Ok(()) => Either::Left(self.inner.call(request)),
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        let (mut call, body) = request.into_parts();
+        match self.layer.admit(&mut call) {
+            Ok(()) => Either::Left(self.inner.call(Request::from_parts(call, body))),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }
     }

@@ -21,6 +21,8 @@ const MEMBER_CONNECTIONS_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pool {
     Clients,
+    /// Connections without credentials where those are required. They can only check health.
+    HealthChecks,
     /// Connections with a member's certificate.
     Members(Role),
     /// Plaintext connections that call the Raft or node API.
@@ -102,7 +104,7 @@ impl Slot {
             return Ok(());
         }
         let limit = match pool {
-            Pool::Clients => self.slots.clients_max,
+            Pool::Clients | Pool::HealthChecks => self.slots.clients_max,
             Pool::Members(_) | Pool::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
         };
         let count = counts.admitted.entry(pool).or_default();

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use tidewire_coordinator::Config;
+use tidewire_coordinator::{Config, generate_token, hash_token};
 use tidewire_proto::admin::v1::GetTaskRequest;
 use tidewire_proto::convert::detail_of;
 use tidewire_proto::raft::v1::Envelope;
@@ -49,6 +49,22 @@ async fn clients_at_their_limit_are_refused_and_members_are_not() {
         drop(first);
         admitted(group).await;
     }
+}
+
+#[tokio::test]
+async fn connections_without_a_token_do_not_count_as_clients() {
+    let token = generate_token();
+    let hash = hash_token(&token);
+    let mut group = Group::start_secure(1, move |config| {
+        config.max_connections = NonZeroUsize::MIN;
+        config.admin_token_hash = Some(hash.clone());
+    });
+    let _health_check = admitted(&group).await;
+    let mut refused = group.client("c1");
+    let status = refused.get_task(GetTaskRequest::default()).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unauthenticated);
+    group.set_token(&token);
+    group.settled(1).await;
 }
 
 #[tokio::test]
