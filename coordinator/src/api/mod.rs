@@ -31,6 +31,7 @@ mod view;
 mod waive;
 
 pub(crate) use context::{ApiContext, StartupState};
+pub(crate) use relay::RELAYED_METADATA;
 
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use crate::leader::Leader;
 use crate::raft::Handle;
 
 /// Metadata key that marks a forwarded call.
-const RELAYED_METADATA: &str = "tidewire-relayed";
+pub(crate) const RELAYED_METADATA: &str = "tidewire-relayed";
 
 /// Whether a call has effects, which decides whether it is safe to retry after a lost response.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -14,12 +14,13 @@ use tidewire_proto::convert::status;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_proto::raft::v1::member_service_server::SERVICE_NAME as MEMBER_SERVICE;
 use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
-use tidewire_tls::{ConnectionInfo, TlsMode};
+use tidewire_tls::{ConnectionInfo, Role, TlsMode};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::listener::{LogThrottle, Origin};
 use super::slots::Pool;
+use crate::api::RELAYED_METADATA;
 use crate::auth::Caller;
 
 /// Runs one of the two checks that surround authorization.
@@ -93,6 +94,12 @@ impl AdmissionLayer {
 
     fn pool(&self, call: &Parts, info: &ConnectionInfo) -> Pool {
         match (&info.peer, call.extensions.get::<Caller>()) {
+            (Some(peer), Some(Caller::Anonymous | Caller::Bearer(_)))
+                if peer.role == Role::Coordinator
+                    && call.headers.contains_key(RELAYED_METADATA) =>
+            {
+                Pool::Relayed
+            }
             (Some(peer), _) => Pool::Members(peer.role),
             (None, _) if !info.tls && matches!(service(call), RAFT_SERVICE | NODE_SERVICE) => {
                 Pool::PlaintextMembers
@@ -154,5 +161,32 @@ where
             Ok(()) => Either::Left(self.inner.call(Request::from_parts(call, body))),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_tls::PeerIdentity;
+
+    use super::*;
+
+    #[test]
+    fn relayed_client_calls_do_not_count_as_coordinators() {
+        let follower = PeerIdentity::new(Role::Coordinator, "c2");
+        let (remote, peer) = (([127, 0, 0, 1], 1).into(), Some(follower.clone()));
+        let info = ConnectionInfo { remote, tls: true, peer };
+        let pool = |caller: Caller, header: &str| {
+            let request = Request::builder().header(header, "1").extension(caller).body(());
+            AdmissionLayer::limits(Some(TlsMode::Prefer))
+                .pool(&request.unwrap().into_parts().0, &info)
+        };
+        assert_eq!(pool(Caller::Anonymous, RELAYED_METADATA), Pool::Relayed);
+        let coordinators = Pool::Members(Role::Coordinator);
+        assert_eq!(pool(Caller::Anonymous, "other"), coordinators, "a health probe");
+        assert_eq!(
+            pool(Caller::Member(follower), RELAYED_METADATA),
+            coordinators,
+            "a token lookup"
+        );
     }
 }

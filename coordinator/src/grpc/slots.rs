@@ -25,6 +25,8 @@ pub(super) enum Pool {
     HealthChecks,
     /// Connections with a member's certificate.
     Members(Role),
+    /// Connections on which a follower with a certificate forwards a client's call.
+    Relayed,
     /// Plaintext connections that call the Raft or node API.
     PlaintextMembers,
 }
@@ -105,7 +107,7 @@ impl Slot {
         }
         let limit = match pool {
             Pool::Clients | Pool::HealthChecks => self.slots.clients_max,
-            Pool::Members(_) | Pool::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
+            Pool::Members(_) | Pool::Relayed | Pool::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
         };
         let count = counts.admitted.entry(pool).or_default();
         if *count >= limit {
