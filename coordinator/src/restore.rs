@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use tempfile::TempDir;
 pub use tidewire_coordinator_core::restore::{RestoreNotice, RestoreOptions};
-use tidewire_coordinator_core::token::TokenCommand;
+use tidewire_coordinator_core::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Secret};
@@ -31,6 +31,8 @@ pub struct RestoreTarget {
     pub data_dir: PathBuf,
     /// Its key file. Required for a backup file.
     pub secret_key_file: Option<PathBuf>,
+    /// Its configured admin token, which is revoked with the stored ones.
+    pub admin_token_hash: Option<TokenHash>,
 }
 
 /// The result of a restore.
@@ -75,7 +77,12 @@ pub async fn restore(
     let cluster = state.cluster_id().cloned().ok_or_else(|| {
         fault(source, "holds no cluster state").remedy("use another coordinator's data directory")
     })?;
-    let replaces_tokens = !options.keep_tokens && state.tokens().iter().next().is_some();
+    let has_tokens = state.tokens().iter().next().is_some() || target.admin_token_hash.is_some();
+    let replaces_tokens = has_tokens && !options.keep_tokens;
+    // The lost cluster may have imported and revoked this hash after the backup.
+    if let Some(hash) = target.admin_token_hash.as_ref().filter(|_| replaces_tokens) {
+        state.block_token_import(hash);
+    }
     let notices = state.restore(clock::wall_ms(), options);
     let admin_token = replaces_tokens.then(|| add_admin_token(&mut state)).transpose()?;
     let restored = state.restored().unwrap_or_default();

@@ -63,4 +63,7 @@ pub(crate) struct TargetArgs {
     /// File with the key that was in use when the backup was taken.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_SECRET_KEY_FILE")]
     secret_key_file: Option<PathBuf>,
+    /// The coordinator's configured admin token hash, which is revoked with the other tokens.
+    #[arg(long, value_name = "HASH", env = "TIDEWIRE_ADMIN_TOKEN_HASH")]
+    admin_token_hash: Option<String>,
 }

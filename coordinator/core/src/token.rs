@@ -13,6 +13,8 @@ use crate::state::ClusterState;
 
 /// Maximum number of valid tokens.
 pub const MAX_TOKENS: usize = 1_000;
+/// Maximum number of imported hashes that are remembered. Each takes a coordinator restart.
+pub(crate) const MAX_IMPORTS: usize = 1_000;
 
 /// What the holder of a token may do. Only append variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,6 +203,13 @@ impl ClusterState {
     #[must_use]
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
+    }
+
+    /// Prevents the import of a configured hash. Only for a restore, which runs outside Raft.
+    pub fn block_token_import(&mut self, hash: &TokenHash) {
+        if !self.tokens.imported.iter().any(|it| it == hash) {
+            self.tokens.imported.push(hash.clone(), MAX_IMPORTS);
+        }
     }
 }
 

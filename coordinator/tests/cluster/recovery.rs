@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tidewire_coordinator::restore::{RestoreOptions, RestoreReport, RestoreTarget, restore};
-use tidewire_coordinator::{create_key_file, generate_token, hash_token};
+use tidewire_coordinator::{Config, create_key_file, generate_token, hash_token};
 use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
 use tidewire_proto::recovery::v1::{
     BackupRequest, BackupResponse, ResealSecretsRequest, ResealSecretsResponse,
@@ -31,10 +31,9 @@ impl Group {
         name: &str,
         options: RestoreOptions,
     ) -> Result<RestoreReport, Fault> {
-        let config = self.config(name);
-        let (data_dir, secret_key_file) = (config.data_dir, config.secret_key_file);
-        let target =
-            RestoreTarget { name: name.parse().expect("a name"), data_dir, secret_key_file };
+        let Config { data_dir, secret_key_file, admin_token_hash, .. } = self.config(name);
+        let name = name.parse().expect("a name");
+        let target = RestoreTarget { name, data_dir, secret_key_file, admin_token_hash };
         restore(&self.directory(source), &target, options).await
     }
 
@@ -137,6 +136,29 @@ async fn surviving_directory_is_left_unchanged_and_its_tokens_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn admin_token_that_was_configured_after_the_backup_is_revoked_too() {
+    let lost = Group::start(1);
+    lost.settled(1).await;
+    lost.back_up("c1", "").await.unwrap();
+    let token = generate_token();
+    let hash = hash_token(&token);
+    let mut group = Group::start_secure(1, move |it| it.admin_token_hash = Some(hash.clone()));
+    group.set_token(&token);
+    group.settled(1).await;
+    group.lose("c1", "old");
+    for name in ["backup", "secret.key"] {
+        fs::copy(lost.directory(name), group.directory(name)).unwrap();
+    }
+
+    let report = group.restore("backup", "c1", DEFAULTS).await.unwrap();
+    group.start_one("c1");
+    group.set_token(report.admin_token.expect("a replacement").expose());
+    group.settled(1).await;
+    group.set_token(&token);
+    assert_eq!(group.status("c1").await.unwrap_err().code(), Code::Unauthenticated);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cluster_without_a_key_seals_backups_with_the_callers() {
     let group = Group::start_with(1, |config| config.secret_key_file = None);
     group.settled(1).await;
@@ -146,7 +168,8 @@ async fn cluster_without_a_key_seals_backups_with_the_callers() {
     let key_file = group.directory("backup.key");
     group.back_up("c1", &new_key(&key_file)).await.unwrap();
     let (name, data_dir) = ("c1".parse().unwrap(), group.directory("new"));
-    let target = RestoreTarget { name, data_dir, secret_key_file: Some(key_file) };
+    let target =
+        RestoreTarget { name, data_dir, secret_key_file: Some(key_file), admin_token_hash: None };
     assert_eq!(restore(&group.directory("backup"), &target, DEFAULTS).await.unwrap().tasks, 1);
 }
 

@@ -6,13 +6,10 @@ use tidewire_shared::TokenName;
 
 use super::ApplyResult;
 use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::token::{MAX_TOKENS, Token, TokenCommand, TokenHash, Tokens};
+use crate::token::{MAX_IMPORTS, MAX_TOKENS, Token, TokenCommand, TokenHash, Tokens};
 
 /// An expired token is kept this long, so that its holder learns why it is refused.
 const EXPIRED_RETENTION_MS: i64 = 30 * 24 * 3_600_000;
-
-/// Maximum number of imported hashes that are remembered. Each takes a coordinator restart.
-const MAX_IMPORTS: usize = 1_000;
 
 pub(super) fn apply(tokens: &mut Tokens, command: &TokenCommand, at_ms: i64) -> ApplyResult {
     match command {
