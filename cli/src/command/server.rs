@@ -95,10 +95,14 @@ pub(super) fn settings<T: DeserializeOwned>(
 
 fn read_file(file: &Path) -> Result<Figment, Failure> {
     let mut layer = Figment::from(Yaml::string(&input::read_text(file)?));
-    // Release 0.1.0, which has no `tls` key, resolves this one against the working directory.
-    let secret_key = layer.contains("tls").then_some("secretKeyFile");
-    for key in CREDENTIAL_PATHS.into_iter().chain(secret_key) {
-        if let (Some(dir), Ok(path)) = (file.parent(), layer.extract_inner::<String>(key)) {
+    let Some(dir) = file.parent() else { return Ok(layer) };
+    // Release 0.1.0, which has no `tls` key, resolves this one against the working directory. A key
+    // file there must still be found after `tls` is added.
+    let only_in_working_dir = |path: String| Path::new(&path).exists() && !dir.join(path).exists();
+    let is_beside_file = layer.contains("tls")
+        && !layer.extract_inner("secretKeyFile").is_ok_and(only_in_working_dir);
+    for key in CREDENTIAL_PATHS.into_iter().chain(is_beside_file.then_some("secretKeyFile")) {
+        if let Ok(path) = layer.extract_inner::<String>(key) {
             layer = layer.merge((key, dir.join(path)));
         }
     }
@@ -149,6 +153,20 @@ mod tests {
         assert_eq!(secure.secret_key_file, Some(dir.path().join("s")));
         let plain = load("", &[]);
         assert_eq!((plain.tls, plain.secret_key_file), (None, Some("s".into())));
+    }
+
+    #[test]
+    fn adding_tls_keeps_a_key_file_in_the_working_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("c.yaml");
+        // Tests run in the crate's directory.
+        std::fs::write(&file, "{secretKeyFile: Cargo.toml, tls: {ca: a}}").unwrap();
+        let key_file =
+            || read_file(&file).unwrap().extract_inner::<String>("secretKeyFile").unwrap();
+        assert_eq!(key_file(), "Cargo.toml");
+        let beside = dir.path().join("Cargo.toml");
+        std::fs::write(&beside, "").unwrap();
+        assert_eq!(Path::new(&key_file()), beside);
     }
 
     #[test]
