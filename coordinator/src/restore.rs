@@ -48,6 +48,8 @@ pub struct RestoreReport {
     pub notices: Vec<RestoreNotice>,
     /// Stored secrets that the key file does not decrypt.
     pub unreadable_secrets: Vec<String>,
+    /// Whether the cluster uses tokens, which only a coordinator with TLS enforces.
+    pub has_tokens: bool,
     /// The admin token that replaces the revoked tokens, if there were any.
     pub admin_token: Option<Secret>,
 }
@@ -99,6 +101,7 @@ pub async fn restore(
         tasks: state.tasks().count(),
         notices,
         unreadable_secrets: unreadable_secrets(&state, &keys),
+        has_tokens,
         admin_token,
     })
 }

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write, stdout};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget};
 use tidewire_coordinator::{BACKUP_MAGIC, create_key_file};
 use tidewire_proto::recovery::v1::BackupRequest;
@@ -13,6 +15,7 @@ use tonic::transport::Channel;
 use super::server::settings;
 use crate::args::Common;
 use crate::args::backup::{BackupArgs, BackupCommand, RestoreArgs};
+use crate::cert_dir::CERT;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::output::backup::{BackupView, RestoreView};
@@ -76,8 +79,33 @@ fn holds_other_data(path: &Path) -> bool {
         && (File::open(path).and_then(read_start).is_err() || !BACKUP_MAGIC.starts_with(&start))
 }
 
+/// The keys of a coordinator's configuration that locate its certificate.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CertificateSettings {
+    tls: Option<IgnoredAny>,
+    cert_dir: Option<PathBuf>,
+}
+
+impl CertificateSettings {
+    /// Returns a warning if the coordinator has neither `tls` settings nor an enrolled certificate.
+    fn warning(self, data_dir: &Path) -> Option<String> {
+        let dir = self.cert_dir.unwrap_or_else(|| data_dir.join("tls"));
+        (self.tls.is_none() && !dir.join(CERT).exists()).then(|| {
+            format!(
+                "the cluster has tokens, but no certificate was found for this coordinator; without \
+                 one it accepts any caller in plaintext. Before you start it, copy its enrolled \
+                 credentials to {}, or give it --ca, --cert and --key",
+                dir.display()
+            )
+        })
+    }
+}
+
 async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
     let target: RestoreTarget = settings("coordinator", args.config.as_deref(), &args.target)?;
+    let certificate: CertificateSettings =
+        settings("coordinator", args.config.as_deref(), &args.target)?;
     let options = RestoreOptions { pause: args.pause, keep_tokens: args.keep_tokens };
     let report = tidewire_coordinator::restore::restore(&args.source, &target, options).await?;
     for name in &report.unreadable_secrets {
@@ -85,6 +113,9 @@ async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
             format,
             &format!("no key was provided for secret {name}; the coordinators will need it"),
         );
+    }
+    if let Some(warning) = certificate.warning(&target.data_dir).filter(|_| report.has_tokens) {
+        warn(format, &warning);
     }
     let view = RestoreView::new(&target, &report);
     print(format, &view, |_| view.text())?;
@@ -95,4 +126,26 @@ async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
     );
     progress(format, &next);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn restore_warns_until_the_coordinator_has_a_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let warns = |keys| {
+            let found: CertificateSettings = settings("coordinator", None, &keys).unwrap();
+            found.warning(dir.path()).is_some()
+        };
+        assert!(warns(json!({"name": "c1"})));
+        assert!(!warns(json!({"tls": {"cert": "tls.crt"}})));
+        std::fs::create_dir(dir.path().join("tls")).unwrap();
+        std::fs::write(dir.path().join("tls").join(CERT), "").unwrap();
+        assert!(!warns(json!({"name": "c1"})));
+        assert!(warns(json!({"certDir": dir.path()})));
+    }
 }
