@@ -158,8 +158,8 @@ fn open_transaction_causes_no_delay_with_heartbeats() {
 }
 
 #[test]
-fn zero_wal_limit_keeps_the_slot_while_streaming_and_paused() {
-    let budget = "  walBudget: {limit: 0, atLimit: drop_slot}\ntarget:\n";
+fn zero_wal_limit_is_never_reached_while_streaming_and_paused() {
+    let budget = "  walBudget: {limit: 0}\ntarget:\n";
     let mut task =
         Task::with("zero-limit", postgres(), TABLE, |yaml| yaml.replace("target:\n", budget));
     let measured = || {

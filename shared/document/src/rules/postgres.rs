@@ -65,6 +65,12 @@ fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
             "atLimit: drop_slot requires a managed slot",
             "set atLimit: alert, or set source.slot.mode: managed",
         );
+    } else if source.wal_budget.at_limit == AtLimit::DropSlot && source.wal_budget.limit.0 == 0 {
+        // After a rollback, release 0.1.0 would drop the slot at once.
+        at.key("walBudget").error(
+            "atLimit: drop_slot requires a limit above zero",
+            "set `limit`, or set atLimit: alert",
+        );
     }
 }
 

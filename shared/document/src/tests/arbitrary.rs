@@ -102,8 +102,8 @@ prop_compose! {
         wal_budget in wal_budget(),
     ) -> PostgresSource {
         let managed = |name: Option<String>| name.map_or(Managed::Managed, Managed::Existing);
-        // `drop_slot` requires a managed slot.
-        let at_limit = if slot.is_some() { AtLimit::Alert } else { wal_budget.at_limit };
+        // `drop_slot` requires a managed slot and a limit.
+        let at_limit = if slot.is_some() || wal_budget.limit.0 == 0 { AtLimit::Alert } else { wal_budget.at_limit };
         let wal_budget = WalBudget { at_limit, ..wal_budget };
         PostgresSource {
             connection: None,

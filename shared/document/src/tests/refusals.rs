@@ -437,6 +437,12 @@ const CASES: &[(&str, &str, &str)] = &[
          or set source.slot.mode: managed",
     ),
     (
+        "  user: tidewire",
+        "  user: tidewire\n  walBudget: {limit: 0, atLimit: drop_slot}",
+        "8:14: source.walBudget: atLimit: drop_slot requires a limit above zero; set `limit`, or \
+         set atLimit: alert",
+    ),
+    (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nretry: {other: 10 x}",
         "15:16: retry.other: `10 x` is not a duration; use a value such as 500ms, 10s, 5m or 12h",
