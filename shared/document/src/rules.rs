@@ -41,7 +41,7 @@ pub(crate) fn register(types: &mut Registry) {
     types.of::<AlertName>().parse(name::<AlertName>);
     types.of::<ChannelName>().parse(name::<ChannelName>);
     types.of::<ConnectionName>().parse(name::<ConnectionName>);
-    types.of::<SecretName>().parse(name::<SecretName>);
+    types.of::<SecretName>().parse(secret_name);
     types.of::<TaskName>().parse(name::<TaskName>);
     types.of::<ByteSize>().parse(quantity::<ByteSize>);
     types.of::<Period>().parse(quantity::<Period>);
@@ -61,6 +61,11 @@ pub(crate) fn register(types: &mut Registry) {
 fn name<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, Problem> {
     T::from_str(text)
         .map_err(|error| Problem::new(format!("`{text}` is not a {}", error.what), error.rule))
+}
+
+/// Does not quote the text, which may be the secret itself.
+fn secret_name(text: &str) -> Result<SecretName, Problem> {
+    SecretName::from_str(text).map_err(|error| Problem::new("is not a secret name", error.rule))
 }
 
 fn quantity<T: FromStr<Err = InvalidQuantity>>(text: &str) -> Result<T, Problem> {

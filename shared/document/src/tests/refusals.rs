@@ -110,8 +110,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "{env: PGPASSWORD}",
-        "{secret: Shop}",
-        "8:22: source.password.secret: `Shop` is not a secret name; use 1 to 64 characters from \
+        "{secret: Hunter2!}",
+        "8:22: source.password.secret: is not a secret name; use 1 to 64 characters from \
          a-z, 0-9 and -, not starting or ending with -",
     ),
     (
