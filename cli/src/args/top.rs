@@ -1,7 +1,9 @@
 //! Arguments of `tidewire top`.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use tidewire_shared::Period;
+
+use crate::output::top::Sort;
 
 const MIN_INTERVAL: Period = Period(500);
 
@@ -20,18 +22,6 @@ pub(crate) struct TopArgs {
     /// Print one sample and exit. Implied if stdout is not a terminal, and by JSON or YAML output.
     #[arg(long)]
     pub(crate) once: bool,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Sort {
-    /// Tasks with errors first, then the longest delay.
-    Delay,
-    /// Most records per second first.
-    Rate,
-    /// Most retained WAL first.
-    Wal,
-    /// Alphabetical.
-    Name,
 }
 
 fn interval(text: &str) -> Result<Period, String> {

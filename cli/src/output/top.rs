@@ -3,16 +3,28 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use clap::ValueEnum;
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::ShardReport;
 
 use super::task::{delay_ms, totals, wal_retained_bytes};
 use super::{Table, duration, or_dash, size, time};
-use crate::args::top::Sort;
 
 /// Rows of the summary, the two table headers and the gaps before them.
 const FIXED_ROWS: usize = 6;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Sort {
+    /// Tasks with errors first, then the longest delay.
+    Delay,
+    /// Most records per second first.
+    Rate,
+    /// Most retained WAL first.
+    Wal,
+    /// Alphabetical.
+    Name,
+}
 
 /// The load of the cluster at one moment. Unknown values are null.
 #[derive(Debug, Serialize)]
