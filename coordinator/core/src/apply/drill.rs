@@ -1,8 +1,9 @@
 //! Starts and advances drills. A drill drains and resumes its node in the same log entries, so no
-//! failure can leave the node drained.
+//! failure can leave the node drained. A node that an operator has drained too is not resumed.
 
 use std::sync::Arc;
 
+use tidewire_shared::NodeName;
 use tidewire_shared::drill::DrillFault;
 
 use super::{ApplyResult, node};
@@ -31,7 +32,7 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
         let object = format!("drill {}", drill.id);
         Rejection::new(RejectionCode::Stale, object, "has already passed this stage")
     };
-    let stored = StoredDrill(Arc::clone(drill));
+    let mut stored = StoredDrill(Arc::clone(drill));
     if drill.stage == DrillStage::Preparing {
         if state.next_drill_id()? != drill.id {
             return Err(stale());
@@ -40,18 +41,44 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
         return Ok(Outcome::Done);
     }
     let running = state.running_drill().filter(|it| it.id == drill.id && it.stage < drill.stage);
-    let was_injected = running.ok_or_else(stale)?.stage > DrillStage::Preparing;
+    let running = running.ok_or_else(stale)?;
+    let was_injected = running.stage > DrillStage::Preparing;
+    let mut drained_by_operator = running.report.drained_by_operator;
     if drill.plan.fault == DrillFault::DrainNode
         && let Some(victim) = drill.plan.victim.node().filter(|name| state.node(name).is_some())
     {
         if drill.stage == DrillStage::Recovering {
-            node::drain(state, victim, DrainCause::Asked)?;
-        } else if drill.stage == DrillStage::Finished && was_injected {
+            drained_by_operator =
+                node::drain(state, victim, DrainCause::Asked)? == Outcome::Unchanged;
+        } else if drill.stage == DrillStage::Finished && was_injected && !drained_by_operator {
             node::resume(state, victim)?;
         }
+        Arc::make_mut(&mut stored.0).report.drained_by_operator = drained_by_operator;
     }
     *state.drills.0.last_mut().ok_or_else(stale)? = stored;
     Ok(Outcome::Done)
+}
+
+/// Drains a node at the request of an operator or the node itself.
+pub(super) fn drain_node(
+    state: &mut ClusterState,
+    name: &NodeName,
+    cause: DrainCause,
+) -> ApplyResult {
+    let outcome = node::drain(state, name, cause)?;
+    let would_resume = state.running_drill().is_some_and(|it| {
+        it.plan.fault == DrillFault::DrainNode
+            && it.plan.victim.node() == Some(name)
+            && it.stage > DrillStage::Preparing
+            && !it.report.drained_by_operator
+    });
+    match state.drills.0.last_mut().filter(|_| would_resume && cause == DrainCause::Asked) {
+        Some(StoredDrill(drill)) => {
+            Arc::make_mut(drill).report.drained_by_operator = true;
+            Ok(Outcome::Done)
+        }
+        None => Ok(outcome),
+    }
 }
 
 /// Returns the object and the action for the audit log.

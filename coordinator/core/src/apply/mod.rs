@@ -63,7 +63,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         }
         CommandKind::RegisterNode { node } => node::register(state, node, at_ms),
         CommandKind::ForgetNode { node } => node::forget(state, node),
-        CommandKind::DrainNode { node, cause } => node::drain(state, node, *cause),
+        CommandKind::DrainNode { node, cause } => drill::drain_node(state, node, *cause),
         CommandKind::ResumeNode { node } => node::resume(state, node),
         CommandKind::CreateTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };

@@ -211,6 +211,10 @@ pub struct DrillReport {
     pub records: Option<u64>,
     /// The checks made so far.
     pub checks: Vec<DrillCheck>,
+    /// Whether an operator has also drained the victim of `drain-node`, which then stays drained.
+    /// Only the state machine sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drained_by_operator: bool,
 }
 
 /// The progress of a takeover, in milliseconds since the fault.

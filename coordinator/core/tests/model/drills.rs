@@ -6,7 +6,7 @@ use tidewire_coordinator_core::drill::{
     self, Coordinators, Drill, DrillReport, DrillStage, LeaderView, Recovery, Takeover,
     fault_evidence,
 };
-use tidewire_coordinator_core::{CommandKind, TaskAction};
+use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;
 
@@ -106,6 +106,28 @@ fn drain_lasts_as_long_as_its_drill_and_stages_never_repeat() {
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Recovering));
     let results: Vec<_> = cluster.state.drills().map(Drill::result).collect();
     assert_eq!(results, [Some("failed")], "a drill without checks has not passed");
+}
+
+#[test]
+fn drain_by_an_operator_outlasts_the_drill() {
+    use DrillStage::{Finished, Preparing, Recovering, Verifying};
+    for drained_at in [Preparing, Recovering, Verifying] {
+        let mut cluster = streaming(1);
+        let drill = planned(&cluster, HEALTHY, DrillFault::DrainNode).unwrap();
+        let victim = drill.plan.victim.node().unwrap();
+        for stage in [Preparing, Recovering, Verifying, Finished] {
+            cluster.propose(CommandKind::RecordDrill {
+                drill: Arc::new(Drill { stage, ..drill.clone() }),
+            });
+            if stage == drained_at {
+                cluster.propose(CommandKind::DrainNode {
+                    node: victim.clone(),
+                    cause: DrainCause::Asked,
+                });
+            }
+        }
+        assert!(cluster.state.node(victim).unwrap().is_draining(), "{drained_at:?}");
+    }
 }
 
 #[test]
