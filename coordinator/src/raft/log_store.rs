@@ -103,7 +103,11 @@ impl LogStore {
                 _ => format!("log entry {index}: {error}").into(),
             })?;
             if entry.log_id.index != index {
-                return Err(format!("log entry {index} has a mismatched index").into());
+                let found = entry.log_id.index;
+                return Err(format!(
+                    "the Raft log is corrupt: the entry stored at index {index} has index {found}"
+                )
+                .into());
             }
             expected = Some(index + 1);
         }

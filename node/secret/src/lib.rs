@@ -45,7 +45,7 @@ impl Reader {
             ),
             Refusal::OwnCredential => (
                 format!("is not allowed, because it holds this {role}'s own credentials or data"),
-                "give the document a separate credential".to_owned(),
+                "use a file or variable that does not hold the server's own credentials".to_owned(),
             ),
             Refusal::Unset => (
                 format!("is not set on this {role}, or is not UTF-8"),

@@ -93,7 +93,11 @@ impl Agent {
                 Err(problem) => {
                     self.leader.clear();
                     if errors.should_log(&endpoint, &problem) {
-                        tracing::warn!(endpoint, problem, "no session with this coordinator");
+                        tracing::warn!(
+                            endpoint,
+                            problem,
+                            "the connection to the coordinator failed; retrying"
+                        );
                     }
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }

@@ -1,5 +1,5 @@
 //! Resolves a shard's source tables, keeps its publications in line with them, and detects
-//! publication gaps.
+//! publication gaps: periods in which a table was missing from a publication.
 
 mod change;
 mod current;

@@ -77,7 +77,7 @@ fn quantity<T: FromStr<Err = InvalidQuantity>>(text: &str) -> Result<T, Problem>
 fn retry(at: &Cursor<'_>, Retry { connection, other }: &mut Retry) {
     if other > connection && at.has("other") {
         at.error(
-            format!("`other` ({other}) is longer than `connection` ({connection})"),
+            format!("retry.other ({other}) must not exceed retry.connection ({connection})"),
             "shorten `other` or lengthen `connection`",
         );
     }

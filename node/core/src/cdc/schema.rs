@@ -213,7 +213,7 @@ impl TaskTables {
             return Err(Fault::new(
                 FaultKind::Configuration,
                 format!("table {duplicate}"),
-                "appears in two entries of objects",
+                "is listed twice under `objects` in the task document",
             )
             .remedy("list the table only once"));
         }

@@ -427,8 +427,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nretry: {connection: 10m, other: 11m}",
-        "15:8: retry: `other` (11m) is longer than `connection` (10m); shorten `other` or \
-         lengthen `connection`",
+        "15:8: retry: retry.other (11m) must not exceed retry.connection (10m); shorten `other` \
+         or lengthen `connection`",
     ),
     (
         "  user: tidewire",
