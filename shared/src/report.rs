@@ -6,6 +6,7 @@ use crate::epoch::Epoch;
 use crate::fault::Fault;
 use crate::id::ShardId;
 use crate::lsn::Lsn;
+use crate::table_report::TableReport;
 
 /// The status of a shard, as reported by its owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +48,10 @@ pub struct ShardReport {
     pub restarts: u32,
     /// Progress per partition. Empty unless this is a copy shard.
     pub partitions: Vec<PartitionProgress>,
+    /// The state of each table. Empty unless this is a CDC shard.
+    pub tables: Vec<TableReport>,
+    /// ID of the last snapshot request that `tables` reflects, or 0.
+    pub snapshot_request: u64,
 }
 
 impl ShardReport {
@@ -72,6 +77,8 @@ impl ShardReport {
             predicted_failover_ms: 0,
             restarts: 0,
             partitions: Vec::new(),
+            tables: Vec::new(),
+            snapshot_request: 0,
         }
     }
 }

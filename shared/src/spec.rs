@@ -8,6 +8,7 @@ mod format;
 mod kafka_task;
 mod objects;
 mod postgres_task;
+mod snapshot;
 mod source;
 mod target;
 
@@ -31,6 +32,7 @@ pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
 };
 pub use postgres_task::{BadRecord, KeyChange, PartitionPolicy, PostgresTask, StartAt};
+pub use snapshot::{Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{
     AtLimit, Flavor, Heartbeat, HeartbeatMode, Managed, PostgresSource, SlotFailover, Tls, TlsMode,
     WalBudget, WalState,

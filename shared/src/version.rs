@@ -46,6 +46,8 @@ impl Feature {
     pub const ACTIVITY: Self = Self { version: 2, name: "replicating task totals and logs" };
     /// The work order that reads a task's delivered records.
     pub const TAIL: Self = Self { version: 2, name: "`tidewire task tail`" };
+    /// The `snapshot` keys of a task, and the command that requests a snapshot.
+    pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
 }
 
 impl fmt::Display for Feature {
@@ -59,7 +61,9 @@ impl TaskSpec {
     #[must_use]
     pub fn newest_feature(&self) -> Option<Feature> {
         let source = match self {
-            Self::PostgresToKafka(_) => None,
+            Self::PostgresToKafka(task) => {
+                (!task.snapshot.is_default()).then_some(Feature::SNAPSHOTS)
+            }
             Self::KafkaToKafka(task) => of_kafka(&task.source.security),
         };
         source.max(of_kafka(&self.target().security))

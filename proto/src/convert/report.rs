@@ -42,6 +42,8 @@ impl From<ShardReport> for pb::ShardReport {
             position_topic_id_low: position.topic_id_low,
             record: report.record,
             partitions: report.partitions.into_iter().map(Into::into).collect(),
+            tables: report.tables.into_iter().map(Into::into).collect(),
+            snapshot_request: report.snapshot_request,
         }
     }
 }
@@ -71,6 +73,8 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             predicted_failover_ms: report.predicted_failover_ms,
             restarts: report.restarts,
             partitions: each("partitions", report.partitions)?,
+            tables: each("tables", report.tables)?,
+            snapshot_request: report.snapshot_request,
         })
     }
 }

@@ -13,8 +13,9 @@ use tidewire_shared::spec::{
     HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
     KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
     PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern,
-    TimeMode, TimestampUnit, Tls, TlsMode, TopicChange, TopicRule, WalBudget,
+    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
+    SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode,
+    TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Lsn, Period,
@@ -110,8 +111,11 @@ map_message!(PostgresTask => pb::PostgresTask {
     name, display_name, source, target, objects, format, partition, key_change, delivery, atomic,
     start as start_lsn = StartAt::Now,
     on_bad_record as dead_letter_topic = BadRecord::Stop,
-    retry, limits, alerts,
+    snapshot, retry, limits, alerts,
 });
+map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker });
+map_enum!(SnapshotMode => pb::SnapshotMode, [Initial, NewTables, Never]);
+map_enum!(SnapshotMarker => pb::SnapshotMarker, [Auto, Insert, Init]);
 map_enum!(PartitionPolicy => pb::PartitionPolicy,
     [AllToPartition0, ByTable, ByPrimaryKey, ByRecordKey]
 );

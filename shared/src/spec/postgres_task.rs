@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry};
+use super::{Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry, Snapshot};
 use crate::alert::AlertRule;
 use crate::id::TaskName;
 use crate::lsn::Lsn;
@@ -45,6 +45,10 @@ pub struct PostgresTask {
     /// Initial position.
     #[serde(default)]
     pub start: StartAt,
+    /// Delivery of the rows that tables already have.
+    #[serde(default, skip_serializing_if = "Snapshot::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub snapshot: Snapshot,
     /// How to handle a record that cannot be written.
     #[serde(default)]
     pub on_bad_record: BadRecord,

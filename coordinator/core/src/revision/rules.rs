@@ -181,6 +181,7 @@ pub(super) fn sample() -> PostgresTask {
         key_change: KeyChange::Split,
         delivery: tidewire_shared::spec::Delivery::default(),
         atomic: true,
+        snapshot: Default::default(),
         start: tidewire_shared::spec::StartAt::default(),
         on_bad_record: tidewire_shared::spec::BadRecord::default(),
         retry: tidewire_shared::spec::Retry::default(),

@@ -38,6 +38,7 @@ pub(crate) fn task_at(target: KafkaTarget, topic: &str) -> PostgresTask {
         key_change: KeyChange::Split,
         delivery: Delivery::default(),
         atomic: false,
+        snapshot: Default::default(),
         start: StartAt::default(),
         on_bad_record: BadRecord::default(),
         retry: Retry::default(),

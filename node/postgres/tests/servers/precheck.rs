@@ -40,6 +40,7 @@ fn task(server: &Postgres, tables: &[&str]) -> PostgresTask {
         key_change: tidewire_shared::spec::KeyChange::Split,
         delivery: tidewire_shared::spec::Delivery::default(),
         atomic: false,
+        snapshot: Default::default(),
         start: StartAt::default(),
         on_bad_record: tidewire_shared::spec::BadRecord::default(),
         retry: Retry::default(),

@@ -15,14 +15,15 @@ use tidewire_shared::spec::{
     HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
     KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
     PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern,
-    TaskSpec, TimeMode, TimestampUnit, Tls, TlsMode, TopicChange, TopicRule, WalBudget,
+    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
+    SyncConfigs, SyncGroups, TableName, TablePattern, TaskSpec, TimeMode, TimestampUnit, Tls,
+    TlsMode, TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertRule, ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind,
     InTransaction, KafkaPosition, Lsn, PartitionPosition, PartitionProgress, Period, PgPosition,
     Phase, PositionHint, PublicationMark, RetryWindow, SecretRef, ShardId, ShardPhase, ShardReport,
-    TopicPosition,
+    SnapshotProgress, TableReport, TableState, TopicPosition,
 };
 
 fn word() -> impl Strategy<Value = String> {
@@ -290,6 +291,16 @@ pub(super) fn channel() -> impl Strategy<Value = Channel> {
 }
 
 prop_compose! {
+    fn snapshot()(
+        mode in one(&[SnapshotMode::Initial, SnapshotMode::NewTables, SnapshotMode::Never]),
+        rows_per_second in any::<Option<u64>>(),
+        marker in one(&[SnapshotMarker::Auto, SnapshotMarker::Insert, SnapshotMarker::Init]),
+    ) -> Snapshot {
+        Snapshot { mode, rows_per_second, marker }
+    }
+}
+
+prop_compose! {
     fn postgres_task()(
         name in "[a-z0-9]{1,30}",
         display_name in ".{0,20}",
@@ -308,12 +319,12 @@ prop_compose! {
         start in prop_oneof![Just(StartAt::Now), (1..u64::MAX).prop_map(|at| StartAt::Lsn(Lsn(at)))],
         on_bad_record in
             prop_oneof![Just(BadRecord::Stop), word().prop_map(BadRecord::DeadLetter)],
-        (retry, limits, alerts) in (retry(), limits(), alerts()),
+        (snapshot, retry, limits, alerts) in (snapshot(), retry(), limits(), alerts()),
     ) -> PostgresTask {
         PostgresTask {
             name: name.parse().expect("a task name"),
             display_name, source, target, objects, format, partition, key_change, delivery, atomic,
-            start,
+            start, snapshot,
             on_bad_record, retry, limits, alerts,
         }
     }
@@ -427,6 +438,7 @@ pub(super) fn plain_spec() -> PostgresTask {
         key_change: KeyChange::Split,
         delivery: Delivery::default(),
         atomic: false,
+        snapshot: Snapshot::default(),
         start: StartAt::default(),
         on_bad_record: BadRecord::default(),
         retry: Retry::default(),
@@ -600,6 +612,21 @@ prop_compose! {
 }
 
 prop_compose! {
+    fn table_report()(
+        (oid, published, incomplete) in any::<(u32, bool, bool)>(),
+        name in word(),
+        state in one(&TableState::ALL),
+        fault in option::of(fault()),
+        progress in any::<Option<(u64, Option<u64>, Option<u64>)>>(),
+    ) -> TableReport {
+        let snapshot = progress.map(|(rows, estimated_rows, remaining_ms)| {
+            SnapshotProgress { rows, estimated_rows, remaining_ms }
+        });
+        TableReport { oid, name, state, published, fault, incomplete, snapshot }
+    }
+}
+
+prop_compose! {
     pub(super) fn report()(
         (task, index, epoch) in ("[a-z0-9]{1,12}", any::<u32>(), 1..u64::MAX),
         phase in prop_oneof![
@@ -617,6 +644,7 @@ prop_compose! {
         records_per_second in 0.0..1e12_f64,
         (wal_retained_bytes, predicted_failover_ms) in any::<(u64, u64)>(),
         partitions in vec(partition_progress(), 0..3),
+        (tables, snapshot_request) in (vec(table_report(), 0..3), any::<u64>()),
     ) -> ShardReport {
         ShardReport {
             shard: ShardId { task: task.parse().expect("a task id"), index },
@@ -626,7 +654,8 @@ prop_compose! {
             durable_lsn: Lsn(durable),
             confirmed_lsn: Lsn(confirmed),
             position, record, caught_up, delay_ms, counters, records_per_second,
-            wal_retained_bytes, predicted_failover_ms, restarts, partitions,
+            wal_retained_bytes, predicted_failover_ms, restarts, partitions, tables,
+            snapshot_request,
         }
     }
 }

@@ -10,8 +10,9 @@ use tidewire_shared::spec::{
     HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
     KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
     PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern,
-    TimeMode, TimestampUnit, Tls, TlsMode, TopicChange, TopicRule, WalBudget,
+    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
+    SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode,
+    TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{ByteSize, Lsn, Period, Phase, SecretRef, TaskSpec};
 
@@ -449,6 +450,20 @@ fn alerts() -> BoxedStrategy<Vec<AlertRule>> {
 }
 
 prop_compose! {
+    fn snapshot()(
+        mode in prop_oneof![
+            Just(SnapshotMode::Initial), Just(SnapshotMode::NewTables), Just(SnapshotMode::Never),
+        ],
+        rows_per_second in option::of(1..1_000_000_u64),
+        marker in prop_oneof![
+            Just(SnapshotMarker::Auto), Just(SnapshotMarker::Insert), Just(SnapshotMarker::Init),
+        ],
+    ) -> Snapshot {
+        Snapshot { mode, rows_per_second, marker }
+    }
+}
+
+prop_compose! {
     fn postgres_task()(
         name in "[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?",
         display_name in prop_oneof![Just(String::new()), text()],
@@ -460,8 +475,16 @@ prop_compose! {
         (retry, limits) in (retry(), limits()),
         (delivery, atomic, on_bad_record, alerts) in
             (delivery(), any::<bool>(), bad_record(), alerts()),
-        lsn in option::of(1..=u64::MAX),
+        (lsn, mut snapshot) in (option::of(1..=u64::MAX), snapshot()),
     ) -> PostgresTask {
+        if delivery == Delivery::AtLeastOnce {
+            snapshot.mode = SnapshotMode::Never;
+        }
+        if snapshot.marker == SnapshotMarker::Init
+            && !matches!(format.kind, FormatKind::DtsAvro | FormatKind::CanalJson)
+        {
+            snapshot.marker = SnapshotMarker::Auto;
+        }
         let start = match (&source.slot, lsn) {
             (Managed::Existing(_), Some(lsn)) => StartAt::Lsn(Lsn(lsn)),
             _ => StartAt::Now,
@@ -474,6 +497,7 @@ prop_compose! {
             delivery,
             atomic: atomic && delivery == Delivery::ExactlyOnce,
             start,
+            snapshot,
             on_bad_record,
             alerts,
         }

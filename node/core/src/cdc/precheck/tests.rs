@@ -53,6 +53,7 @@ fn spec() -> PostgresTask {
         key_change: KeyChange::Split,
         delivery: Delivery::default(),
         atomic: false,
+        snapshot: Default::default(),
         start: StartAt::default(),
         on_bad_record: BadRecord::default(),
         retry: Retry::default(),

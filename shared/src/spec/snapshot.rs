@@ -1,0 +1,51 @@
+//! The `snapshot` section of a CDC task: which tables have their existing rows delivered, and how.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Settings for delivering the rows that a table already has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Snapshot {
+    /// Which tables get a snapshot automatically. Any mode but `never` requires `exactly_once`.
+    pub mode: SnapshotMode,
+    /// Maximum rows per second that snapshots read from the source. By default, there is no limit.
+    #[schemars(range(min = 1))]
+    pub rows_per_second: Option<u64>,
+    /// How snapshot records are marked.
+    pub marker: SnapshotMarker,
+}
+
+impl Snapshot {
+    /// Whether every key has its default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Which tables get a snapshot automatically.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotMode {
+    /// Every table at the first start, and each table that joins the task later.
+    Initial,
+    /// Only tables that join the task after its first start.
+    NewTables,
+    /// No table, unless `tidewire task snapshot` requests it.
+    #[default]
+    Never,
+}
+
+/// How snapshot records are marked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotMarker {
+    /// `INIT` in `dts_avro`, `op: r` in `debezium_json`, and an ordinary insert in other formats.
+    #[default]
+    Auto,
+    /// An ordinary insert in every format.
+    Insert,
+    /// `INIT`. Only for `dts_avro` and `canal_json`.
+    Init,
+}
