@@ -5,6 +5,7 @@ mod delivery;
 mod monitor;
 mod objects;
 pub(crate) mod pipeline;
+mod snapshot;
 pub(crate) mod startup;
 mod wal;
 pub(crate) mod work_order;

@@ -22,6 +22,7 @@ pub mod schema;
 pub mod secret;
 pub mod spec;
 mod stored_secrets;
+pub mod table_position;
 pub mod table_report;
 pub mod unit;
 pub mod version;
@@ -45,5 +46,6 @@ pub use report::{Counters, PartitionProgress, PositionHint, RetryWindow, ShardPh
 pub use rewind::{CopyRewindTarget, RewindOffset, WalRewindTarget};
 pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;
+pub use table_position::{RowKey, Scan, ScanRange, TablePositions};
 pub use table_report::{SnapshotProgress, SnapshotRequest, TableReport, TableState};
 pub use unit::{ByteSize, Period};

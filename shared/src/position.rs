@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lsn::Lsn;
 use crate::publication_mark::PublicationMark;
+use crate::table_position::TablePositions;
 
 /// The position of a PostgreSQL shard: everything before it is durable at the target.
 ///
@@ -37,6 +38,9 @@ pub struct PgPosition {
     /// The slot's restart LSN as persisted by the server at the time of writing, or zero if
     /// unknown. A lower restart LSN on the same timeline indicates an older copy of the server.
     pub slot_restart: Lsn,
+    /// The tables and their snapshots. `None` in positions from release 0.1.0.
+    #[serde(skip)]
+    pub tables: Option<Arc<TablePositions>>,
 }
 
 /// The durable part of a transaction that is not finished.

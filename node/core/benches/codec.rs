@@ -73,6 +73,7 @@ fn encoder(kind: FormatKind) -> Encoder {
         partitions: vec![4],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     })
     .expect("encoder")

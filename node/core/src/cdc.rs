@@ -8,6 +8,7 @@
 //! * [`schema`]: table schemas, prepared for the encoders.
 //! * [`change`], [`batch`]: row changes and the arena that holds them.
 //! * [`decode`]: parsing of the replication stream.
+//! * [`snapshot`]: delivery of existing rows within that stream.
 //! * [`encode`]: Kafka record values, keys and partitioning.
 //! * [`avro_reader`]: decoding of delivered `dts_avro` records.
 //! * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
@@ -31,3 +32,4 @@ pub mod publish;
 pub mod reconnect;
 pub mod rewind;
 pub mod schema;
+pub mod snapshot;

@@ -72,7 +72,7 @@ fn tables_query(version_num: u32, condition: &str) -> String {
            pg_get_userbyid(c.relowner)::text, \
            EXISTS (SELECT FROM pg_roles o WHERE o.rolsuper AND pg_has_role(c.relowner, o.oid, 'MEMBER')), \
            c.relhasindex AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid), \
-           {has_column_list} \
+           {has_column_list}, c.relrowsecurity AND row_security_active(c.oid) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}"
     )
 }
@@ -217,6 +217,7 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
         superuser_owned: row.value(10)?,
         lost_last_index: row.value(11)?,
         has_column_list: row.value(12)?,
+        row_security: row.value::<Option<bool>>(13)?.unwrap_or_default(),
         ..TableFacts::default()
     })
 }

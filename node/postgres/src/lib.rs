@@ -3,6 +3,7 @@
 //! * [`source`]: hosts and credentials. Every connection is opened from a [`Source`].
 //! * [`connect`]: SQL connections ([`Sql`]) to the first writable host.
 //! * [`replication`]: the streaming replication protocol.
+//! * [`snapshot`]: reading existing rows in chunks.
 //! * [`slot`], [`publication`]: create, monitor and drop the task's objects.
 //! * [`publication_mark`]: catalog rows used to detect external changes to a publication.
 //! * [`server`], [`catalog`], [`inheritance`], [`precheck`]: collect facts for
@@ -29,9 +30,11 @@ mod row;
 pub mod server;
 pub mod session;
 pub mod slot;
+pub mod snapshot;
 pub mod source;
 pub mod tls;
 mod transport;
+mod wire;
 
 pub use connect::Sql;
 pub use replication::{Feedback, RawBatch, ReplicationClient, StreamReader};

@@ -9,6 +9,11 @@ pub(crate) fn leaves(version_num: u32, root: &str) -> String {
     if version_num >= 120_000 {
         return format!("(SELECT relid::oid FROM pg_partition_tree({root}) WHERE isleaf)");
     }
+    leaves_without_locks(root)
+}
+
+/// Like [`leaves`], but does not wait for locks on the partitions, as `pg_partition_tree` does.
+pub(crate) fn leaves_without_locks(root: &str) -> String {
     format!(
         "(WITH RECURSIVE tree (relid) AS (SELECT {root} \
            UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid) \

@@ -4,7 +4,7 @@ use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
-use tidewire_node_core::cdc::rewind::rewind_remedy;
+use tidewire_node_core::cdc::rewind::skip_remedy;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, WalRewindTarget};
 use tokio_postgres::Row;
@@ -369,7 +369,7 @@ fn dropped_error(name: &str) -> Fault {
 
 /// Returns the remedy for continuing without the lost changes.
 fn data_loss_remedy(lost: &str) -> String {
-    format!("{lost}; to continue without them: {}", rewind_remedy(WalRewindTarget::Now))
+    format!("{lost}; {}", skip_remedy(WalRewindTarget::Now))
 }
 
 #[cfg(test)]

@@ -47,6 +47,14 @@ pub async fn facts(sql: &Sql) -> Result<ServerFacts, Fault> {
     })
 }
 
+/// The name of the session's role.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn role(sql: &Sql) -> Result<String, Fault> {
+    sql.one("SELECT current_user::text", &[]).await?.text(0)
+}
+
 /// The setting `synchronous_standby_names`.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::rewind::rewind_remedy;
+use tidewire_node_core::cdc::rewind::skip_remedy;
 use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;
@@ -197,9 +197,8 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
 pub async fn acquire(sql: &Sql, name: &str, owner: &Owner) -> Result<SlotFacts, Fault> {
     free(sql, name, owner).await?.ok_or_else(|| {
         Fault::new(FaultKind::SourceState, object(name), "does not exist").remedy(format!(
-            "the slot was dropped, so its changes are no longer available; to continue without \
-             them: {}",
-            rewind_remedy(WalRewindTarget::Now)
+            "the slot was dropped, so its changes are no longer available; {}",
+            skip_remedy(WalRewindTarget::Now)
         ))
     })
 }

@@ -15,6 +15,7 @@ use crate::fault::{connection_error, standby};
 use crate::session::{Host, Login, Session};
 use crate::tls::TlsPolicy;
 use crate::transport::Transport;
+use crate::wire::Wire;
 use crate::{ReplicationClient, Sql};
 
 /// Per-host timeout for connecting, TLS, authentication and the first response.
@@ -142,6 +143,11 @@ impl Source {
     pub async fn replicate(&self) -> Result<ReplicationClient, Fault> {
         self.first_writable(|host, transport| ReplicationClient::open(&self.login, host, transport))
             .await
+    }
+
+    /// Opens an ordinary session on the first host that accepts writes.
+    pub(crate) async fn open_wire(&self) -> Result<Wire, Fault> {
+        self.first_writable(|host, transport| Wire::open(&self.login, host, transport, false)).await
     }
 
     async fn first_writable<'a, S, F>(

@@ -2,11 +2,13 @@
 //! source.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Instant;
 
 use tidewire_kafka::{Headers, Record};
 use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Record as Encoded};
 use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
+use tidewire_node_core::cdc::snapshot::awaits_reconnect;
 use tidewire_node_core::delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_postgres::Feedback;
@@ -16,8 +18,10 @@ use tokio::sync::watch;
 
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
+use super::snapshot::TableStatus;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
 use crate::runtime::sink::Outgoing;
@@ -36,6 +40,8 @@ pub(crate) struct PostgresBatchWriter {
     /// The end of the source's WAL at the monitor's last poll.
     source_end: watch::Receiver<WalEnd>,
     meter: Meter,
+    tables: TableStatus,
+    kill: KillSwitch,
     pool: Pool<Box<EncodedBatch>>,
     dead_letters: DeadLetterReporter,
     /// Statistics of the uncommitted records.
@@ -59,6 +65,8 @@ struct Pending {
     last_commit_time_us: i64,
     /// The error of the first uncommitted dead letter.
     first_error: Option<Box<EncodeError>>,
+    /// Whether any of the records are snapshot rows.
+    has_snapshot_rows: bool,
 }
 
 /// The inputs of [`PostgresBatchWriter::new`].
@@ -68,6 +76,8 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) stream_lsn: watch::Sender<Lsn>,
     pub(crate) source_end: watch::Receiver<WalEnd>,
     pub(crate) meter: Meter,
+    pub(crate) tables: TableStatus,
+    pub(crate) kill: KillSwitch,
     pub(crate) pool: Pool<Box<EncodedBatch>>,
     pub(crate) dead_letters: DeadLetterReporter,
     pub(crate) atomic: bool,
@@ -88,6 +98,8 @@ impl PostgresBatchWriter {
             stream_lsn: parts.stream_lsn,
             source_end: parts.source_end,
             meter: parts.meter,
+            tables: parts.tables,
+            kill: parts.kill,
             pool: parts.pool,
             dead_letters: parts.dead_letters,
             pending: Pending::default(),
@@ -135,10 +147,11 @@ impl PostgresBatchWriter {
         self.server_end = self.server_end.max(end.server_wal_end);
         let inside_before = self.progress.accepted().position().inside;
         let records = u64::try_from(batch.records.len()).unwrap_or(u64::MAX);
-        if records == 0 && end.inside.is_some() && end.inside == inside_before {
+        let has_output = records > 0 || batch.tables.is_some();
+        if !has_output && end.inside.is_some() && end.inside == inside_before {
             return Ok(false);
         }
-        if records == 0 && end.inside.is_none() && inside_before.is_none() {
+        if !has_output && end.inside.is_none() && inside_before.is_none() {
             self.meter.update(|report| {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
@@ -148,6 +161,7 @@ impl PostgresBatchWriter {
             }
             return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));
         }
+        self.pending.has_snapshot_rows |= records > 0 && batch.tables.is_some();
         // Attribute the records to the first LSN; the WAL after it produced none.
         let mut records = records;
         for end in [end.taken, end.lsn] {
@@ -155,8 +169,14 @@ impl PostgresBatchWriter {
                 self.progress.accept(StreamPosition::End(end), std::mem::take(&mut records))?;
             }
         }
-        if let Some(inside) = end.inside {
-            self.progress.accept(StreamPosition::Inside(inside), records)?;
+        if let Some(inside) = end.inside.filter(|_| end.inside != inside_before) {
+            self.progress.accept(StreamPosition::Inside(inside), std::mem::take(&mut records))?;
+        }
+        if let Some(tables) = &batch.tables {
+            self.progress.accept_tables(Arc::clone(tables), records);
+        }
+        if !self.progress.has_unsealed() {
+            return Ok(false);
         }
         writer.ensure_open()?;
         self.pending.counters += batch.counters;
@@ -232,6 +252,9 @@ impl BatchWriter for PostgresBatchWriter {
     }
 
     fn backlog(&self) -> Backlog {
+        if self.pending.has_snapshot_rows {
+            return Backlog::CatchUp;
+        }
         let source_end = self.server_end.max(self.source_end.borrow().lsn);
         Backlog::between(self.received, source_end)
     }
@@ -259,7 +282,12 @@ impl BatchWriter for PostgresBatchWriter {
 
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
-        let lsn = self.progress.committed(writer.elapsed())?.position().lsn;
+        let position = self.progress.committed(writer.elapsed())?.position();
+        self.tables.committed(position);
+        if awaits_reconnect(position) {
+            self.kill.rebuild();
+        }
+        let lsn = position.lsn;
         let last_commit_ms =
             (pending.last_commit_time_us > 0).then_some(pending.last_commit_time_us / 1_000);
         let durable = CommitStats {

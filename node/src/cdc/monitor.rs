@@ -12,12 +12,14 @@ use tidewire_node_core::cdc::precheck::{
     synchronous_standby_warning,
 };
 use tidewire_node_core::cdc::reconnect::restart_on_disk;
+use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
 use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass};
 use tokio::sync::{Notify, watch};
 
 use super::objects::SourceObjects;
+use super::snapshot::TableStatus;
 use super::wal;
 use crate::clock::now_ms;
 use crate::runtime::kill::KillSwitch;
@@ -60,6 +62,7 @@ pub(crate) struct SourceMonitor {
     pub(crate) budget: WalBudget,
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
+    pub(crate) tables: TableStatus,
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
     pub(crate) heartbeat_request: Option<Arc<Notify>>,
@@ -200,21 +203,24 @@ impl SourceMonitor {
         let departed = self.objects.compare(sql, tracker.published, end).await?;
         tracker.published = end;
         let appeared = self.objects.find_new_tables(sql).await?;
-        // Startup knows only the key of the recreated table, so deliver the old table's pending
+        // Startup knows only the table that now has the name, so deliver the old table's pending
         // changes first.
         let flushed = self.feedback.flushed();
-        let recreated = appeared.recreated.into_iter().filter(|table| {
+        let recreated = appeared.recreated.into_iter().chain(departed.renamed).filter(|table| {
             let detected_at = *tracker.recreated.entry(table.clone()).or_insert(end);
             flushed >= detected_at
         });
         let recreated: Vec<String> = recreated.collect();
         let reshaped = self.objects.tables_with_stale_filters(sql).await?;
+        let publishable = self.recheck_deferred(sql, tracker).await?;
+        self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.log_table_warnings(sql, tracker, departed.dropped).await?;
         self.log_warnings(sql, tracker).await?;
         for (tables, reason) in [
             (departed.attached, "tables were attached as partitions of another table"),
             (appeared.tables, "new tables match the task"),
-            (recreated, "replicated tables were recreated"),
+            (publishable, "waiting tables can be published"),
+            (recreated, "replicated tables were recreated or renamed"),
             (reshaped, "the publication entries of some tables need updating"),
         ] {
             if !tables.is_empty() {
@@ -223,6 +229,30 @@ impl SourceMonitor {
             }
         }
         Ok(())
+    }
+
+    /// Reports why tables still cannot be published, and returns the others.
+    async fn recheck_deferred(
+        &self,
+        sql: &mut Sql,
+        tracker: &mut ObjectTracker,
+    ) -> Result<Vec<String>, Fault> {
+        let waiting = self.objects.still_deferred(sql).await?;
+        let mut publishable = self.objects.deferred();
+        publishable.retain(|table| waiting.iter().all(|it| it.oid != table.oid));
+        for UnpublishedTable { fault, .. } in
+            waiting.iter().filter(|it| !tracker.waiting.contains(it))
+        {
+            self.meter.log().notice(format!(
+                "{fault}; the table waits until this is fixed, and its changes in the meantime are \
+                 not replicated: {}",
+                fault.remedy
+            ));
+        }
+        // A publishable table stays in the report until the next startup has published it.
+        self.tables.set_unpublished([waiting.as_slice(), &publishable].concat());
+        tracker.waiting = waiting;
+        Ok(publishable.iter().map(|table| table.name.to_string()).collect())
     }
 
     /// Repeats the prechecks that can start to fail while the task runs, and logs new warnings.
@@ -278,15 +308,6 @@ impl SourceMonitor {
                 self.meter.log().notice(format!(
                     "partition {partition} has different column positions than its root table: \
                      {SHIFTED_COLUMNS_WARNING}"
-                ));
-            }
-        }
-        for (table, fault) in self.objects.deferred() {
-            if tracker.identity_warned.insert(table.clone()) {
-                self.meter.log().notice(format!(
-                    "{fault}; the table is skipped until this is fixed, and changes made in the \
-                     meantime are not replicated: {}",
-                    fault.remedy
                 ));
             }
         }
@@ -391,7 +412,9 @@ struct ObjectTracker {
     warnings: BTreeSet<String>,
     /// The WAL end when the publication was last verified to be complete.
     published: Lsn,
-    /// Recreated tables, each with the WAL end at which it was first detected.
+    /// The tables that could not be published at the last check.
+    waiting: Vec<UnpublishedTable>,
+    /// Recreated or renamed tables, each with the WAL end at which it was first detected.
     recreated: BTreeMap<String, Lsn>,
     /// Tables for which a replica identity warning has been logged.
     identity_warned: BTreeSet<TableName>,

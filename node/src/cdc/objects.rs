@@ -20,6 +20,7 @@ use tidewire_node_core::cdc::publish::{
 };
 use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
 use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::snapshot::TaskTable;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId};
@@ -126,6 +127,7 @@ impl SourceObjects {
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let listed = self.list(sql).await?;
         self.tables = TaskTables::resolve(&self.rules, &self.database, &listed)?;
+        self.tables.remove(|name| self.deferred.has_name(name));
         let plans = if self.managed {
             let facts = self.filtered_table_facts(sql).await?;
             PublicationPlans::managed(&self.tables, &listed, &facts, sql.version_num())
@@ -180,10 +182,10 @@ impl SourceObjects {
         }
         let listed = self.list(sql).await?;
         let now = objects::resolve(&self.rules, &self.database, &listed);
-        let new = now.into_iter().filter(|table| self.tables.rule(&table.name).is_none());
+        let is_new = |name| self.tables.rule(name).is_none() && !self.deferred.has_name(name);
+        let new = now.iter().filter(|table| is_new(&table.name));
         let returned = absent.into_iter().filter(|it| listed.iter().any(|now| now.name == it.name));
-        let mut tables = self.deferred.ready(sql).await?;
-        tables.extend(new.map(|table| table.name.to_string()));
+        let mut tables: Vec<_> = new.map(|table| table.name.to_string()).collect();
         tables.extend(returned.map(|table| table.name.to_string()));
         Ok(NewTables { tables, recreated: self.recreated_tables(&listed) })
     }
@@ -199,21 +201,6 @@ impl SourceObjects {
                 && !self.tables.names_explicitly(&now.name)
         };
         listed.iter().filter(|now| is_recreated(now)).map(|now| now.name.to_string()).collect()
-    }
-
-    /// Returns the pattern-matched tables that cannot be published yet, each with the reason.
-    pub(crate) fn deferred(&self) -> impl Iterator<Item = (&TableName, &Fault)> {
-        self.deferred.entries()
-    }
-
-    /// Defers tables that cannot be published yet and resolves the remaining ones again.
-    async fn defer_tables(
-        &mut self,
-        sql: &mut Sql,
-        tables: Vec<(PublishTable, Fault)>,
-    ) -> Result<(), Fault> {
-        self.deferred.push(tables, &self.tables);
-        self.resolve(sql).await
     }
 
     /// Returns the tables whose row filter or column list must change because their replica
@@ -254,6 +241,7 @@ impl SourceObjects {
     /// unpublished changes. `intact` names the publications without a gap.
     pub(crate) async fn repair(&mut self, sql: &mut Sql, intact: &[&str]) -> Result<(), Fault> {
         let restored = self.restore_via_root(sql).await?;
+        self.defer_blocked_tables(sql).await?;
         self.omit_unused_publication();
         let planned = self.publications.first().map_or(&[][..], |changes| &changes.plan.tables);
         let new = planned.iter().filter(|table| self.managed && !self.publishes(&table.name));
@@ -302,6 +290,7 @@ impl SourceObjects {
 
     async fn create_missing(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         self.refresh(sql).await?;
+        self.defer_blocked_tables(sql).await?;
         let missing = self.publications.iter().filter(|it| it.observed.is_none());
         let missing: Vec<_> = missing.map(|it| Change::new(&it.name, &it.plan, None)).collect();
         if let Some(first) = missing.first().filter(|_| !self.managed) {
@@ -408,14 +397,15 @@ impl SourceObjects {
     /// tables. A table's changes are delivered from the time it is added.
     ///
     /// A table that cannot be published does not block the update of the others, because an
-    /// outdated filter can make the application's statements fail. Such a table is deferred if it
-    /// matches a pattern, and reported as an error afterwards if it is named explicitly.
+    /// outdated filter can make the application's statements fail. Such a table is deferred, but
+    /// one that is named explicitly and unsafe to publish is reported as an error afterwards.
     pub(crate) async fn align(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         self.refresh(sql).await?;
         let started = self.publications.first().is_some_and(|first| first.observed.is_some());
         if !self.managed || !started {
             return Ok(());
         }
+        self.defer_blocked_tables(sql).await?;
         self.omit_unused_publication();
         let position = self.stored.as_ref().map(|stored| stored.lsn);
         let (mut changes, mut faults, mut to_defer) = (Vec::new(), Vec::new(), Vec::new());
@@ -551,6 +541,18 @@ impl SourceObjects {
     /// Names of the publications.
     pub(crate) fn names(&self) -> Vec<&str> {
         self.publications.iter().map(|publication| publication.name.as_str()).collect()
+    }
+
+    /// Returns the task's published tables.
+    pub(crate) fn task_tables(&self) -> Vec<TaskTable> {
+        let published = self.observed().flat_map(|observed| &observed.tables);
+        let tables = published.filter_map(|table| {
+            let rule = self.tables.rule(&table.name)?;
+            let topic = self.tables.topics().get(usize::from(rule.topic))?.clone();
+            let (name, inserts) = (table.name.clone(), rule.operations.insert);
+            Some(TaskTable { oid: table.oid, name, topic, inserts })
+        });
+        tables.collect()
     }
 
     /// Returns the names of the currently published tables, by OID.

@@ -1,6 +1,7 @@
 //! The pipeline of a CDC shard.
 //!
 //! ```text
+//!      snapshot ─Chunk─┐
 //! source ─RawBatch─► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ─► delivery thread ═► Kafka
 //!   ▲                                                                              │
 //!   └───────────── Feedback ◄── confirm ◄── Progress (durable positions) ◄─────────┘
@@ -25,11 +26,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::delivery::PostgresBatchWriter;
 use super::monitor::SourceMonitor;
+use super::snapshot::{MergerLink, Snapshots};
 use crate::runtime::delivery::Delivery;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{CHANNEL_CAPACITY, Pipeline, spawn_delivery, spawn_thread};
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::StageActor;
+pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
 use produce::ProduceStage;
@@ -39,6 +42,7 @@ use source::SourceActor;
 pub(crate) struct PostgresParts {
     pub(crate) source: Source,
     pub(crate) reader: StreamReader,
+    pub(crate) snapshots: Snapshots,
     pub(crate) decoder: Decoder,
     pub(crate) encoder: Encoder,
     pub(crate) delivery: Delivery<PostgresBatchWriter>,
@@ -75,7 +79,9 @@ pub(crate) fn build_postgres(
     };
     let encode = StageActor::start("encode", codec, &kill, encode);
     let decode = DecodeStage::new(parts.decoder, catalog, changes, encode, log);
+    let view = decode.merger_view();
     let decode = StageActor::start("decode", codec, &kill, decode);
+    source.spawn(parts.snapshots.run(MergerLink { events: decode.clone(), view }, kill.clone()));
     SourceActor::start(source, &kill, parts.reader, decode);
     let _heartbeat = parts.heartbeat;
     Ok(Pipeline {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::rewind::rewind_remedy;
+use tidewire_node_core::cdc::rewind::skip_remedy;
 use tidewire_postgres::{Source, Sql, slot};
 use tidewire_shared::spec::{AtLimit, WalBudget, WalState};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, ShardId, WalRewindTarget};
@@ -38,10 +38,8 @@ pub(crate) fn slot_drop_reason(
             ByteSize(retained).rounded(),
             budget.limit
         );
-        Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), message).remedy(format!(
-            "backfill the lost changes in the target; to continue without them: {}",
-            rewind_remedy(WalRewindTarget::Now)
-        ))
+        Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), message)
+            .remedy(skip_remedy(WalRewindTarget::Now))
     })
 }
 

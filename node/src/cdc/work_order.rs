@@ -72,7 +72,8 @@ pub(crate) async fn precheck(
     context: ClusterContext<'_>,
 ) -> Result<(Vec<CheckItem>, ClusterIds), Fault> {
     let (cluster, names) = (origin.cluster, SourceNames::new(spec, shard));
-    let listed = list_tables(cluster, spec, shard).await;
+    let running = positions_in.map(|_| previous.unwrap_or(spec));
+    let listed = list_tables(cluster, spec, shard, running).await;
     let tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
     let heartbeat = spec.source.heartbeat.target_table();
@@ -142,17 +143,29 @@ pub(crate) async fn rewind(
 
 /// Lists the tables that the task's patterns could match. Ignores errors, because another precheck
 /// item reports an unreachable source.
+///
+/// Omits the tables that wait under the `running` spec, so that they do not prevent a resume or an
+/// unrelated change.
 async fn list_tables(
     cluster: &ClusterId,
     spec: &PostgresTask,
     shard: &ShardId,
+    running: Option<&PostgresTask>,
 ) -> Vec<ListedTable> {
     if !objects::has_patterns(&spec.objects) {
         return Vec::new();
     }
     let listed = async {
         let mut sql = source(cluster, spec, shard)?.connect().await?;
-        SourceObjects::new(spec, shard).list(&mut sql).await
+        let mut listed = SourceObjects::new(spec, shard).list(&mut sql).await?;
+        if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
+            objects.resolve(&mut sql).await?;
+            let waiting = objects.would_defer(&mut sql).await?;
+            listed.retain(|it| {
+                !it.ancestors.iter().chain([&it.oid]).any(|oid| waiting.contains(oid))
+            });
+        }
+        Ok(listed)
     };
     listed.await.unwrap_or_else(|fault: Fault| {
         tracing::debug!(%fault, "could not list the tables of the source");

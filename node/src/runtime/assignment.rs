@@ -3,7 +3,7 @@
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::report::PositionHint;
-use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, SnapshotRequest, TaskId, TaskSpec};
 
 /// A shard as assigned to this node.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub(crate) struct Assignment {
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
     /// Errors that the user has acknowledged by resuming the task, each including its object.
     pub(crate) resumed_over: Vec<String>,
+    /// Requests to start or cancel snapshots, oldest first.
+    pub(crate) snapshot_requests: Vec<SnapshotRequest>,
     /// The cluster state to record with each position. `None` for a stopped shard.
     pub(crate) lineage: Option<Lineage>,
     /// The time of the last change in the backup that the cluster was restored from, or 0.

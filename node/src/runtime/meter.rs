@@ -112,6 +112,8 @@ impl Meter {
         report.caught_up &= state.source_responsive;
         report.delay_ms =
             if report.caught_up { 0 } else { state.delay_ms(ClockReading::now().monotonic_ms) };
+        // The delay is that of changes, which a snapshot does not hold back.
+        report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
         report
     }
 

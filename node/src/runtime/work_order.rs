@@ -20,6 +20,7 @@ pub(crate) fn stopped_assignment(
         rank: (0, 1),
         predecessors: Vec::new(),
         resumed_over: Vec::new(),
+        snapshot_requests: Vec::new(),
         lineage: None,
         backup_at_ms: 0,
         unstarted_tasks: Vec::new(),

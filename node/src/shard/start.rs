@@ -340,6 +340,7 @@ mod tests {
             next_ordinal: 1,
             publications: std::sync::Arc::default(),
             slot_restart: Lsn::ZERO,
+            tables: None,
         };
         let stored = PositionEntry {
             serial: 9,

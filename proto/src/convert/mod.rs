@@ -13,6 +13,7 @@ mod report;
 mod rewind;
 mod spec;
 mod status;
+mod table_position;
 mod table_report;
 
 pub use mapping::{Decoder, Mapped};

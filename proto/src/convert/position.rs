@@ -24,6 +24,7 @@ impl From<PgPosition> for pb::PgPosition {
             next_ordinal: position.next_ordinal,
             publications: position.publications.iter().map(Into::into).collect(),
             slot_restart: position.slot_restart.0,
+            tables: position.tables.as_deref().map(Into::into),
         }
     }
 }
@@ -43,6 +44,7 @@ impl TryFrom<pb::PgPosition> for PgPosition {
             next_ordinal: position.next_ordinal,
             publications: Arc::new(each("publications", position.publications)?),
             slot_restart: Lsn(position.slot_restart),
+            tables: optional("tables", position.tables)?.map(Arc::new),
         })
     }
 }

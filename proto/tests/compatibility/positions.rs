@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tidewire_proto::position::v1::{Lineage, PositionRecord, TopicPin};
+use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::{
     CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, PartitionPosition, PgPosition,
-    PublicationMark, ShardId, TopicPosition,
+    PublicationMark, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
 };
 
 fn common_fields() -> PositionRecord {
@@ -52,6 +52,7 @@ fn released_postgres_position_is_read_whole() {
             places: [(16_420, row(14, 2_200, 753))].into(),
         }]),
         slot_restart: Lsn(0x1_0000_1000),
+        tables: None,
     };
     let expected = PositionRecord { postgres: Some(position.clone().into()), ..common_fields() };
     let stored = read("0.1.0/position-postgres.binpb", &expected).postgres.expect("position");
@@ -94,4 +95,29 @@ fn lineage_is_read_whole() {
         shard_count: 3,
     });
     read("0.2.0/position-lineage.binpb", &PositionRecord { lineage, ..common_fields() });
+}
+
+#[test]
+fn snapshot_state_is_read_whole() {
+    let key = |text: &str| RowKey(vec![text.into(), vec![0xE9]]);
+    let columns = vec!["shop".into(), "id".into()];
+    let scan = Scan {
+        range: ScanRange { relation: 16_411, order: 77, key: columns, upper: Some(key("z")) },
+        cursor: Some(key("m")),
+        scanned: true,
+        reread: [key("a"), key("b")].into(),
+        rows: 12_345,
+    };
+    let tables = TablePositions {
+        known: Arc::new([(16_400, 1), (16_410, 2), (16_420, 3)].into()),
+        joining: [(16_420, Lsn(0x5000))].into(),
+        incomplete: [16_400].into(),
+        pending: [16_410, 16_420].into(),
+        scans: [(16_410, scan)].into(),
+        last_request: 1_790_000_000_123,
+    };
+    let postgres = Some(v1::PgPosition { tables: Some((&tables).into()), ..Default::default() });
+    let record = PositionRecord { postgres, ..common_fields() };
+    let stored = read("0.2.0/position-snapshot.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables.as_deref(), Some(&tables));
 }

@@ -57,6 +57,7 @@ const RULES: &[ItemRule] = &[
     overridable("child_tables"),
     overridable("column_types"),
     overridable("large_objects"),
+    overridable("snapshot"),
     overridable("long_transactions"),
     mandatory("slot_failover", LOSES_DATA),
     overridable("synchronous_standby"),

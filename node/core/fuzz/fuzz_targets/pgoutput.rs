@@ -30,6 +30,7 @@ fn encoder(kind: FormatKind) -> Encoder {
         partitions: vec![3],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     })
     .expect("configuration is valid")

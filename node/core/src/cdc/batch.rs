@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::position::InTransaction;
+use tidewire_shared::{Lsn, TablePositions};
 
 use super::change::{Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
 use super::schema::Relation;
@@ -25,6 +25,8 @@ pub struct ChangeBatch {
     pub(crate) transactions: Vec<Transaction>,
     /// The shard's position once the whole batch is durable.
     pub end: BatchEnd,
+    /// The state of the tables at that position, if the batch changed it.
+    pub tables: Option<Arc<TablePositions>>,
 }
 
 /// The stream position and counters at the end of a batch.
@@ -93,6 +95,7 @@ impl ChangeBatch {
         self.transactions.shrink_to(RETAINED_ENTRIES);
         self.relations.clear();
         self.end = BatchEnd::default();
+        self.tables = None;
     }
 
     /// Returns the table of `change`, which must belong to this batch.

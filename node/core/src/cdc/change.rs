@@ -129,12 +129,26 @@ pub struct Transaction {
     pub size: u64,
 }
 
+impl Transaction {
+    /// Stands for the read of snapshot rows. No real transaction has the ID 0.
+    pub(crate) fn snapshot(final_lsn: Lsn, read_at_us: i64) -> Self {
+        Self { final_lsn, commit_time_us: read_at_us, xid: 0, size: 0 }
+    }
+
+    /// Whether its changes are the rows of a snapshot.
+    #[must_use]
+    #[inline]
+    pub fn is_snapshot(&self) -> bool {
+        self.xid == 0
+    }
+}
+
 /// Identifies a change, regardless of when or by which node it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// `Begin.final_lsn` of its transaction.
     pub commit_lsn: Lsn,
-    /// The 1-based position in the transaction.
+    /// The 1-based position in the transaction, or the record ordinal of a snapshot row.
     pub sequence: u64,
     /// Transaction id.
     pub xid: u32,

@@ -33,6 +33,17 @@ impl Owner {
         format!("tidewire/{}/{}/{:x}/", self.cluster, self.shard.task, self.shard.index)
     }
 
+    /// The epoch in an `application_name` of this shard.
+    fn epoch_of(&self, application: &str) -> Option<Epoch> {
+        u64::from_str_radix(application.strip_prefix(&self.prefix())?, 16).ok().map(Epoch)
+    }
+
+    /// Whether a session belongs to an earlier owner of the shard. Work orders use epoch 0.
+    #[must_use]
+    pub fn succeeds(&self, application: &str) -> bool {
+        self.epoch_of(application).is_some_and(|epoch| Epoch(0) < epoch && epoch < self.epoch)
+    }
+
     /// Classifies the session that holds `slot`. Call this only after the owner's claim is
     /// committed.
     #[must_use]
@@ -40,11 +51,7 @@ impl Owner {
         let Some(pid) = slot.active_pid else { return Holder::Free };
         let name = slot.active_application.as_deref().unwrap_or_default();
         let object = format!("slot {}", slot.name);
-        let held_by = name
-            .strip_prefix(&self.prefix())
-            .and_then(|digits| u64::from_str_radix(digits, 16).ok())
-            .map(Epoch);
-        match held_by {
+        match self.epoch_of(name) {
             Some(held) if held <= self.epoch => Holder::Terminate(pid),
             Some(held) => Holder::Other(
                 Fault::new(

@@ -8,6 +8,7 @@ mod identifier;
 mod publication;
 mod records;
 mod selection;
+mod snapshot;
 mod source;
 mod synchronous_standby;
 mod tables;
@@ -18,9 +19,10 @@ pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
 pub use identifier::{identifier, qualified};
 pub use publication::SHIFTED_COLUMNS_WARNING;
+pub use snapshot::read_remedy;
 pub use source::{SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old};
 pub use synchronous_standby::synchronous_standby_warning;
-pub use tables::{match_root_identity_sql, replica_identity_remedy};
+pub use tables::{match_root_identity_sql, missing_privileges, replica_identity_remedy};
 pub use target::{TargetInput, check_target};
 
 /// Appends the step that follows a rewind. Either a new start or a failed task may have led here.

@@ -9,7 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::{Epoch, Fault, FaultKind, InTransaction, Lsn, PgPosition, PublicationMark};
+use tidewire_shared::{
+    Epoch, Fault, FaultKind, InTransaction, Lsn, PgPosition, PublicationMark, TablePositions,
+};
 
 use super::reconnect::StreamParams;
 use crate::delivery::takeover::{PositionEntry, TopicPin};
@@ -73,6 +75,8 @@ pub struct Progress {
     topics: Vec<TopicPin>,
     /// State of the publications when the source was verified.
     publications: Arc<Vec<PublicationMark>>,
+    /// State of the tables after the accepted output.
+    tables: Option<Arc<TablePositions>>,
     /// The slot's `restart_lsn`, as saved to disk by the server.
     slot_restart: Lsn,
     accepted: AcceptedPosition,
@@ -113,6 +117,7 @@ impl Progress {
             serial: claim.serial,
             topics: claim.topics.clone(),
             publications: Arc::clone(&position.publications),
+            tables: position.tables.clone(),
             slot_restart: position.slot_restart,
             accepted: AcceptedPosition(position.clone()),
             durable: DurablePosition(position.clone()),
@@ -130,6 +135,13 @@ impl Progress {
     #[must_use]
     pub fn with_publications(mut self, publications: Arc<Vec<PublicationMark>>) -> Self {
         self.publications = publications;
+        self
+    }
+
+    /// Sets the state of the tables for the next position record, which a change also makes due.
+    #[must_use]
+    pub fn with_tables(mut self, tables: Arc<TablePositions>) -> Self {
+        self.tables = Some(tables);
         self
     }
 
@@ -184,9 +196,8 @@ impl Progress {
         if !forward {
             return Err(internal(format!("position moved backward from {at:?} to {reached:?}")));
         }
+        self.accept_source_state();
         let position = &mut self.accepted.0;
-        position.publications = Arc::clone(&self.publications);
-        position.slot_restart = self.slot_restart;
         position.next_ordinal = position.next_ordinal.saturating_add(records);
         match reached {
             StreamPosition::Inside(inside) => position.inside = Some(inside),
@@ -200,6 +211,24 @@ impl Progress {
             }
         }
         Ok(())
+    }
+
+    /// Records a new state of the tables, and `records` snapshot records, at the accepted position.
+    pub fn accept_tables(&mut self, tables: Arc<TablePositions>, records: u64) {
+        self.tables = Some(tables);
+        self.accept_source_state();
+        let position = &mut self.accepted.0;
+        position.next_ordinal = position.next_ordinal.saturating_add(records);
+        if records > 0 {
+            position.delivered = position.lsn;
+        }
+    }
+
+    fn accept_source_state(&mut self) {
+        let position = &mut self.accepted.0;
+        position.publications = Arc::clone(&self.publications);
+        position.tables.clone_from(&self.tables);
+        position.slot_restart = self.slot_restart;
     }
 
     /// Returns the position record that ends the open Kafka transaction, or `None` if nothing has
@@ -253,11 +282,12 @@ impl Progress {
         self.idle = self.idle.max(lsn);
         let ahead = self.idle.0.saturating_sub(self.durable.0.lsn.0);
         let old = now.saturating_sub(self.persisted_at) >= IDLE_INTERVAL;
-        let marks_current = self.accepted.0.publications == self.publications;
-        let due = !marks_current || (ahead > 0 && (reply_requested || old || ahead >= IDLE_BYTES));
+        let accepted = &self.accepted.0;
+        let is_current =
+            accepted.publications == self.publications && accepted.tables == self.tables;
+        let due = !is_current || (ahead > 0 && (reply_requested || old || ahead >= IDLE_BYTES));
         if due {
-            self.accepted.0.publications = Arc::clone(&self.publications);
-            self.accepted.0.slot_restart = self.slot_restart;
+            self.accept_source_state();
             self.accepted.0.lsn = self.idle;
         }
         due

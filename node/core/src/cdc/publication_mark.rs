@@ -11,6 +11,7 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
 
 use super::encode::partition::murmur2;
+use super::rewind::SNAPSHOT_REMEDY;
 
 /// Maximum number of tables named in an error. The rest are counted.
 const MAX_NAMED_TABLES: usize = 8;
@@ -135,7 +136,7 @@ impl Comparison<'_> {
     pub fn fault(&self, gap: &str, (from, to): (Lsn, Lsn)) -> Fault {
         Fault::new(FaultKind::SourceState, object(self.publication), gap).remedy(format!(
             "changes that were not published between {from} and {to} are missing from the \
-             target; backfill them, because resuming accepts the gap"
+             target; resuming accepts the gap, so backfill them: {SNAPSHOT_REMEDY}"
         ))
     }
 

@@ -504,8 +504,8 @@ pub fn renamed(publication: &str, was: &TableName, now: &TableName) -> Fault {
 /// The remedy for a renamed table.
 const RENAMED_REMEDY: &str = "if a pattern matches the new name, nothing needs to change; otherwise rename it back or put the new \
      name in the task's objects; nothing is lost from the renamed table. If another \
-     table now has the old name, only its changes after the resume are delivered, so copy its \
-     earlier rows separately";
+     table now has the old name, only its changes after the resume are delivered, unless it \
+     gets a snapshot";
 
 fn parse_line(line: &str) -> Option<(u32, u32, &str)> {
     let (oid, rest) = line.split_once(' ')?;

@@ -5,9 +5,12 @@
 //! LSN, before which the server sends nothing, and the end of WAL.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRewindTarget};
+use tidewire_shared::{
+    Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TablePositions, WalRewindTarget,
+};
 
 use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
@@ -21,9 +24,14 @@ pub fn rewind_remedy(target: WalRewindTarget) -> String {
 }
 
 /// Returns the remedy for changes that can no longer be decoded.
-pub(crate) fn skip_remedy(target: WalRewindTarget) -> String {
-    format!("to continue without those changes, run {}", rewind_remedy(target))
+#[must_use]
+pub fn skip_remedy(target: WalRewindTarget) -> String {
+    format!("to continue without those changes, run {}; {SNAPSHOT_REMEDY}", rewind_remedy(target))
 }
+
+/// How to repair the target after changes were lost.
+pub const SNAPSHOT_REMEDY: &str = "once an exactly_once task runs again, `tidewire task snapshot \
+    <task>` delivers the current rows, but it does not remove rows whose deletes were lost";
 
 /// Checks that a shard can be rewound and returns its latest position record.
 ///
@@ -122,10 +130,21 @@ impl Rewind<'_> {
             publications: Arc::clone(&self.publications),
             slot_restart: Lsn::ZERO,
             next_ordinal: before.next_ordinal,
+            tables: before.tables.as_deref().map(|tables| Arc::new(self.tables(tables))),
         };
         let topics = newest.topics.clone();
         let entry = PositionEntry { serial, epoch: self.epoch, claim: true, position, topics };
         Ok(RewindPlan { entry, summary: self.summarize(before) })
+    }
+
+    /// Running snapshots start over, because their rows are consistent only with the stream that
+    /// was delivered. On another server, OIDs mean nothing and every table counts as new.
+    fn tables(&self, before: &TablePositions) -> TablePositions {
+        if self.newest.position.system_id != self.server.system_id {
+            return TablePositions { last_request: before.last_request, ..Default::default() };
+        }
+        let joining = before.joining.keys().map(|table| (*table, Lsn::ZERO)).collect();
+        TablePositions { joining, scans: BTreeMap::new(), ..before.clone() }
     }
 
     fn out_of_range(&self) -> Fault {
@@ -139,7 +158,7 @@ impl Rewind<'_> {
         Fault::new(FaultKind::SourceHistory, format!("slot {}", self.slot_name), text).remedy(
             format!(
                 "specify slot, now or an LSN from {confirmed} to {end}; to recover earlier \
-                 changes, copy the tables again"
+                 changes, run `tidewire task snapshot <task>` once the task runs again"
             ),
         )
     }
@@ -263,6 +282,7 @@ mod tests {
                 next_ordinal: 11,
                 publications: Arc::default(),
                 slot_restart: Lsn::ZERO,
+                tables: None,
             },
             topics: Vec::new(),
         }

@@ -254,6 +254,11 @@ impl TaskTables {
         self.topic_index(topic).map(drop)
     }
 
+    /// Removes tables, but not their topics.
+    pub fn remove(&mut self, is_removed: impl Fn(&TableName) -> bool) {
+        self.tables.retain(|name, _| !is_removed(name));
+    }
+
     /// The topics, in the order of their indexes.
     #[must_use]
     pub fn topics(&self) -> &[String] {

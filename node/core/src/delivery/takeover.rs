@@ -342,4 +342,4 @@ pub enum Verdict<O> {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -151,6 +151,7 @@ fn tidewire_records(golden: &Value) -> BTreeMap<String, Vec<Value>> {
         partitions: vec![1; topics.len()],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     })
     .expect("encoder");

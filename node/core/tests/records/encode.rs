@@ -60,6 +60,7 @@ fn config(kind: FormatKind) -> EncodeConfig {
         partitions: vec![4],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     }
 }

@@ -74,6 +74,7 @@ fn encoded_with(format: Format, record_bytes: u64, task: Option<&str>) -> Encode
         partitions: vec![1, 1],
         record_bytes,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: task.map(|task| DeadLetterTopic { topic: 1, task: task.to_owned() }),
     };
     let mut out = EncodedBatch::new();

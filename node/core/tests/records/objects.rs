@@ -49,6 +49,7 @@ fn records(format: Format, rule: ObjectRule, stream: &Stream) -> Vec<(String, Va
         partitions: vec![2; topics.len()],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     })
     .expect("encoder");

@@ -250,6 +250,7 @@ fn encoder(kind: FormatKind) -> Encoder {
         partitions: vec![4, 7],
         record_bytes: 1 << 20,
         next_ordinal: 1,
+        snapshot_marker: Default::default(),
         dead_letters: None,
     })
     .expect("encoder")

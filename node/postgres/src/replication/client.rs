@@ -1,27 +1,18 @@
 //! Replication commands: identify the server, read timeline history, create slots and start
 //! streaming.
 
-use std::time::Duration;
-
-use bytes::BytesMut;
 use postgres_protocol::message::backend::Message;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::{Fault, FaultKind, Lsn};
-use tokio::time::timeout;
 
 use super::feedback::Feedback;
-use super::login::log_in;
 use super::reader::StreamReader;
-use super::wire::{Received, TextRow, Wire};
-use crate::fault::{ServerError, connection_error, protocol_error};
+use crate::fault::{ServerError, protocol_error};
 use crate::quote;
-use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
+use crate::session::{Host, Login, Session};
 use crate::transport::Transport;
-
-/// Detects a frozen backend, whose connection stays open. Does not apply to slot creation, which
-/// waits for open transactions and is limited by the caller.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::wire::{Received, TextRow, Wire, with_timeout};
 
 /// The kind of slot to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +30,7 @@ pub enum NewSlot {
 #[derive(Debug)]
 pub struct ReplicationClient {
     wire: Wire,
-    pid: i32,
     version_num: u32,
-    in_recovery: bool,
     wal_level: String,
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,
@@ -49,7 +38,7 @@ pub struct ReplicationClient {
 
 impl Session for ReplicationClient {
     fn in_recovery(&self) -> bool {
-        self.in_recovery
+        self.wire.in_recovery()
     }
 }
 
@@ -59,30 +48,17 @@ impl ReplicationClient {
         host: &Host,
         transport: Transport,
     ) -> Result<Self, Fault> {
-        let (session, host) = (login.session(host), host.to_string());
-        let mut wire = Wire { transport, inbox: BytesMut::new(), host, session, charset: None };
-        let pid = log_in(&mut wire, login).await?;
+        let mut wire = Wire::open(login, host, transport, true).await?;
         let host = wire.host.clone();
-        wire.query(&host, PIN_NLS_FORMATS).await?;
-        let settings = "SELECT current_setting('server_version_num'), pg_is_in_recovery(), \
-            current_setting('wal_level'), \
-            (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout'), \
-            current_setting('server_encoding')";
+        let settings = "SELECT current_setting('server_version_num'), current_setting('wal_level'), \
+            (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout')";
         let row = first(wire.query(&host, settings).await?, &host)?;
         let mut columns = row.into_iter();
         let mut next = || columns.next().flatten().unwrap_or_default();
-        let (version, recovery, wal_level, timeout) = (next(), next(), next(), next());
-        if next() == "SQL_ASCII" {
-            // SQL_ASCII text can contain any bytes. With a UTF-8 client encoding, the server would
-            // end the stream at the first invalid value, so request raw bytes and validate them on
-            // the node.
-            wire.query(&host, "SET client_encoding TO 'SQL_ASCII'").await?;
-        }
+        let (version, wal_level, timeout) = (next(), next(), next());
         Ok(Self {
             wire,
-            pid,
             version_num: number(&version, &host)?,
-            in_recovery: recovery == "t",
             wal_level,
             sender_timeout_ms: number(&timeout, &host)?,
         })
@@ -97,7 +73,7 @@ impl ReplicationClient {
     /// Returns the PID of this connection's walsender.
     #[must_use]
     pub fn pid(&self) -> i32 {
-        self.pid
+        self.wire.pid
     }
 
     /// `server_version_num`, like 150018.
@@ -112,14 +88,14 @@ impl ReplicationClient {
     /// `SourceUnreachable` if the connection fails or times out.
     pub async fn server(&mut self) -> Result<ServerFacts, Fault> {
         let host = self.wire.host.clone();
-        let row = first(self.query(&host, "IDENTIFY_SYSTEM").await?, &host)?;
+        let row = first(self.wire.command(&host, "IDENTIFY_SYSTEM").await?, &host)?;
         let column = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         Ok(ServerFacts {
             system_id: number(&column(0), &host)?,
             timeline: number(&column(1), &host)?,
             flush_lsn: number(&column(2), &host)?,
             version_num: self.version_num,
-            in_recovery: self.in_recovery,
+            in_recovery: self.in_recovery(),
             wal_level: self.wal_level.clone(),
         })
     }
@@ -134,7 +110,7 @@ impl ReplicationClient {
         }
         let object = format!("timeline {timeline} of {}", self.wire.host);
         let command = format!("TIMELINE_HISTORY {timeline}");
-        let row = first(self.query(&object, &command).await?, &object)?;
+        let row = first(self.wire.command(&object, &command).await?, &object)?;
         let content = row.get(1).cloned().flatten().unwrap_or_default();
         parse_history(&content)
             .ok_or_else(|| protocol_error(&object, "cannot parse the timeline history"))
@@ -167,7 +143,7 @@ impl ReplicationClient {
     pub async fn set_failover(&mut self, name: &str, failover: bool) -> Result<(), Fault> {
         let quoted = quote::slot(name)?;
         let command = format!("ALTER_REPLICATION_SLOT {quoted} (FAILOVER {failover})");
-        self.query(&format!("slot {name}"), &command).await.map(|_| ())
+        self.wire.command(&format!("slot {name}"), &command).await.map(|_| ())
     }
 
     /// Makes the server send text in the database's encoding, which `charset` describes.
@@ -175,9 +151,7 @@ impl ReplicationClient {
     /// # Errors
     /// `SourceUnreachable` when the connection breaks.
     pub async fn disable_conversion(&mut self, charset: Charset) -> Result<(), Fault> {
-        self.query("client_encoding", "SET client_encoding TO 'SQL_ASCII'").await?;
-        self.wire.charset = Some(charset);
-        Ok(())
+        self.wire.disable_conversion(Some(charset)).await
     }
 
     /// Streams transactions committed after `start` from `slot`, using pgoutput protocol 1.
@@ -216,22 +190,6 @@ impl ReplicationClient {
             }
         }
     }
-
-    /// Runs a command with a timeout and returns its rows.
-    async fn query(&mut self, object: &str, command: &str) -> Result<Vec<TextRow>, Fault> {
-        let host = self.wire.host.clone();
-        with_timeout(&host, self.wire.query(object, command)).await
-    }
-}
-
-async fn with_timeout<T>(
-    host: &str,
-    response: impl Future<Output = Result<T, Fault>>,
-) -> Result<T, Fault> {
-    let timed_out = || {
-        connection_error(host, format!("a replication command timed out after {COMMAND_TIMEOUT:?}"))
-    };
-    timeout(COMMAND_TIMEOUT, response).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 fn first(rows: Vec<TextRow>, object: &str) -> Result<TextRow, Fault> {

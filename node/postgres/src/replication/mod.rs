@@ -1,7 +1,7 @@
 //! A replication client built on `postgres-protocol` (PostgreSQL documentation, "Streaming
 //! Replication Protocol").
 //!
-//! * [`client`]: login and replication commands.
+//! * [`client`]: replication commands.
 //! * [`reader`]: batches of undecoded frames.
 //! * [`feedback`]: standby status updates, sent from a separate task.
 //!
@@ -13,11 +13,9 @@ mod cipher;
 pub mod client;
 mod feedback;
 mod frames;
-mod login;
 mod pace;
 mod read_half;
 pub mod reader;
-mod wire;
 
 pub use client::ReplicationClient;
 pub use feedback::Feedback;

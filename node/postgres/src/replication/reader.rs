@@ -13,9 +13,9 @@ use super::cipher::Cipher;
 use super::feedback::{Feedback, Progress, WriteHalf, send_status_updates};
 use super::frames::scan_frames;
 use super::read_half::ReadHalf;
-use super::wire::Wire;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
 use crate::transport::Transport;
+use crate::wire::Wire;
 
 /// Target maximum size of a batch.
 const MAX_BATCH_BYTES: usize = 1 << 20;

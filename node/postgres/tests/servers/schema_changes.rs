@@ -50,6 +50,7 @@ impl Decoded {
             partitions: vec![4],
             record_bytes: 1 << 20,
             next_ordinal: 1,
+            snapshot_marker: Default::default(),
             dead_letters: None,
         })?;
         let mut out = EncodedBatch::new();

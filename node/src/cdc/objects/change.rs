@@ -48,12 +48,7 @@ impl Change {
                          changed at {at}"
                     )
                 }
-                false => {
-                    format!(
-                        "table {table} is published by {name}: changes made after {at} are \
-                         replicated"
-                    )
-                }
+                false => format!("table {table} was added to publication {name} at {at}"),
             }
         });
         let stays = |table: &TableName| self.plan.tables.iter().any(|it| it.name == *table);

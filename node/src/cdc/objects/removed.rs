@@ -1,5 +1,5 @@
-//! Detects tables that leave a publication while the stream runs, and distinguishes dropped or
-//! attached tables from gaps.
+//! Detects tables that leave a publication while the stream runs, and distinguishes dropped,
+//! renamed or attached tables from gaps.
 
 use tidewire_node_core::cdc::facts::PublicationFacts;
 use tidewire_node_core::cdc::publication_mark::Comparison;
@@ -18,6 +18,8 @@ pub(crate) struct RemovedTables {
     pub(crate) attached: Vec<String>,
     /// Dropped tables. Their earlier changes are still in the WAL.
     pub(crate) dropped: Vec<TableName>,
+    /// The old names of pattern-matched tables that were renamed.
+    pub(crate) renamed: Vec<String>,
 }
 
 impl SourceObjects {
@@ -59,6 +61,13 @@ impl SourceObjects {
                 let hidden = has && !is_listed(entry.oid);
                 removed.attached.extend(hidden.then(|| entry.name.to_string()));
                 !hidden
+            });
+            before.tables.retain(|entry| {
+                let mut now = current.iter().flat_map(|current| &current.tables);
+                let renamed = now.any(|table| table.oid == entry.oid && table.name != entry.name)
+                    && !self.tables.names_explicitly(&entry.name);
+                removed.renamed.extend(renamed.then(|| entry.name.to_string()));
+                !renamed
             });
             publication::compare(&before, current.as_ref())?;
         }

@@ -1,13 +1,44 @@
-//! Detects tables that are unsafe to publish, for example because the application's UPDATE and
-//! DELETE would fail.
+//! Detects tables that cannot be published, or are unsafe to publish because the application's
+//! UPDATE and DELETE would fail.
 
 use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::precheck::{qualified, replica_identity_remedy};
+use tidewire_node_core::cdc::precheck::{
+    identifier, missing_privileges, qualified, replica_identity_remedy,
+};
 use tidewire_node_core::cdc::publish::{self, PublishTable};
 use tidewire_node_core::cdc::schema::TaskTables;
-use tidewire_postgres::{Sql, catalog, precheck};
+use tidewire_postgres::{Sql, catalog, precheck, server, snapshot};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind};
+
+/// Returns the tables that are locked or that the role may not publish, each with the reason.
+pub(super) async fn find_blocked_tables(
+    sql: &mut Sql,
+    tables: &[PublishTable],
+) -> Result<Vec<(TableName, Fault)>, Fault> {
+    let tables: Vec<_> = tables.iter().map(|table| (table.oid, &table.name)).collect();
+    let mut faults = snapshot::lock_faults(sql, &tables).await?;
+    // Describing a locked table can wait for the lock.
+    let unlocked = tables.iter().filter(|(_, name)| faults.iter().all(|(it, _)| it != *name));
+    let unlocked: Vec<_> = unlocked.map(|(oid, _)| *oid).collect();
+    if unlocked.is_empty() {
+        return Ok(faults);
+    }
+    let role = identifier(&server::role(sql).await?);
+    for table in catalog::tables_by_oid(sql, &unlocked).await? {
+        if !table.owned || !table.reachable {
+            let (missing, grants) = missing_privileges(&table, table.owned, &role);
+            let fault = Fault::new(
+                FaultKind::SourceDenied,
+                format!("table {}", table.name),
+                missing.join(", "),
+            )
+            .remedy(format!("{} or exclude the table in objects", grants.join(" ")));
+            faults.push((table.name, fault));
+        }
+    }
+    Ok(faults)
+}
 
 /// Returns the tables whose updates and deletes must not be published, each with the reason. Either
 /// the replica identity is unusable, which would make the application's statements fail, or the

@@ -1,22 +1,31 @@
-//! The decode stage, which turns replication frames into changes.
+//! The decode stage, which turns replication frames and snapshot rows into changes.
 //!
 //! The decoder performs no I/O. This stage queries the catalog for it when a table first appears in
 //! the stream.
 
 use actix::prelude::Recipient;
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, TableLookup};
+use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::watch;
 
 use crate::cdc::objects::SourceObjects;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::task_log::ShardLog;
 
+/// The two inputs of the decode stage.
+pub(crate) enum DecodeInput {
+    Stream(RawBatch),
+    Snapshot(ReaderEvent),
+}
+
 pub(super) struct DecodeStage {
     decoder: Decoder,
+    merger_view: watch::Sender<MergerView>,
     /// The output batch. It is flushed when it is full or the input is exhausted.
     batch: Box<ChangeBatch>,
     pool: Pool<Box<ChangeBatch>>,
@@ -30,13 +39,24 @@ pub(super) struct DecodeStage {
 
 impl DecodeStage {
     pub(super) fn new(
-        decoder: Decoder,
+        mut decoder: Decoder,
         (source, objects): (Source, SourceObjects),
         pool: Pool<Box<ChangeBatch>>,
         next: Recipient<Batch<Box<ChangeBatch>>>,
         log: ShardLog,
     ) -> Self {
-        Self { decoder, batch: Box::default(), pool, next, source, objects, catalog: None, log }
+        let (merger_view, batch) = (watch::Sender::new(decoder.merger().view()), Box::default());
+        Self { decoder, merger_view, batch, pool, next, source, objects, catalog: None, log }
+    }
+
+    /// Returns the snapshot state, which is updated as decoding proceeds.
+    pub(super) fn merger_view(&self) -> watch::Receiver<MergerView> {
+        self.merger_view.subscribe()
+    }
+
+    fn publish_merger_view(&mut self) {
+        let now = self.decoder.merger().view();
+        self.merger_view.send_if_modified(|view| std::mem::replace(view, now) != *view);
     }
 
     async fn flush(&mut self) -> Result<(), Fault> {
@@ -68,19 +88,29 @@ impl DecodeStage {
 }
 
 impl Stage for DecodeStage {
-    type Batch = RawBatch;
+    type Batch = DecodeInput;
 
-    async fn run(&mut self, raw: RawBatch) -> Result<(), Fault> {
-        let mut bytes = raw.bytes;
+    async fn run(&mut self, input: DecodeInput) -> Result<(), Fault> {
+        let mut bytes = match input {
+            DecodeInput::Stream(raw) => raw.bytes,
+            DecodeInput::Snapshot(event) => {
+                self.decoder.merger().handle(event);
+                Bytes::new()
+            }
+        };
         loop {
             let fed = self.decoder.feed(&bytes, &mut self.batch)?;
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {
                 self.log.notice(warning);
             }
+            self.publish_merger_view();
             if let Some(need) = &fed.need {
                 self.look_up(need, &bytes).await?;
-            } else if fed.full {
+            } else if fed.snapshot && self.batch.is_empty() {
+                self.decoder.emit_snapshot(&mut self.batch)?;
+                self.flush().await?;
+            } else if fed.full || fed.snapshot {
                 self.flush().await?;
             } else if bytes.is_empty() {
                 return if fed.held { Ok(()) } else { self.flush().await };

@@ -5,14 +5,15 @@
 //! sending status updates.
 
 use actix::prelude::*;
-use tidewire_postgres::{RawBatch, StreamReader};
+use tidewire_postgres::StreamReader;
 
+use super::DecodeInput;
 use crate::runtime::kill::{KillSwitch, PanicGuard};
 use crate::runtime::stage::{Batch, forward};
 
 pub(super) struct SourceActor {
     reader: Option<StreamReader>,
-    next: Recipient<Batch<RawBatch>>,
+    next: Recipient<Batch<DecodeInput>>,
     kill: KillSwitch,
     _guard: PanicGuard,
 }
@@ -22,7 +23,7 @@ impl SourceActor {
         arbiter: &ArbiterHandle,
         kill: &KillSwitch,
         reader: StreamReader,
-        next: Recipient<Batch<RawBatch>>,
+        next: Recipient<Batch<DecodeInput>>,
     ) {
         let (kill, guard) = (kill.clone(), kill.guard("source"));
         Self::start_in_arbiter(arbiter, move |_| Self {
@@ -44,7 +45,7 @@ impl Actor for SourceActor {
             let flow = async {
                 loop {
                     let batch = reader.next().await?;
-                    forward(&next, batch).await?;
+                    forward(&next, DecodeInput::Stream(batch)).await?;
                 }
             };
             tokio::select! {

@@ -8,12 +8,12 @@ use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, Encoder};
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::snapshot::{Roster, StatusBoard};
 use tidewire_node_core::delivery::takeover::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
-use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::spec::{BadRecord, Delivery, HeartbeatMode, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition};
+use tidewire_shared::spec::{BadRecord, Delivery, HeartbeatMode, Limits, PostgresTask};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -22,15 +22,14 @@ use super::source::OpenStream;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresBatchWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::objects::SourceObjects;
 use crate::cdc::pipeline::PostgresParts;
+use crate::cdc::snapshot::{Snapshots, TableStatus};
 use crate::lease::Lease;
 use crate::runtime::delivery::Delivery as Deliver;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::pool::Pool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
-use crate::task_log::ShardLog;
 
 /// Assembles the decoder, the encoder, the delivery and the monitors.
 pub(super) struct PipelineBuilder<'a> {
@@ -53,41 +52,38 @@ impl PipelineBuilder<'_> {
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
         let (target_monitor_guard, ended) = std::sync::mpsc::sync_channel(1);
-        let OpenStream { source, feedback, confirmed, objects, slot, owner, heartbeat, .. } =
-            stream;
+        let (feedback, confirmed) = (stream.feedback.clone(), stream.confirmed);
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
         let sink =
             target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, &kill))?;
+        let (table_positions, tables) = self.table_state(&stream);
         let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
-            .with_publications(objects.marks());
+            .with_publications(stream.objects.marks())
+            .with_tables(Arc::clone(&table_positions));
         let exactly_once = task.delivery == Delivery::ExactlyOnce;
         let persisted = if exactly_once { progress.confirmable() } else { confirmed };
-        let (table, log) = (heartbeat.as_ref(), meter.log());
-        let heartbeats = HeartbeatSetup { slot: &slot, table, feedback: &feedback, log };
-        let (heartbeat_writer, heartbeat_request) =
-            heartbeats.start(&source, task, stream_lsn_rx).unzip();
-        let encoder = self.encoder(stream.server_version)?;
+        let (heartbeat, heartbeat_request) = self.start_heartbeat(&stream, stream_lsn_rx).unzip();
+        let encoder = self.encoder(stream.server_version.clone())?;
+        let hold = encoder.needs_transaction_size() || task.atomic;
         let monitor_context = (meter, &kill, ended);
         Ok(PostgresParts {
-            reader: stream.reader,
             decoder: Decoder::new(Options {
-                hold: encoder.needs_transaction_size() || task.atomic,
-                types: stream.types,
-                charset: stream.charset,
-                catalog_lsn: stream.catalog_lsn,
-                // An operator who sets a dead-letter topic has declined a proposed key.
-                resumed_over: self.dead_letters().map_or(stream.resumed_over, |_| Vec::new()),
-                ..self.decoder_options(heartbeat, &objects)
+                hold,
+                table_positions,
+                ..self.decoder_options(&stream)
             }),
+            snapshots: self.snapshots(&stream, heartbeat_request.clone(), tables.clone()),
+            reader: stream.reader,
             encoder,
             source_monitor: SourceMonitor {
-                source: source.clone(),
-                slot,
-                owner,
+                source: stream.source.clone(),
+                slot: stream.slot,
+                owner: stream.owner,
                 budget: task.source.effective_wal_budget(),
-                feedback: feedback.clone(),
-                objects,
+                feedback: stream.feedback,
+                objects: stream.objects,
+                tables: tables.clone(),
                 end: source_end,
                 heartbeat_request,
                 meter: meter.clone(),
@@ -95,7 +91,7 @@ impl PipelineBuilder<'_> {
             },
             target_monitor: target.monitor(&start.claim, &topics, policy(task), monitor_context)?,
             target_monitor_guard,
-            heartbeat: heartbeat_writer,
+            heartbeat,
             pool: pool.clone(),
             delivery: Deliver {
                 batch_writer: PostgresBatchWriter::new(PostgresWriterParts {
@@ -104,6 +100,8 @@ impl PipelineBuilder<'_> {
                     stream_lsn,
                     source_end: source_end_rx,
                     meter: meter.clone(),
+                    tables,
+                    kill: kill.clone(),
                     pool,
                     dead_letters: DeadLetterReporter::new(&task.on_bad_record),
                     atomic: task.atomic,
@@ -113,8 +111,39 @@ impl PipelineBuilder<'_> {
                 kill,
                 throttle: Throttle::new(&task.limits, 1),
             },
-            source,
+            source: stream.source,
         })
+    }
+
+    /// Determines which tables have joined or need a snapshot, and starts reporting them.
+    fn table_state(&self, stream: &OpenStream) -> (Arc<TablePositions>, TableStatus) {
+        let claim = &self.start.claim.position;
+        let roster =
+            Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
+        let positions = Arc::new(roster.resume(claim, &stream.snapshot_requests));
+        let board = StatusBoard::new(roster, stream.objects.deferred(), Arc::clone(&positions));
+        (positions, TableStatus::new(board, claim, self.meter.clone()))
+    }
+
+    fn snapshots(
+        &self,
+        stream: &OpenStream,
+        heartbeat_request: Option<Arc<Notify>>,
+        status: TableStatus,
+    ) -> Snapshots {
+        let task = self.task;
+        let rates = [task.snapshot.rows_per_second, Some(task.limits.rows_per_second)];
+        let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
+        Snapshots {
+            source: stream.source.clone(),
+            publications: stream.objects.names().into_iter().map(str::to_owned).collect(),
+            owner: stream.owner.clone(),
+            limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
+            must_reconnect: stream.must_reconnect,
+            feedback: stream.feedback.clone(),
+            heartbeat_request,
+            status,
+        }
     }
 
     fn check_header_support(&self, target: &TargetSide) -> Result<(), Fault> {
@@ -134,11 +163,18 @@ impl PipelineBuilder<'_> {
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
-    fn decoder_options(&self, heartbeat: Option<TableName>, objects: &SourceObjects) -> Options {
+    fn decoder_options(&self, stream: &OpenStream) -> Options {
         let mut options = Options::new(self.tables.clone(), self.start.params.from);
-        options.heartbeat = heartbeat;
-        options.names = objects.published();
-        options.keys.clone_from(objects.keys());
+        options.heartbeat.clone_from(&stream.heartbeat);
+        options.names = stream.objects.published();
+        options.keys.clone_from(stream.objects.keys());
+        options.types.clone_from(&stream.types);
+        options.charset.clone_from(&stream.charset);
+        options.catalog_lsn = stream.catalog_lsn;
+        // An operator who sets a dead-letter topic has declined a proposed key.
+        if self.dead_letters().is_none() {
+            options.resumed_over.clone_from(&stream.resumed_over);
+        }
         options.resume = self.start.claim.position.inside;
         let size = |max: usize, requested: Option<u64>| {
             requested
@@ -172,46 +208,36 @@ impl PipelineBuilder<'_> {
             server_version,
             partition: task.partition,
             key_change: task.key_change,
+            snapshot_marker: task.snapshot.marker,
             partitions: self.tables.topics().iter().map(partitions).collect::<Result<_, _>>()?,
             record_bytes: task.limits.record_bytes.0,
             next_ordinal: self.start.claim.position.next_ordinal,
             dead_letters: self.dead_letters(),
         })
     }
-}
 
-/// The inputs of the source heartbeat task.
-struct HeartbeatSetup<'a> {
-    slot: &'a str,
-    table: Option<&'a TableName>,
-    feedback: &'a Feedback,
-    log: &'a ShardLog,
-}
-
-impl HeartbeatSetup<'_> {
     /// Spawns the heartbeat task. Returns its handle and a notifier that requests an immediate
     /// heartbeat, or `None` if heartbeats are off.
-    fn start(
+    fn start_heartbeat(
         &self,
-        source: &Source,
-        task: &PostgresTask,
+        stream: &OpenStream,
         stream_lsn: watch::Receiver<Lsn>,
     ) -> Option<(AbortOnDropHandle<()>, Arc<Notify>)> {
-        let config = &task.source.heartbeat;
-        let heartbeat_writer = match (config.mode, self.table) {
+        let config = &self.task.source.heartbeat;
+        let heartbeat_writer = match (config.mode, &stream.heartbeat) {
             (HeartbeatMode::Off, _) => return None,
             (_, Some(table)) => {
-                HeartbeatMethod::Table { table: table.clone(), slot: self.slot.to_owned() }
+                HeartbeatMethod::Table { table: table.clone(), slot: stream.slot.clone() }
             }
             (_, None) => HeartbeatMethod::Message,
         };
         let requested = Arc::new(Notify::new());
         let schedule =
             Schedule { interval: config.interval.duration(), requested: Arc::clone(&requested) };
-        let (feedback, log) = (self.feedback.clone(), self.log.clone());
+        let (feedback, log) = (stream.feedback.clone(), self.meter.log().clone());
         let on_error = move |fault: &Fault| log.warn(fault, "could not write the heartbeat");
         let heartbeats = heartbeat::run(
-            source.clone(),
+            stream.source.clone(),
             schedule,
             heartbeat_writer,
             (stream_lsn, feedback),

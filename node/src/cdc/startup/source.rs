@@ -2,6 +2,7 @@
 //! slot, and opening the stream.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Charset;
@@ -11,15 +12,16 @@ use tidewire_node_core::cdc::reconnect::{
     ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost,
 };
 use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::snapshot::{Roster, loses_changes_of_open_writers};
 use tidewire_node_core::delivery::takeover::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, Source, Sql, StreamReader, Writable, catalog, heartbeat,
     publication, server, slot,
 };
 use tidewire_shared::spec::{
-    Managed, PostgresSource, PostgresTask, SlotFailover, StartAt, TableName,
+    Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
 };
-use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest};
 
 use super::primary::Primary;
 use crate::cdc::objects::SourceObjects;
@@ -34,6 +36,8 @@ const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct SourceSide {
     spec: PostgresSource,
     start: StartAt,
+    snapshot_mode: SnapshotMode,
+    snapshot_requests: Vec<SnapshotRequest>,
     owner: Owner,
     objects: SourceObjects,
     resumed_over: Vec<String>,
@@ -76,6 +80,10 @@ pub(super) struct OpenStream {
     pub(super) resumed_over: Vec<String>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(super) charset: Option<Charset>,
+    /// Requests to start or cancel snapshots, oldest first.
+    pub(super) snapshot_requests: Vec<SnapshotRequest>,
+    /// Whether the stream must reconnect after a table has joined.
+    pub(super) must_reconnect: bool,
 }
 
 impl SourceSide {
@@ -101,6 +109,8 @@ impl SourceSide {
             heartbeat: spec.heartbeat.target_table(),
             spec,
             start: task.start,
+            snapshot_mode: task.snapshot.mode,
+            snapshot_requests: assignment.snapshot_requests.clone(),
             owner,
             source,
             connecting: None,
@@ -209,7 +219,7 @@ impl SourceSide {
                     .remedy("create the slot, or set source.slot.mode: managed"));
             }
         };
-        let position = first_position(&FirstSlot {
+        let mut position = first_position(&FirstSlot {
             server: &facts,
             expected: ExpectedSlot::new(&self.slot, &self.spec),
             origin,
@@ -217,6 +227,8 @@ impl SourceSide {
             fingerprint: self.objects.fingerprint(&facts),
             publications: self.objects.marks(),
         })?;
+        let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
+        position.tables = Some(Arc::new(roster.first()));
         self.objects.set_position(&position);
         Ok(Fact::StartFound(position))
     }
@@ -342,6 +354,8 @@ impl SourceSide {
             catalog_lsn: server.flush_lsn,
             resumed_over: self.resumed_over,
             charset,
+            snapshot_requests: self.snapshot_requests,
+            must_reconnect: loses_changes_of_open_writers(&server),
         })
     }
 }

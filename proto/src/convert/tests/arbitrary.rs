@@ -514,6 +514,7 @@ prop_compose! {
             fingerprint, next_ordinal,
             publications: Arc::new(publications),
             slot_restart: Lsn(slot_restart),
+tables: None,
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Decodes the replication stream into batches, tracking the connection's relations, the open
 //! transaction and its sequence numbers.
 
+mod snapshot;
+
 use std::collections::HashMap;
 
 use tidewire_shared::Lsn;
@@ -11,16 +13,17 @@ use super::pgoutput::{self, Message, RelationMessage, Rows, Truncate};
 use super::relations::{IncludedTable, RelationEntry, Relations};
 use super::rows::{self, Images};
 use super::{DecodeError, Options};
-use crate::cdc::batch::{BatchEnd, ChangeBatch};
+use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, Transaction};
 use crate::cdc::facts::{TableFacts, TypeFacts};
 use crate::cdc::schema::StreamType;
+use crate::cdc::snapshot::Merger;
 
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedOutcome {
-    /// The number of input bytes consumed. Unless `need` or `full` is set, any remainder is an
-    /// incomplete frame.
+    /// The number of input bytes consumed. Unless `need`, `full` or `snapshot` is set, any
+    /// remainder is an incomplete frame.
     pub consumed: usize,
     /// Set if decoding needs a table's catalog metadata. Look it up, call [`Decoder::provide`],
     /// then feed the remaining input.
@@ -29,6 +32,9 @@ pub struct FeedOutcome {
     pub full: bool,
     /// The batch must not be encoded yet: it ends inside a transaction that must stay in one batch.
     pub held: bool,
+    /// Snapshot rows belong here. Encode the batch, fill the next one with
+    /// [`Decoder::emit_snapshot`] and encode it, then feed the remaining input.
+    pub snapshot: bool,
 }
 
 /// A request for a table's catalog metadata.
@@ -71,6 +77,8 @@ pub struct Decoder {
     taken: Lsn,
     last_commit_time_us: i64,
     server_wal_end: Lsn,
+    merger: Merger,
+    snapshot_table: Option<snapshot::SnapshotTable>,
 }
 
 #[derive(Debug)]
@@ -97,6 +105,17 @@ struct OpenTransaction {
 }
 
 impl OpenTransaction {
+    fn new(transaction: Transaction) -> Self {
+        Self {
+            transaction,
+            sequence: 0,
+            heartbeats: 0,
+            bytes: 0,
+            batch_index: None,
+            in_one_batch: true,
+        }
+    }
+
     /// Whether the transaction is small enough to keep in one batch.
     fn holdable(&self) -> bool {
         self.sequence <= HOLD_CHANGES && self.bytes <= HOLD_BYTES
@@ -138,6 +157,8 @@ impl Decoder {
             taken: Lsn::ZERO,
             last_commit_time_us: 0,
             server_wal_end: Lsn::ZERO,
+            merger: Merger::new(std::mem::take(&mut options.table_positions)),
+            snapshot_table: None,
             options,
         }
     }
@@ -158,7 +179,8 @@ impl Decoder {
             outcome.held = self.holds(batch);
             outcome.full =
                 !outcome.held && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
-            if outcome.need.is_some() || outcome.full {
+            outcome.snapshot = self.due_chunk().is_some();
+            if outcome.need.is_some() || outcome.full || outcome.snapshot {
                 break;
             }
             match frames::next(bytes.get(outcome.consumed..).unwrap_or_default()) {
@@ -172,7 +194,7 @@ impl Decoder {
                 }
             }
         }
-        self.write_end(&mut batch.end);
+        self.write_end(batch);
         Ok(outcome)
     }
 
@@ -193,7 +215,14 @@ impl Decoder {
 
     /// Takes the warnings for the task's log that decoding has produced since the last call.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.relations.warnings)
+        let mut warnings = std::mem::take(&mut self.relations.warnings);
+        warnings.extend(self.merger.take_restarts().into_iter().filter_map(|(table, reason)| {
+            Some(format!(
+                "the snapshot of table {} starts over, and repeats rows, because {reason}",
+                self.options.names.get(&table)?
+            ))
+        }));
+        warnings
     }
 
     /// Scans the unconsumed input `bytes` and returns the OIDs of up to 500 tables whose metadata
@@ -237,7 +266,9 @@ impl Decoder {
             || batch.bytes.len() >= self.options.batch_bytes
     }
 
-    fn write_end(&self, end: &mut BatchEnd) {
+    fn write_end(&mut self, batch: &mut ChangeBatch) {
+        batch.tables = self.merger.take_changed().or_else(|| batch.tables.take());
+        let end = &mut batch.end;
         end.lsn = self.lsn;
         end.taken = self.taken;
         end.inside = self.inside();
@@ -351,14 +382,7 @@ impl Decoder {
             ));
         }
         self.last_commit_time_us = transaction.commit_time_us;
-        self.open = Some(OpenTransaction {
-            transaction,
-            sequence: 0,
-            heartbeats: 0,
-            bytes: 0,
-            batch_index: None,
-            in_one_batch: true,
-        });
+        self.open = Some(OpenTransaction::new(transaction));
         Ok(())
     }
 
@@ -488,6 +512,9 @@ impl Decoder {
                 return Err(DecodeError::new_topic(at, name, topic));
             }
         };
+        if self.merger.is_active() {
+            self.merger.observe(&included.streamed(xid, operation, rows.remaining()));
+        }
         let Some(open) = &mut self.open else { return Ok(()) };
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
             Ok(Some((operation, images))) => push(operation, images, included, open, batch),
@@ -517,6 +544,10 @@ impl Decoder {
             let (Some(entry), Some(open)) = (self.relations.get(oid), &mut self.open) else {
                 return Err(unknown_relation(at));
             };
+            if let RelationEntry::IncludedTable(included) = entry {
+                let xid = open.transaction.xid;
+                self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
+            }
             match entry {
                 RelationEntry::IncludedTable(included) if included.operations.truncate => {
                     push(Operation::Truncate, Images::NONE, included, open, batch);

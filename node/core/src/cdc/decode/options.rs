@@ -1,10 +1,11 @@
 //! The decoder's settings, and the catalog state at the start of its stream.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{Lsn, TablePositions};
 
 use super::Charset;
 use crate::cdc::facts::{TypeFacts, UniqueKey};
@@ -35,6 +36,8 @@ pub struct Options {
     pub start: Lsn,
     /// The durable part of the first transaction, if its delivery was interrupted.
     pub resume: Option<InTransaction>,
+    /// The state of the tables and their snapshots at that position.
+    pub table_positions: Arc<TablePositions>,
     /// Keeps each transaction of up to 1,000 row messages in a single batch, so that its size is
     /// known. A transaction that spans batches is the last one in its final batch.
     pub hold: bool,
@@ -59,6 +62,7 @@ impl Options {
             charset: None,
             start,
             resume: None,
+            table_positions: Arc::default(),
             hold: false,
             batch_bytes: 1 << 20,
             batch_changes: 1_000,

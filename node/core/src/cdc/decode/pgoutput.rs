@@ -153,6 +153,16 @@ pub struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
+    /// Creates a cursor over tuples that are not part of a message.
+    pub(crate) fn new(tuples: &'a [u8]) -> Self {
+        Self { reader: Reader { bytes: tuples, at: 0 } }
+    }
+
+    /// The bytes that have not been consumed.
+    pub(crate) fn remaining(&self) -> &'a [u8] {
+        self.reader.bytes.get(self.reader.at..).unwrap_or_default()
+    }
+
     /// Reads the kind and column count of the next tuple.
     ///
     /// # Errors

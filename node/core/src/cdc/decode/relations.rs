@@ -15,6 +15,7 @@ use crate::cdc::facts::{TableFacts, TypeFacts, UniqueKey};
 use crate::cdc::schema::keys::{KeyEvidence, Keys, precedes, preferred};
 use crate::cdc::schema::types::Types;
 use crate::cdc::schema::{Relation, StreamType, TableMatch, TableRule, TaskTables};
+use crate::cdc::snapshot::{StreamedChange, layout_hash};
 
 /// How many versions of a table's keys are remembered. Only changes still in flight need old ones.
 const KEY_HISTORY_MAX: usize = 8;
@@ -41,6 +42,8 @@ pub(super) struct IncludedTable {
     /// The row and column filters; `None` selects everything.
     pub(super) selection: Option<Selection>,
     pub(super) operations: Operations,
+    /// The [`layout_hash`] of the columns that the server sends.
+    layout: u64,
     /// The table's index in the last batch that contained it. It is validated before use, so
     /// batches need no ID.
     batch_index: u32,
@@ -75,6 +78,18 @@ impl IncludedTable {
             Some(ref mut keyed) => keyed,
             None => self,
         }
+    }
+
+    /// Describes a change of this table for a running snapshot.
+    pub(super) fn streamed<'a>(
+        &'a self,
+        xid: u32,
+        operation: Operation,
+        tuples: &'a [u8],
+    ) -> StreamedChange<'a> {
+        let columns = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
+        let (table, layout) = (self.relation.oid, self.layout);
+        StreamedChange { table, xid, operation, tuples, columns, layout }
     }
 
     /// Marks the columns that hold NULL in the batch's last row as nullable: their NOT NULL
@@ -229,6 +244,24 @@ impl Relations {
         Ok(true)
     }
 
+    /// Prepares a table for rows that were read together with its `facts`, after all transactions
+    /// before `xid`. Returns `None` if the task does not replicate it.
+    pub(super) fn describe_current(
+        &mut self,
+        message: &RelationMessage<'_>,
+        facts: &TableFacts,
+        tables: &TaskTables,
+        xid: u32,
+    ) -> Result<Option<IncludedTable>, String> {
+        let name = TableName { schema: message.schema.to_owned(), table: message.name.to_owned() };
+        let Some(rule) = tables.rule(&name) else { return Ok(None) };
+        self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
+        let table = Some(facts);
+        let evidence =
+            KeyEvidence { message, table, history: &[], history_is_older: true, resumed_over: &[] };
+        self.prepare(message, rule, table, evidence.keys(xid)).map(Some)
+    }
+
     fn prepare(
         &self,
         message: &RelationMessage<'_>,
@@ -243,6 +276,7 @@ impl Relations {
                 relation,
                 selection,
                 operations,
+                layout: layout_hash(message),
                 batch_index: 0,
                 default_identity: None,
                 key_only,
@@ -312,7 +346,7 @@ impl Relations {
         if let (Some(RelationEntry::IncludedTable(old)), RelationEntry::IncludedTable(new)) =
             (existing, &entry)
             && (&old.relation, old.operations) == (&new.relation, new.operations)
-            && old.selection == new.selection
+            && (&old.selection, old.layout) == (&new.selection, new.layout)
             && old.successor.is_none()
             && new.successor.is_none()
         {

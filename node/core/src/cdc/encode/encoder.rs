@@ -6,7 +6,9 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy, TableName};
+use tidewire_shared::spec::{
+    Format, FormatKind, KeyChange, PartitionPolicy, SnapshotMarker, TableName,
+};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::columns::Columns;
@@ -33,6 +35,8 @@ pub struct EncodeConfig {
     pub partition: PartitionPolicy,
     /// How to encode an update that changes the partitioning columns.
     pub key_change: KeyChange,
+    /// How to mark the records of snapshot rows.
+    pub snapshot_marker: SnapshotMarker,
     /// Partition counts, by topic index of [`crate::cdc::schema::TaskTables::topics`].
     pub partitions: Vec<u32>,
     /// The maximum record size in bytes, counting both key and value.
@@ -90,6 +94,10 @@ impl Encoder {
         let inner = Box::new(BatchEncoder {
             writer: RecordWriter { format, partitioner, key_change, record_bytes, dead_letters },
             identity_headers: config.format.identity_headers,
+            marks_snapshots: match config.snapshot_marker {
+                SnapshotMarker::Auto => F::MARKS_SNAPSHOTS,
+                marker => marker == SnapshotMarker::Init,
+            },
             partitions,
             database: config.database,
             next_ordinal: config.next_ordinal,
@@ -135,6 +143,7 @@ trait EncodeBatch: Debug + Send {
 struct BatchEncoder<F: RecordFormat> {
     writer: RecordWriter<F>,
     identity_headers: bool,
+    marks_snapshots: bool,
     partitions: Vec<i32>,
     database: String,
     next_ordinal: u64,
@@ -162,6 +171,13 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
             if current.replace(change.transaction) != Some(change.transaction) {
                 self.writer.format.begin_transaction(transaction);
             }
+            let numbered;
+            let change = if transaction.is_snapshot() {
+                numbered = Change { sequence: out.next_ordinal, ..*change };
+                &numbered
+            } else {
+                change
+            };
             let row = Row {
                 operation: change.operation,
                 old: batch.old_image(change),
@@ -170,11 +186,13 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
                 change,
                 transaction,
                 ordinal: out.next_ordinal,
+                marked: self.marks_snapshots && transaction.is_snapshot(),
             };
             self.writer.write(plan, &row, out)?;
         }
         self.next_ordinal = out.next_ordinal;
         out.end = batch.end;
+        out.tables.clone_from(&batch.tables);
         out.identity_headers = self.identity_headers;
         out.counters.records = out.records.len() as u64;
         out.counters.bytes = out.buf.len() as u64;

@@ -1,8 +1,9 @@
 //! Encoded records, ready for the Kafka producer.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use tidewire_shared::Counters;
+use tidewire_shared::{Counters, TablePositions};
 
 use super::EncodeError;
 use crate::cdc::batch::BatchEnd;
@@ -23,6 +24,8 @@ pub struct EncodedBatch {
     pub records: Vec<Record>,
     /// The shard's position once all records are durable.
     pub end: BatchEnd,
+    /// The state of the tables at that position, if the batch changed it.
+    pub tables: Option<Arc<TablePositions>>,
     /// Ordinal of the next record of the task.
     pub next_ordinal: u64,
     /// Counters for this batch. An operation counts once per row message and table, even if it

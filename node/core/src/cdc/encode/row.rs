@@ -19,6 +19,8 @@ pub(crate) struct Row<'a> {
     pub(crate) transaction: &'a Transaction,
     /// Ordinal of the record in its task.
     pub(crate) ordinal: u64,
+    /// Whether this is a snapshot row that gets the format's own operation instead of an insert.
+    pub(crate) marked: bool,
 }
 
 impl<'a> Row<'a> {

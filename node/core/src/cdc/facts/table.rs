@@ -19,6 +19,8 @@ pub struct TableFacts {
     pub reachable: bool,
     /// Whether the role of the task may SELECT it.
     pub selectable: bool,
+    /// Whether row-level security applies to the role of the task.
+    pub row_security: bool,
     /// The role that owns it.
     pub owner: String,
     /// Whether the owner is, or can become, a superuser. Remedies must not suggest granting such a
@@ -53,6 +55,7 @@ impl Default for TableFacts {
             identity: 'd',
             reachable: false,
             selectable: false,
+            row_security: false,
             owner: String::new(),
             superuser_owned: false,
             owned: false,

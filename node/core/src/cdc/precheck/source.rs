@@ -5,7 +5,9 @@ use tidewire_shared::spec::{Managed, PostgresTask, StartAt, WalBudget};
 use tidewire_shared::{ByteSize, Fault, Lsn};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
-use super::{child_tables, columns, identifier, publication, synchronous_standby, tables};
+use super::{
+    child_tables, columns, identifier, publication, snapshot, synchronous_standby, tables,
+};
 use crate::cdc::facts::{SlotFacts, SlotOwner, SourcePrecheck};
 use crate::cdc::objects::{ListedTable, ResolvedTable};
 use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
@@ -75,6 +77,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         child_tables::check(&facts.environment.uncaptured_children).item("child_tables"),
         columns::types(input, facts).item("column_types"),
         columns::large_objects(input, facts).item("large_objects"),
+        snapshot::check(input, facts).item("snapshot"),
         environment::long_transactions(facts).item("long_transactions"),
         environment::slot_failover(input, facts).item("slot_failover"),
         synchronous_standby::check(&facts.environment.synchronous_standby_names)

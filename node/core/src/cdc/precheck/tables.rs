@@ -74,8 +74,10 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     Finding::fail(lines(&problems), "the task cannot publish all of its tables", lines(&remedies))
 }
 
-/// Returns the role's missing privileges on `table` and the statements that grant them.
-fn missing_privileges(
+/// Returns the quoted role's missing privileges on `table`, and the statements that grant them.
+/// `publishes` is whether the role can publish the table or does not need to.
+#[must_use]
+pub fn missing_privileges(
     table: &TableFacts,
     publishes: bool,
     role: &str,

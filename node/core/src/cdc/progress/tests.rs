@@ -20,6 +20,7 @@ fn claim() -> PositionEntry<PgPosition> {
             next_ordinal: 11,
             publications: Arc::default(),
             slot_restart: Lsn::ZERO,
+            tables: None,
         },
         topics: Vec::new(),
     }

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRew
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::rewind::{rewind_remedy, skip_remedy};
+use crate::cdc::rewind::{SNAPSHOT_REMEDY, rewind_remedy, skip_remedy};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(
@@ -137,10 +137,11 @@ impl SlotProblem {
 fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> String {
     const LOST: &str = "undelivered changes cannot be recovered; to continue without them";
     if expected.managed {
-        return format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now));
+        return format!("{LOST}: {}; {SNAPSHOT_REMEDY}", rewind_remedy(WalRewindTarget::Now));
     }
     format!(
-        "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}",
+        "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}; \
+         {SNAPSHOT_REMEDY}",
         expected.name,
         rewind_remedy(WalRewindTarget::Slot)
     )
@@ -255,6 +256,7 @@ pub fn first_position(first: &FirstSlot<'_>) -> Result<PgPosition, Fault> {
         next_ordinal: 1,
         publications: Arc::clone(&first.publications),
         slot_restart: Lsn::ZERO,
+        tables: None,
     })
 }
 

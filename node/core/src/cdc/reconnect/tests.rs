@@ -36,6 +36,7 @@ fn healthy() -> Fixture {
             next_ordinal: 1,
             publications: Arc::default(),
             slot_restart: Lsn::ZERO,
+            tables: None,
         },
         server: ServerFacts {
             system_id: 7,

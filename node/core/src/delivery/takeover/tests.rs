@@ -26,6 +26,7 @@ pub(crate) fn position(lsn: u64) -> PgPosition {
         next_ordinal: 1,
         publications: Arc::default(),
         slot_restart: Lsn::ZERO,
+        tables: None,
     }
 }
 

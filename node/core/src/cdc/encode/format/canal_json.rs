@@ -125,7 +125,7 @@ impl RecordFormat for CanalJson {
         out.extend_from_slice(b"{\"id\":");
         text::number(out, row.ordinal);
         out.extend_from_slice(if truncate { &plan.truncate_head } else { &plan.row_head });
-        out.extend_from_slice(row.command().as_bytes());
+        out.extend_from_slice(if row.marked { "INIT" } else { row.command() }.as_bytes());
         out.extend_from_slice(&self.commit_time);
         out.extend_from_slice(&self.now);
         if truncate {

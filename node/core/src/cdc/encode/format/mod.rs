@@ -33,6 +33,10 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
     /// Whether a change of the record key splits an update even if the partition stays the same.
     const SPLITS_ON_KEY_CHANGE: bool = false;
 
+    /// Whether snapshot rows are [marked](Row::marked) by default, because the format's usual
+    /// readers accept the marker.
+    const MARKS_SNAPSHOTS: bool = false;
+
     /// Prepares a table of `database`. Called again whenever the table's schema changes.
     fn plan(&self, database: &str, relation: &Relation) -> Self::Plan;
 

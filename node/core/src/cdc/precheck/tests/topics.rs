@@ -327,6 +327,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor() {
                 next_ordinal: 0,
                 publications: Vec::new().into(),
                 slot_restart: Lsn::ZERO,
+                tables: None,
             },
         };
         change(&mut earlier);

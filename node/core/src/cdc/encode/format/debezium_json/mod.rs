@@ -35,7 +35,7 @@ use crate::cdc::schema::Relation;
 #[derive(Debug, Default)]
 pub(crate) struct DebeziumJson {
     options: DebeziumOptions,
-    /// The commit time in milliseconds.
+    /// The commit time in milliseconds, and the `snapshot` field.
     commit_time: Vec<u8>,
     /// The `sequence` field up to the change's sequence number.
     sequence: Vec<u8>,
@@ -52,6 +52,7 @@ impl RecordFormat for DebeziumJson {
     type Plan = Plan;
 
     const SPLITS_ON_KEY_CHANGE: bool = true;
+    const MARKS_SNAPSHOTS: bool = true;
 
     fn plan(&self, database: &str, relation: &Relation) -> Plan {
         Plan::new(database, relation, &self.options)
@@ -68,6 +69,10 @@ impl RecordFormat for DebeziumJson {
         let micros = transaction.commit_time_us;
         self.commit_time.clear();
         text::number(&mut self.commit_time, micros.div_euclid(1_000));
+        self.commit_time.extend_from_slice(match transaction.is_snapshot() {
+            true => b",\"snapshot\":\"incremental\"",
+            false => b",\"snapshot\":\"false\"",
+        });
         self.sequence.clear();
         text::number(&mut self.sequence, transaction.final_lsn.0);
         self.sequence.extend_from_slice(b"\\\",\\\"");
@@ -77,9 +82,13 @@ impl RecordFormat for DebeziumJson {
         precise_time(precise, micros);
         let position = &mut self.position;
         position.clear();
-        text::number(position, transaction.xid);
-        position.extend_from_slice(b",\"lsn\":");
-        text::number(position, transaction.final_lsn.0);
+        if transaction.is_snapshot() {
+            position.extend_from_slice(b"null,\"lsn\":null");
+        } else {
+            text::number(position, transaction.xid);
+            position.extend_from_slice(b",\"lsn\":");
+            text::number(position, transaction.final_lsn.0);
+        }
         position.extend_from_slice(b",\"xmin\":null,\"origin\":null,\"origin_lsn\":null},");
         position.extend_from_slice(b"\"transaction\":null,\"op\":\"");
     }
@@ -105,7 +114,7 @@ impl RecordFormat for DebeziumJson {
             false => out.extend_from_slice(b"null"),
         }
         self.source(out, plan, row);
-        out.extend_from_slice(operation(row.operation));
+        out.extend_from_slice(if row.marked { b"r" } else { operation(row.operation) });
         out.extend_from_slice(&self.now);
         out.push(b'}');
         out.extend_from_slice(&plan.after);

@@ -19,7 +19,7 @@ pub(crate) struct Plan {
     pub(super) key: Option<Key>,
     /// From `source` up to the commit time.
     pub(super) source: Vec<u8>,
-    /// From `snapshot` up to the sequence.
+    /// From `db` up to the sequence.
     pub(super) database: Vec<u8>,
     /// From `schema` up to the transaction ID.
     pub(super) names: Vec<u8>,
@@ -84,7 +84,7 @@ impl Plan {
                 b",\"ts_ms\":",
             ]),
             database: text(&[
-                b",\"snapshot\":\"false\",\"db\":",
+                b",\"db\":",
                 &quoted(relation.database(database)),
                 b",\"sequence\":\"[\\\"",
             ]),

@@ -19,6 +19,8 @@ use crate::cdc::schema::Relation;
 
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
+/// The `Operation` of a snapshot row.
+const INIT: i64 = 16;
 /// Branches of the unions of `fields`, `beforeImages` and `afterImages`.
 const STRING: i64 = 1;
 const ARRAY: i64 = 2;
@@ -76,6 +78,8 @@ impl DtsAvro {
 impl RecordFormat for DtsAvro {
     type Plan = Plan;
 
+    const MARKS_SNAPSHOTS: bool = true;
+
     fn plan(&self, database: &str, relation: &Relation) -> Plan {
         let kinds = relation.columns.iter().map(|c| ValueKind::of(c.type_oid, c.type_kind));
         Plan {
@@ -113,7 +117,7 @@ impl RecordFormat for DtsAvro {
         self.source_position(out, row.change.sequence);
         out.extend_from_slice(&self.safe_and_xid);
         out.extend_from_slice(&self.source);
-        avro::long(out, operation(row.operation));
+        avro::long(out, if row.marked { INIT } else { operation(row.operation) });
         if row.operation == Operation::Truncate {
             out.extend_from_slice(&plan.truncate);
         } else {

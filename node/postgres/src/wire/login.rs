@@ -10,21 +10,26 @@ use postgres_protocol::message::frontend;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
-use super::wire::{Received, Wire};
+use super::{Received, Wire};
 use crate::fault::{ServerError, protocol_error};
 use crate::session::{Login, PINNED};
 
-/// Logs in for logical replication and returns the process id of our walsender.
-pub(super) async fn log_in(wire: &mut Wire, login: &Login) -> Result<i32, Fault> {
+/// Logs in, for logical replication if `replication` is set, and returns the backend's process ID.
+pub(super) async fn log_in(
+    wire: &mut Wire,
+    login: &Login,
+    replication: bool,
+) -> Result<i32, Fault> {
     let mut message = BytesMut::new();
     let parameters = [
         ("user", login.user.as_str()),
         ("database", login.database.as_str()),
-        ("replication", "database"),
         ("application_name", login.application_name.as_str()),
         ("client_encoding", "UTF8"),
         ("options", PINNED),
     ];
+    let parameters =
+        parameters.into_iter().chain(replication.then_some(("replication", "database")));
     frontend::startup_message(parameters, &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
     wire.send(&message).await?;

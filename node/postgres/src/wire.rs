@@ -1,6 +1,10 @@
-//! Messages to and from the server before the stream begins.
+//! A session that uses the simple query protocol directly, for replication commands and for reading
+//! rows as unconverted text.
+
+mod login;
 
 use std::str;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
@@ -8,36 +12,107 @@ use postgres_protocol::message::frontend;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
+use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
 use crate::transport::Transport;
 
-/// Maximum message size before streaming starts. Command responses are small.
+/// Maximum size of a message other than a row.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// Maximum size of a row, which is also the server's limit.
+const MAX_ROW_BYTES: usize = 1 << 30;
+/// How much is read from the socket at a time.
+const READ_BYTES: usize = 128 << 10;
+/// Detects a frozen backend, whose connection stays open.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One row of a simple query: every column as text.
-pub(super) type TextRow = Vec<Option<String>>;
+pub(crate) type TextRow = Vec<Option<String>>;
 
 /// A backend message, or `CopyBothResponse`, which `postgres-protocol` does not parse.
-pub(super) enum Received {
+pub(crate) enum Received {
     Message(Message),
     CopyBoth,
 }
 
 /// A connection in request-response mode.
 #[derive(Debug)]
-pub(super) struct Wire {
-    pub(super) transport: Transport,
-    pub(super) inbox: BytesMut,
-    pub(super) host: String,
-    pub(super) session: String,
+pub(crate) struct Wire {
+    pub(crate) transport: Transport,
+    pub(crate) inbox: BytesMut,
+    pub(crate) host: String,
+    pub(crate) session: String,
     /// The encoding of commands once the server no longer converts text; `None` for UTF-8.
-    pub(super) charset: Option<Charset>,
+    charset: Option<Charset>,
+    /// Whether the server sends text in its own encoding.
+    pub(crate) raw_text: bool,
+    /// The backend's process ID.
+    pub(crate) pid: i32,
+    in_recovery: bool,
+}
+
+impl Session for Wire {
+    fn in_recovery(&self) -> bool {
+        self.in_recovery
+    }
 }
 
 impl Wire {
-    pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), Fault> {
+    /// Logs in, as a walsender if `replication` is set, and pins the text form of values.
+    pub(crate) async fn open(
+        login: &Login,
+        host: &Host,
+        transport: Transport,
+        replication: bool,
+    ) -> Result<Self, Fault> {
+        let (session, host) = (login.session(host), host.to_string());
+        let mut wire = Self {
+            transport,
+            inbox: BytesMut::new(),
+            host: host.clone(),
+            session,
+            charset: None,
+            raw_text: false,
+            pid: 0,
+            in_recovery: false,
+        };
+        wire.pid = login::log_in(&mut wire, login, replication).await?;
+        wire.query(&host, PIN_NLS_FORMATS).await?;
+        let state = "SELECT pg_is_in_recovery(), current_setting('server_encoding')";
+        let row = wire.query(&host, state).await?.pop().unwrap_or_default();
+        let column = |index: usize| row.get(index).and_then(Option::as_deref);
+        wire.in_recovery = column(0) == Some("t");
+        if column(1) == Some("SQL_ASCII") {
+            // SQL_ASCII text can contain any bytes. With a UTF-8 client encoding, the server would
+            // fail at the first invalid value, so request raw bytes and validate them on the node.
+            wire.disable_conversion(None).await?;
+        }
+        Ok(wire)
+    }
+
+    /// Makes the server send text in the database's encoding, which `charset` describes.
+    pub(crate) async fn disable_conversion(
+        &mut self,
+        charset: Option<Charset>,
+    ) -> Result<(), Fault> {
+        self.command("client_encoding", "SET client_encoding TO 'SQL_ASCII'").await?;
+        (self.charset, self.raw_text) = (charset, true);
+        Ok(())
+    }
+
+    /// Like [`Self::query`], with a timeout.
+    pub(crate) async fn command(
+        &mut self,
+        object: &str,
+        text: &str,
+    ) -> Result<Vec<TextRow>, Fault> {
+        let host = self.host.clone();
+        with_timeout(&host, self.query(object, text)).await
+    }
+
+    pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), Fault> {
         let sent = async {
             self.transport.write_all(message).await?;
             self.transport.flush().await
@@ -46,7 +121,7 @@ impl Wire {
     }
 
     /// Returns the next message, skipping notices and parameter status reports.
-    pub(super) async fn receive(&mut self) -> Result<Received, Fault> {
+    pub(crate) async fn receive(&mut self) -> Result<Received, Fault> {
         loop {
             if let Some(received) = self.parse()? {
                 match received {
@@ -55,6 +130,9 @@ impl Wire {
                     }
                     received => return Ok(received),
                 }
+            }
+            if self.inbox.capacity() - self.inbox.len() < READ_BYTES / 8 {
+                self.inbox.reserve(READ_BYTES);
             }
             let read = self.transport.read_buf(&mut self.inbox).await;
             if read.map_err(|error| io_error(&error, &self.host))? == 0 {
@@ -68,7 +146,7 @@ impl Wire {
             Header::parse(&self.inbox).map_err(|error| protocol_error(&self.host, error))?;
         let Some(header) = header else { return Ok(None) };
         let length = usize::try_from(header.len()).unwrap_or(usize::MAX);
-        if length > MAX_MESSAGE_BYTES {
+        if length > if header.tag() == b'D' { MAX_ROW_BYTES } else { MAX_MESSAGE_BYTES } {
             return Err(protocol_error(
                 &self.host,
                 format!("the server's response is too large ({length} bytes)"),
@@ -86,7 +164,7 @@ impl Wire {
     }
 
     /// Runs one command by the simple query protocol and returns the rows of its last result.
-    pub(super) async fn query(&mut self, object: &str, text: &str) -> Result<Vec<TextRow>, Fault> {
+    pub(crate) async fn query(&mut self, object: &str, text: &str) -> Result<Vec<TextRow>, Fault> {
         self.send_query(text).await?;
         let mut rows = Vec::new();
         let mut failed = None;
@@ -111,7 +189,7 @@ impl Wire {
         failed.map_or(Ok(rows), |error: ServerError| Err(error.fault(object, &self.session)))
     }
 
-    pub(super) async fn send_query(&mut self, text: &str) -> Result<(), Fault> {
+    pub(crate) async fn send_query(&mut self, text: &str) -> Result<(), Fault> {
         let mut message = BytesMut::new();
         if let Some(charset) = &self.charset {
             let invalid =
@@ -128,7 +206,7 @@ impl Wire {
         self.send(&message).await
     }
 
-    fn columns(&self, row: &DataRowBody) -> Result<TextRow, Fault> {
+    pub(crate) fn columns(&self, row: &DataRowBody) -> Result<TextRow, Fault> {
         let mut columns = Vec::new();
         let mut ranges = row.ranges();
         while let Some(range) = ranges.next().map_err(|error| protocol_error(&self.host, error))? {
@@ -140,4 +218,14 @@ impl Wire {
         }
         Ok(columns)
     }
+}
+
+/// Applies the command timeout to a response.
+pub(crate) async fn with_timeout<T>(
+    host: &str,
+    response: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let timed_out =
+        || connection_error(host, format!("a command timed out after {COMMAND_TIMEOUT:?}"));
+    timeout(COMMAND_TIMEOUT, response).await.unwrap_or_else(|_| Err(timed_out()))
 }

@@ -1,0 +1,124 @@
+//! Turns the rows of a snapshot into changes. They pass the same filters as inserts.
+
+use std::sync::Arc;
+
+use tidewire_shared::{FaultKind, Lsn};
+
+use super::super::pgoutput::Rows;
+use super::super::relations::IncludedTable;
+use super::super::{DecodeError, rows};
+use super::{Decoder, OpenTransaction, push};
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Operation, Transaction};
+use crate::cdc::snapshot::{Chunk, Merger, TableShape};
+
+/// The table that snapshot rows were last decoded for. It is `None` if the task excludes it.
+pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
+
+impl Decoder {
+    /// The snapshot state. After passing it an event, call [`Decoder::feed`], even without input.
+    pub fn merger(&mut self) -> &mut Merger {
+        &mut self.merger
+    }
+
+    /// The chunk that can be emitted at the current position of the stream.
+    #[inline]
+    pub(super) fn due_chunk(&self) -> Option<&Chunk> {
+        self.merger.due(self.lsn).filter(|_| self.open.is_none() && self.resume.is_none())
+    }
+
+    /// Fills the empty `batch` with rows of the chunk that [`super::FeedOutcome::snapshot`]
+    /// announced.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be replicated as configured.
+    pub fn emit_snapshot(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
+        if let Some(chunk) = self.due_chunk() {
+            let (shape, xid) = (Arc::clone(&chunk.shape), chunk.visibility.xmax());
+            let mut open = self.snapshot_transaction(chunk);
+            let mut table = self.take_snapshot_table(shape, xid)?;
+            let mut merger = std::mem::take(&mut self.merger);
+            let emitted = merger.emit(|tuple| {
+                self.snapshot_row(tuple, &mut table, &mut open, batch)?;
+                Ok(!self.is_full(batch))
+            });
+            (self.merger, self.snapshot_table) = (merger, Some(table));
+            emitted?;
+        }
+        self.write_end(batch);
+        batch.tables = Some(self.merger.view().tables);
+        Ok(())
+    }
+
+    /// Appends all rows of `chunk` to `batch`, without regard to the stream.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be replicated as configured.
+    pub fn decode_chunk(
+        &mut self,
+        chunk: &Chunk,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        let mut open = self.snapshot_transaction(chunk);
+        let mut table =
+            self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
+        for tuple in (0..chunk.len()).filter_map(|index| chunk.rows.tuple(index)) {
+            self.snapshot_row(tuple, &mut table, &mut open, batch)?;
+        }
+        self.snapshot_table = Some(table);
+        Ok(())
+    }
+
+    /// No commit record starts one byte before the stream's position, so this LSN sorts the rows
+    /// between the transactions around them.
+    fn snapshot_transaction(&self, chunk: &Chunk) -> OpenTransaction {
+        OpenTransaction::new(Transaction::snapshot(
+            Lsn(self.lsn.0.saturating_sub(1)),
+            chunk.read_at_us,
+        ))
+    }
+
+    fn take_snapshot_table(
+        &mut self,
+        shape: Arc<TableShape>,
+        xid: u32,
+    ) -> Result<SnapshotTable, DecodeError> {
+        if let Some(cached) = self.snapshot_table.take().filter(|it| Arc::ptr_eq(&it.0, &shape)) {
+            return Ok(cached);
+        }
+        let mut message = shape.message();
+        if let Some(name) = self.options.names.get(&message.oid) {
+            (message.schema, message.name) = (&name.schema, &name.table);
+        }
+        let included = self
+            .relations
+            .describe_current(&message, &shape.facts, &self.options.tables, xid)
+            .map_err(|reason| self.snapshot_error(&shape, reason))?;
+        Ok((shape, included))
+    }
+
+    #[inline]
+    fn snapshot_row(
+        &self,
+        tuple: &[u8],
+        (shape, table): &mut SnapshotTable,
+        open: &mut OpenTransaction,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        let Some(table) = table else { return Ok(()) };
+        let charset = self.options.charset.as_ref();
+        match rows::copy(Operation::Insert, Rows::new(tuple), table, charset, batch) {
+            Ok(Some((operation, images))) => push(operation, images, table, open, batch),
+            Ok(None) => batch.end.filtered += 1,
+            Err(error) => return Err(self.snapshot_error(shape, error.reason)),
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn snapshot_error(&self, shape: &TableShape, reason: String) -> DecodeError {
+        DecodeError { kind: FaultKind::Configuration, ..DecodeError::malformed(self.lsn, reason) }
+            .with_table(&shape.facts.name)
+            .remedy("edit objects so that the columns it names are published and compatible")
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks that snapshots can read every row, and warns about tables that get a weaker guarantee.
+
+use tidewire_shared::spec::SnapshotMode;
+
+use super::{SourceInput, identifier, qualified, tables};
+use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::snapshot::scan_key;
+use crate::precheck::{Finding, lines};
+
+const KEYLESS: &str = "in a table without a key, a row that changes during the snapshot can be \
+    delivered twice, or not at all if the task leaves out updates";
+
+/// Returns the statement that allows `role` to read all rows of a table.
+#[must_use]
+pub fn read_remedy(table: &TableFacts, role: &str) -> String {
+    let (name, role) = (qualified(&table.name), identifier(role));
+    match (table.selectable, table.row_security, table.kind) {
+        (true, true, _) => format!("ALTER ROLE {role} BYPASSRLS;"),
+        (true, false, 'p') => {
+            format!("GRANT SELECT on every partition of {name} TO {role}, or give it a primary key")
+        }
+        _ => format!("GRANT SELECT ON {name} TO {role};"),
+    }
+}
+
+/// `tables_exist` has already checked SELECT on the tables themselves.
+pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    if input.spec.snapshot.mode == SnapshotMode::Never {
+        return Finding::pass("snapshots are off");
+    }
+    let read = || {
+        let tables = tables::present(input, facts);
+        tables.filter(|(_, rule)| rule.is_none_or(|it| it.operations.insert)).map(|it| it.0)
+    };
+    let role = &input.spec.source.user;
+    let hidden: Vec<_> = read().filter(|table| table.row_security).collect();
+    if let Some(first) = hidden.first() {
+        let describe =
+            |it: &&TableFacts| format!("row-level security applies to {}", qualified(&it.name));
+        let found: Vec<_> = hidden.iter().map(describe).collect();
+        let message = "a snapshot must read every row, so these tables would wait";
+        return Finding::fail(lines(&found), message, read_remedy(first, role)).overridable();
+    }
+    let is_keyless = |table: &&TableFacts| {
+        let is_stored =
+            |name: &str| table.columns.iter().any(|it| it.name == name && !it.generated);
+        scan_key(table, is_stored).is_none()
+    };
+    let keyless = read().filter(is_keyless).map(|it| format!("{} has no key", qualified(&it.name)));
+    let keyless: Vec<_> = keyless.collect();
+    if keyless.is_empty() {
+        return Finding::pass("every table can be read in key order");
+    }
+    let remedy = "add a primary key or a unique index on NOT NULL columns, or avoid updates and \
+        deletes during the snapshot";
+    Finding::warn(lines(&keyless), KEYLESS, remedy)
+}

@@ -1,0 +1,27 @@
+//! Merges snapshots of existing rows into the replication stream (docs/concepts/snapshots.md).
+//!
+//! A reader sends the table in [`Chunk`]s, each from a short transaction. A chunk waits until the
+//! stream has passed its *fence*, so that every change it contains has been delivered. The *tail*,
+//! the streamed changes that the chunk's transaction did not see, is then applied to its rows. The
+//! result is the table as it is at that point of the stream, and is emitted there with its cursor.
+//!
+//! * `roster`: which tables need a snapshot.
+//! * `merger`: the state machine that orders chunks and changes.
+//! * `tail`, `tuple`: retained changes, and their application to a row.
+//! * `status`: the state of each table, for operators.
+
+mod chunk;
+mod merger;
+mod roster;
+mod status;
+mod tail;
+mod tuple;
+mod visibility;
+
+pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, TableShape, scan_key};
+pub use merger::{Merger, MergerView, ReaderEvent};
+pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
+pub use status::{StatusBoard, UnpublishedTable};
+pub use visibility::Visibility;
+
+pub(crate) use tail::{StreamedChange, layout_hash};

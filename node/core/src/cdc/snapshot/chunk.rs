@@ -1,0 +1,169 @@
+//! The rows that one transaction of a snapshot reads, and the table's definition at that time.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tidewire_shared::{Lsn, RowKey, ScanRange};
+
+use super::Visibility;
+use crate::cdc::decode::pgoutput::{RelationMessage, RelationMessageColumn};
+use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
+use crate::cdc::publish::identity_columns;
+use crate::cdc::schema::keys::preferred;
+
+/// The size at which a chunk ends. Its last row may exceed `bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChunkLimits {
+    /// Maximum number of rows.
+    pub rows: usize,
+    /// Intended size of the rows' text.
+    pub bytes: usize,
+}
+
+impl Default for ChunkLimits {
+    /// Large enough to amortize a transaction, and small enough to delay changes only briefly.
+    fn default() -> Self {
+        Self { rows: 50_000, bytes: 4 << 20 }
+    }
+}
+
+/// A table and those of its columns that are published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableShape {
+    /// The catalog's description of the table.
+    pub facts: TableFacts,
+    /// The published columns, in table order.
+    pub columns: Vec<ColumnFacts>,
+}
+
+impl TableShape {
+    /// The Relation message that the server would send. It sends none for an idle table.
+    pub(crate) fn message(&self) -> RelationMessage<'_> {
+        let TableFacts { oid, name, identity, .. } = &self.facts;
+        let in_index = identity_columns(&self.facts).unwrap_or_default();
+        let columns = self.columns.iter().map(|column| RelationMessageColumn {
+            in_identity: *identity == 'f' || in_index.contains(&column.name),
+            name: &column.name,
+            type_oid: column.type_oid,
+            type_modifier: column.type_modifier,
+        });
+        let (schema, name, columns) = (&name.schema, &name.table, columns.collect());
+        RelationMessage { oid: *oid, schema, name, identity: *identity, columns }
+    }
+}
+
+/// Returns the index in whose order a table is read: the replica identity, which every change
+/// carries, or else the record key. `None` if there is none or not all its columns are published.
+#[must_use]
+pub fn scan_key(table: &TableFacts, is_published: impl Fn(&str) -> bool) -> Option<&UniqueKey> {
+    let identity = table.unique_keys.iter().find(|it| table.identity == 'i' && it.replica_identity);
+    let key = identity.or_else(|| preferred(&table.unique_keys))?;
+    key.columns.iter().all(|name| is_published(name)).then_some(key)
+}
+
+/// The result of one transaction of a snapshot.
+#[derive(Clone, Debug)]
+pub struct Chunk {
+    /// The table's definition in that transaction.
+    pub shape: Arc<TableShape>,
+    /// The transactions whose changes the rows contain.
+    pub visibility: Visibility,
+    /// All of those transactions committed before this LSN.
+    pub fence: Lsn,
+    /// When the rows were read, in Unix microseconds by the server's clock.
+    pub read_at_us: i64,
+    /// The range that is being scanned.
+    pub range: ScanRange,
+    /// Why the rows were read.
+    pub kind: ChunkKind,
+    /// The rows, in scan order.
+    pub rows: ChunkRows,
+    /// Whether the table has no further range or rows to scan.
+    pub scanned: bool,
+}
+
+impl Chunk {
+    /// Number of rows.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Whether the chunk has no rows.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// What a [`Chunk`] contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChunkKind {
+    /// No rows: the transaction determined a new range.
+    Bounds,
+    /// The next rows of the range, up to this cursor.
+    Rows(Option<RowKey>),
+    /// The rows that have these keys, except those that the scan has yet to reach.
+    Reread(Vec<RowKey>),
+}
+
+/// Rows in the tuple format of pgoutput, so that they are filtered and encoded like inserts.
+#[derive(Clone, Default)]
+pub struct ChunkRows {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+    /// The `ctid` of each row, for a table without a key.
+    locations: Vec<Vec<u8>>,
+}
+
+impl ChunkRows {
+    /// Appends a row of text values. `None` is NULL.
+    pub fn push<'a>(&mut self, values: impl ExactSizeIterator<Item = Option<&'a [u8]>>) {
+        super::tuple::write(&mut self.bytes, values);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Sets the `ctid` of the last row.
+    pub fn push_location(&mut self, ctid: &[u8]) {
+        self.locations.push(ctid.to_vec());
+    }
+
+    /// Number of rows.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Whether there are no rows.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// Total size of the rows in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the tuple of row `index`.
+    pub(crate) fn tuple(&self, index: usize) -> Option<&[u8]> {
+        let start = index.checked_sub(1).map_or(Some(&0), |before| self.ends.get(before))?;
+        self.bytes.get(*start..*self.ends.get(index)?)
+    }
+
+    /// Returns the cursor at row `index`: the values of the `key` columns, or else its `ctid`.
+    #[must_use]
+    pub fn cursor(&self, index: usize, key: &[usize]) -> Option<RowKey> {
+        if key.is_empty() {
+            return Some(RowKey(vec![self.locations.get(index)?.clone()]));
+        }
+        super::tuple::RowImages::parse(self.tuple(index)?)?.new_key(key)
+    }
+}
+
+impl fmt::Debug for ChunkRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} rows", self.len())
+    }
+}

@@ -1,0 +1,299 @@
+//! Orders the chunks of a snapshot among the changes of the stream, and tracks the resulting state.
+//!
+//! The reader works in *attempts*. Each starts with [`ReaderEvent::Begin`], from which on the
+//! table's changes are retained. The reader then waits for the table's open writers, so that its
+//! chunks see every earlier change. Whenever a chunk cannot be brought up to date, the attempt
+//! ends, and the reader begins another one at the cursor.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tidewire_shared::{Lsn, RowKey, Scan, TablePositions};
+
+use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
+use super::tuple::RowImages;
+use super::{Chunk, ChunkKind, Visibility};
+use crate::cdc::change::Operation;
+
+/// The size of a table's keys to reread at which its snapshot starts over. They are part of every
+/// position record.
+const MAX_REREAD_BYTES: usize = 64 << 10;
+
+/// A message from the snapshot reader. Messages must arrive in the order in which they were sent.
+#[derive(Debug)]
+pub enum ReaderEvent {
+    /// Ends the current attempt and begins another.
+    Begin {
+        /// Identifies the attempt.
+        attempt: u64,
+        /// The table to read.
+        table: u32,
+    },
+    /// All chunks of this attempt will see at least what this snapshot sees.
+    Visible(Visibility),
+    /// The attempt's next chunk.
+    Chunk(Box<Chunk>),
+    /// The transactions that were open when this table was published have ended.
+    Joined {
+        /// The table.
+        table: u32,
+        /// Whether it may have rows that the stream does not deliver.
+        has_rows: bool,
+        /// The LSN past which the stream must reconnect first, if the server needs that.
+        reconnect_lsn: Option<Lsn>,
+    },
+    /// This table no longer exists.
+    Dropped(u32),
+}
+
+/// What the reader needs to know about the [`Merger`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MergerView {
+    /// The state of the tables, which may not be durable yet.
+    pub tables: Arc<TablePositions>,
+    /// The attempt that began last.
+    pub attempt: u64,
+    /// The number of its chunks that have been emitted, or `None` once it has ended.
+    pub emitted: Option<u64>,
+}
+
+/// The snapshot state of one replication connection.
+#[derive(Debug, Default)]
+pub struct Merger {
+    tables: Arc<TablePositions>,
+    /// The state that the last batch carried.
+    reported: Arc<TablePositions>,
+    last_attempt: u64,
+    attempt: Option<Attempt>,
+    /// Tables whose snapshot started over, each with the reason.
+    restarts: Vec<(u32, &'static str)>,
+}
+
+#[derive(Debug, Default)]
+struct Attempt {
+    table: u32,
+    tail: Tail,
+    /// What every chunk that is still to be emitted sees.
+    horizon: Option<Visibility>,
+    chunks: VecDeque<Chunk>,
+    emitted: u64,
+    /// The next row of the oldest chunk and the changes to apply, once its emission has started.
+    emission: Option<(usize, Patches)>,
+}
+
+impl Attempt {
+    fn advance_horizon(&mut self, visibility: Visibility) {
+        self.tail.prune(&visibility);
+        self.horizon = Some(visibility);
+    }
+}
+
+impl Merger {
+    /// Starts from the state at the beginning of the stream.
+    #[must_use]
+    pub fn new(tables: Arc<TablePositions>) -> Self {
+        Self { reported: Arc::clone(&tables), tables, ..Self::default() }
+    }
+
+    /// Returns the state for the reader.
+    #[must_use]
+    pub fn view(&self) -> MergerView {
+        let emitted = self.attempt.as_ref().map(|attempt| attempt.emitted);
+        MergerView { tables: Arc::clone(&self.tables), attempt: self.last_attempt, emitted }
+    }
+
+    /// Handles a message from the reader. Chunks of an attempt that has ended are ignored.
+    pub fn handle(&mut self, event: ReaderEvent) {
+        match (event, &mut self.attempt) {
+            (ReaderEvent::Begin { attempt, table }, _) => {
+                self.last_attempt = attempt;
+                let is_pending = self.tables.pending.contains(&table);
+                self.attempt = is_pending.then(|| Attempt { table, ..Attempt::default() });
+            }
+            (ReaderEvent::Visible(visibility), Some(attempt)) if attempt.chunks.is_empty() => {
+                attempt.advance_horizon(visibility);
+            }
+            (ReaderEvent::Chunk(chunk), Some(attempt)) => {
+                if attempt.chunks.is_empty() {
+                    attempt.advance_horizon(chunk.visibility.clone());
+                }
+                attempt.chunks.push_back(*chunk);
+            }
+            (ReaderEvent::Visible(_) | ReaderEvent::Chunk(_), _) => {}
+            (ReaderEvent::Joined { table, has_rows, reconnect_lsn }, _) => {
+                let tables = Arc::make_mut(&mut self.tables);
+                tables.joining.remove(&table);
+                tables.joining.extend(reconnect_lsn.map(|lsn| (table, lsn)));
+                if has_rows && !tables.pending.contains(&table) {
+                    tables.incomplete.insert(table);
+                }
+            }
+            (ReaderEvent::Dropped(table), _) => self.finish(table),
+        }
+    }
+
+    /// Returns the state if it has changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> Option<Arc<TablePositions>> {
+        let changed = self.reported != self.tables;
+        self.reported = Arc::clone(&self.tables);
+        changed.then(|| Arc::clone(&self.tables))
+    }
+
+    /// Takes the tables whose snapshot started over since the last call, each with the reason.
+    pub(crate) fn take_restarts(&mut self) -> Vec<(u32, &'static str)> {
+        std::mem::take(&mut self.restarts)
+    }
+
+    /// Whether [`Self::observe`] needs any changes.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.attempt.is_some() || !self.tables.scans.is_empty()
+    }
+
+    /// Takes note of a streamed change.
+    pub(crate) fn observe(&mut self, change: &StreamedChange<'_>) {
+        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.table == change.table)
+            && !attempt.horizon.as_ref().is_some_and(|horizon| horizon.sees(change.xid))
+            && !attempt.tail.push(change)
+        {
+            self.attempt = None;
+        }
+        let scan = self.tables.scans.get(&change.table);
+        let Some(scan) = scan.filter(|scan| !scan.range.key.is_empty()) else { return };
+        let images = RowImages::parse(change.tuples);
+        let Some(images) = images.filter(RowImages::is_missing_a_value) else { return };
+        let position = |name: &String| change.columns.iter().position(|it| it.name == *name);
+        let key: Option<Vec<_>> = scan.range.key.iter().map(position).collect();
+        let needed = key.and_then(|key| {
+            // After the scan, a row's values have been delivered unless its old key is still listed.
+            let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
+            let matters = !scan.scanned || change.operation == Operation::Insert || is_listed();
+            Some(key_to_reread(change.operation, &images, &key)?.filter(|_| matters))
+        });
+        match needed {
+            Some(Some(key)) => self.reread(change.table, [key]),
+            Some(None) => {}
+            None => self.start_over(change.table, "a change does not contain its key"),
+        }
+    }
+
+    /// Returns the chunk to emit if the stream has reached `lsn` between two transactions.
+    #[inline]
+    pub(crate) fn due(&self, lsn: Lsn) -> Option<&Chunk> {
+        self.attempt.as_ref()?.chunks.front().filter(|chunk| chunk.fence <= lsn)
+    }
+
+    /// Passes the next rows of the [due](Self::due) chunk to `write`, until that returns `false`.
+    /// No change may be observed before the whole chunk has been emitted.
+    pub(crate) fn emit<E>(
+        &mut self,
+        mut write: impl FnMut(&[u8]) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        self.start_emission();
+        let Some(Attempt { table, tail, chunks, emission: Some((next, patches)), .. }) =
+            &mut self.attempt
+        else {
+            return Ok(());
+        };
+        let scan = Arc::make_mut(&mut self.tables).scans.get_mut(table);
+        let Some((chunk, scan)) = chunks.front().zip(scan) else { return Ok(()) };
+        let is_reread = matches!(chunk.kind, ChunkKind::Reread(_));
+        while let Some(row) = chunk.rows.tuple(*next) {
+            let key = (!scan.reread.is_empty()).then(|| chunk.rows.cursor(*next, patches.key()));
+            let listed = key.flatten().filter(|key| scan.reread.contains(key));
+            *next += 1;
+            scan.rows += u64::from(!is_reread);
+            let wanted = !is_reread || listed.is_some();
+            if let Some(key) = listed.filter(|key| !patches.reread.contains(key)) {
+                scan.reread.remove(&key);
+            }
+            if let Some(row) = patches.apply(row, tail).filter(|_| wanted)
+                && !write(&row)?
+                && *next < chunk.len()
+            {
+                if !is_reread {
+                    scan.cursor = chunk.rows.cursor(*next - 1, patches.key());
+                }
+                return Ok(());
+            }
+        }
+        match &chunk.kind {
+            ChunkKind::Bounds => {}
+            ChunkKind::Rows(cursor) => scan.cursor.clone_from(cursor),
+            ChunkKind::Reread(keys) => {
+                for key in keys.iter().filter(|key| !patches.reread.contains(key)) {
+                    scan.reread.remove(key);
+                }
+            }
+        }
+        scan.scanned = chunk.scanned;
+        let (table, is_done) = (*table, scan.scanned && scan.reread.is_empty());
+        if is_done {
+            self.finish(table)
+        } else {
+            self.next_chunk()
+        }
+        Ok(())
+    }
+
+    /// Indexes the tail for the oldest chunk, or ends the attempt if it does not apply to the chunk.
+    fn start_emission(&mut self) {
+        let Some(attempt) = self.attempt.as_mut().filter(|it| it.emission.is_none()) else {
+            return;
+        };
+        let Some(chunk) = attempt.chunks.front() else { return };
+        let (table, message) = (attempt.table, chunk.shape.message());
+        let key: Option<Vec<_>> = chunk.range.key.iter().map(|it| message.position(it)).collect();
+        let Some(patches) = key.and_then(|key| attempt.tail.patches(layout_hash(&message), &key))
+        else {
+            self.attempt = None;
+            return;
+        };
+        let unseen_keys = patches.reread.clone();
+        attempt.emission = Some((0, patches));
+        if chunk.kind != ChunkKind::Bounds {
+            return;
+        }
+        let scans = &mut Arc::make_mut(&mut self.tables).scans;
+        let mut scan = Scan { range: chunk.range.clone(), ..Scan::default() };
+        match scans.get(&table) {
+            Some(before) if before.range.relation == scan.range.relation => {
+                self.restarts.push((table, "its key was redefined or it was rewritten"));
+            }
+            before => scan.rows = before.map_or(0, |before| before.rows),
+        }
+        scans.insert(table, scan);
+        self.reread(table, unseen_keys);
+    }
+
+    fn next_chunk(&mut self) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.chunks.pop_front();
+        (attempt.emitted, attempt.emission) = (attempt.emitted + 1, None);
+        if let Some(visibility) = attempt.chunks.front().map(|next| next.visibility.clone()) {
+            attempt.advance_horizon(visibility);
+        }
+    }
+
+    fn reread(&mut self, table: u32, keys: impl IntoIterator<Item = RowKey>) {
+        let Some(scan) = Arc::make_mut(&mut self.tables).scans.get_mut(&table) else { return };
+        scan.reread.extend(keys);
+        if scan.reread.iter().map(RowKey::size).sum::<usize>() > MAX_REREAD_BYTES {
+            self.start_over(table, "too many rows with TOASTed values changed their key");
+        }
+    }
+
+    fn start_over(&mut self, table: u32, reason: &'static str) {
+        Arc::make_mut(&mut self.tables).scans.remove(&table);
+        self.attempt.take_if(|attempt| attempt.table == table);
+        self.restarts.push((table, reason));
+    }
+
+    fn finish(&mut self, table: u32) {
+        let tables = Arc::make_mut(&mut self.tables);
+        tables.pending.remove(&table);
+        tables.scans.remove(&table);
+        tables.incomplete.remove(&table);
+        self.attempt.take_if(|attempt| attempt.table == table);
+    }
+}

@@ -1,0 +1,80 @@
+use tidewire_shared::{CatalogRow, PublicationMark, Scan};
+
+use super::*;
+use crate::delivery::takeover::tests::position as position_at;
+
+fn table(oid: u32, name: &str) -> TaskTable {
+    let topic = name.to_owned();
+    TaskTable {
+        oid,
+        name: TableName { schema: "s".into(), table: topic.clone() },
+        topic,
+        inserts: true,
+    }
+}
+
+fn stored(tables: TablePositions) -> PgPosition {
+    PgPosition { tables: Some(Arc::new(tables)), ..position_at(100) }
+}
+
+fn oids<'a>(oids: impl IntoIterator<Item = &'a u32>) -> Vec<u32> {
+    oids.into_iter().copied().collect()
+}
+
+#[test]
+fn mode_decides_which_tables_get_a_snapshot() {
+    let (before, after) = ([table(1, "a")], [table(1, "a"), table(2, "b")]);
+    for (mode, expected) in [
+        (SnapshotMode::Initial, vec![1, 2]),
+        (SnapshotMode::NewTables, vec![2]),
+        (SnapshotMode::Never, vec![]),
+    ] {
+        let first = Roster { tables: &before, mode }.first();
+        let state = Roster { tables: &after, mode }.resume(&stored(first), &[]);
+        assert_eq!(oids(&state.pending), expected, "{mode:?}");
+        assert_eq!(oids(state.joining.keys()), [2], "{mode:?}");
+    }
+}
+
+#[test]
+fn restart_keeps_the_cursor_but_a_rename_starts_over() {
+    let mode = SnapshotMode::Initial;
+    let mut first = Roster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
+    first.scans = [1, 2, 3].map(|oid| (oid, Scan::default())).into();
+    let state =
+        Roster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(&stored(first), &[]);
+    assert_eq!((oids(&state.pending), oids(state.scans.keys())), (vec![1, 2], vec![1]));
+}
+
+#[test]
+fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
+    let roster = Roster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::Never };
+    let requests = [
+        SnapshotRequest { id: 5, tables: vec![], cancel: false },
+        SnapshotRequest { id: 6, tables: vec![2], cancel: true },
+    ];
+    let mut state = roster.resume(&stored(roster.first()), &requests);
+    assert_eq!((oids(&state.pending), oids(&state.incomplete)), (vec![1], vec![2]));
+    state.pending.clear();
+    assert_eq!(roster.resume(&stored(state.clone()), &requests), state);
+}
+
+#[test]
+fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
+    let roster = Roster { tables: &[table(1, "a")], mode: SnapshotMode::Never };
+    for (lsn, has_passed) in [(0, false), (100, true), (101, false)] {
+        let position = stored(TablePositions { joining: [(1, Lsn(lsn))].into(), ..roster.first() });
+        assert_eq!(awaits_reconnect(&position), has_passed, "{lsn}");
+        assert_eq!(roster.resume(&position, &[]).joining.is_empty(), has_passed, "{lsn}");
+    }
+}
+
+#[test]
+fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
+    let roster = Roster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::NewTables };
+    assert_eq!(oids(&roster.resume(&position_at(100), &[]).pending), [0; 0], "no marks");
+    let tables = [(1, CatalogRow::default())].into();
+    let publications = Arc::new(vec![PublicationMark { tables, ..PublicationMark::default() }]);
+    let position = PgPosition { publications, ..position_at(100) };
+    assert_eq!(oids(&roster.resume(&position, &[]).pending), [2]);
+}

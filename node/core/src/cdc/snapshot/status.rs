@@ -1,0 +1,170 @@
+//! Derives the reported state of each table from the durable position and the reader's activity.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidewire_shared::spec::{SnapshotMode, TableName};
+use tidewire_shared::{Fault, SnapshotProgress, TablePositions, TableReport, TableState};
+
+use super::{Roster, TaskTable};
+
+/// How long a table is read before its rate predicts the remaining time.
+const MIN_RATE_MS: u64 = 1_000;
+
+/// A table that the task selects but cannot publish right now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnpublishedTable {
+    /// The table's OID.
+    pub oid: u32,
+    /// The table's name.
+    pub name: TableName,
+    /// The cause and the fix.
+    pub fault: Fault,
+}
+
+/// What is known about the tables of a running shard.
+#[derive(Clone, Debug, Default)]
+pub struct StatusBoard {
+    mode: SnapshotMode,
+    /// The published tables.
+    pub tables: Vec<TaskTable>,
+    /// The tables that wait to be published.
+    pub unpublished: Vec<UnpublishedTable>,
+    /// The state as of the last commit.
+    pub durable: Arc<TablePositions>,
+    /// Why tables cannot join or be read right now.
+    pub faults: BTreeMap<u32, Fault>,
+    /// The server's estimates of the number of rows.
+    pub estimates: BTreeMap<u32, u64>,
+    /// The table that is being read, with the time and its number of rows when reading began.
+    reading: Option<(u32, u64, u64)>,
+}
+
+impl StatusBoard {
+    /// Creates the status at the start of a stream.
+    #[must_use]
+    pub fn new(
+        roster: Roster<'_>,
+        unpublished: Vec<UnpublishedTable>,
+        durable: Arc<TablePositions>,
+    ) -> Self {
+        let (mode, tables) = (roster.mode, roster.tables.to_vec());
+        Self { mode, tables, unpublished, durable, ..Self::default() }
+    }
+
+    /// Records that rows of `table` have just been read. Returns whether that changes its state.
+    /// `now_ms` must be monotonic.
+    pub fn set_reading(&mut self, table: u32, now_ms: u64) -> bool {
+        let is_new = self.faults.remove(&table).is_some()
+            || self.reading.is_none_or(|(before, ..)| before != table);
+        if is_new {
+            self.reading = Some((table, now_ms, self.rows(table)));
+        }
+        is_new
+    }
+
+    /// Returns the report of every table, sorted by name.
+    #[must_use]
+    pub fn reports(&self, now_ms: u64) -> Vec<TableReport> {
+        let published = self.tables.iter().map(|table| self.report(table, now_ms));
+        let unpublished = self.unpublished.iter().map(|table| TableReport {
+            oid: table.oid,
+            name: table.name.to_string(),
+            state: TableState::Waiting,
+            published: false,
+            fault: Some(table.fault.clone()),
+            incomplete: false,
+            snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
+        });
+        let mut reports: Vec<_> = published.chain(unpublished).collect();
+        reports.sort_by(|a, b| a.name.cmp(&b.name));
+        reports
+    }
+
+    fn report(&self, table: &TaskTable, now_ms: u64) -> TableReport {
+        let oid = table.oid;
+        let (pending, joining) =
+            (self.durable.pending.contains(&oid), self.durable.joining.contains_key(&oid));
+        let fault = self.faults.get(&oid).filter(|_| pending || joining).cloned();
+        let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
+        let state = match (joining, pending, is_read) {
+            (false, false, _) => TableState::Streaming,
+            (false, true, true) => TableState::Snapshotting,
+            _ => TableState::Waiting,
+        };
+        let (rows, estimated_rows) = (self.rows(oid), self.estimates.get(&oid).copied());
+        let remaining_ms = self.reading.filter(|_| is_read).and_then(|(_, since_ms, before)| {
+            let elapsed = now_ms.checked_sub(since_ms).filter(|ms| *ms >= MIN_RATE_MS)?;
+            let remaining = estimated_rows?.checked_sub(rows)?;
+            remaining.saturating_mul(elapsed).checked_div(rows.checked_sub(before)?)
+        });
+        TableReport {
+            oid,
+            name: table.name.to_string(),
+            state,
+            published: true,
+            fault,
+            incomplete: self.durable.incomplete.contains(&oid) && !pending,
+            snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),
+        }
+    }
+
+    fn rows(&self, table: u32) -> u64 {
+        self.durable.scans.get(&table).map_or(0, |scan| scan.rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::{FaultKind, Lsn, Scan};
+
+    use super::*;
+
+    fn board() -> StatusBoard {
+        let table = |oid: u32| TaskTable {
+            oid,
+            name: TableName { schema: "s".into(), table: format!("t{oid}") },
+            topic: String::new(),
+            inserts: true,
+        };
+        let durable = TablePositions {
+            pending: [1, 2].into(),
+            joining: [(3, Lsn::ZERO)].into(),
+            incomplete: [2, 4].into(),
+            ..TablePositions::default()
+        };
+        let tables = (1..=4).map(table).collect();
+        StatusBoard { tables, durable: Arc::new(durable), ..StatusBoard::default() }
+    }
+
+    #[test]
+    fn only_the_table_being_read_is_snapshotting() {
+        use TableState::{Snapshotting, Streaming, Waiting};
+        let mut board = board();
+        board.set_reading(1, 0);
+        let states = |board: &StatusBoard| -> Vec<_> {
+            board.reports(0).iter().map(|it| (it.state, it.incomplete)).collect()
+        };
+        let rest = [(Waiting, false), (Waiting, false), (Streaming, true)];
+        assert_eq!(states(&board), [&[(Snapshotting, false)], &rest[..]].concat());
+        board.faults.insert(1, Fault::new(FaultKind::SourceBusy, "table", "is locked"));
+        assert_eq!(states(&board), [&[(Waiting, false)], &rest[..]].concat());
+    }
+
+    #[test]
+    fn remaining_time_follows_the_rate_since_reading_began() {
+        let mut board = board();
+        board.estimates.insert(1, 1_000);
+        let set_rows = |board: &mut StatusBoard, rows| {
+            Arc::make_mut(&mut board.durable).scans.insert(1, Scan { rows, ..Scan::default() });
+        };
+        let remaining = |board: &StatusBoard, at| board.reports(at)[0].snapshot?.remaining_ms;
+        set_rows(&mut board, 400);
+        board.set_reading(1, 10_000);
+        assert_eq!(remaining(&board, 12_000), None, "no rows yet");
+        set_rows(&mut board, 600);
+        assert_eq!(remaining(&board, 12_000), Some(4_000));
+        set_rows(&mut board, 1_200);
+        assert_eq!(remaining(&board, 13_000), None, "the estimate was too low");
+    }
+}

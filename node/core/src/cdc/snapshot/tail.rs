@@ -1,0 +1,150 @@
+//! Retains the streamed changes that a chunk may not have seen, and applies them to its rows.
+
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use tidewire_shared::RowKey;
+
+use super::Visibility;
+use super::tuple::RowImages;
+use crate::cdc::change::Operation;
+use crate::cdc::decode::pgoutput::RelationMessage;
+use crate::cdc::schema::RelationColumn;
+
+/// The size at which the tail is given up, together with the chunks that need it.
+const MAX_BYTES: usize = 16 << 20;
+
+/// Identifies the names and types of a table's published columns within one process.
+pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    message.columns.iter().for_each(|column| (column.name, column.type_oid).hash(&mut hasher));
+    hasher.finish()
+}
+
+/// A change as the server sent it, before the task's filters.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamedChange<'a> {
+    pub(crate) table: u32,
+    pub(crate) xid: u32,
+    pub(crate) operation: Operation,
+    /// The tuples of the row message; empty for a truncate.
+    pub(crate) tuples: &'a [u8],
+    /// The columns of the tuples, and their [`layout_hash`].
+    pub(crate) columns: &'a [RelationColumn],
+    pub(crate) layout: u64,
+}
+
+struct Entry {
+    xid: u32,
+    operation: Operation,
+    layout: u64,
+    tuples: Box<[u8]>,
+}
+
+impl Entry {
+    fn size(&self) -> usize {
+        size_of::<Self>() + self.tuples.len()
+    }
+}
+
+/// Changes of one table, in stream order.
+#[derive(Default)]
+pub(super) struct Tail {
+    entries: Vec<Entry>,
+    bytes: usize,
+}
+
+impl Tail {
+    /// Appends a change. Returns `false` if the tail is now too large.
+    pub(super) fn push(&mut self, change: &StreamedChange<'_>) -> bool {
+        let StreamedChange { xid, operation, layout, tuples, .. } = *change;
+        let entry = Entry { xid, operation, layout, tuples: tuples.into() };
+        self.bytes += entry.size();
+        self.entries.push(entry);
+        self.bytes <= MAX_BYTES
+    }
+
+    /// Drops the changes that this snapshot, and therefore every later one, sees.
+    pub(super) fn prune(&mut self, visibility: &Visibility) {
+        self.entries.retain(|entry| !visibility.sees(entry.xid));
+        self.bytes = self.entries.iter().map(Entry::size).sum();
+    }
+
+    /// Prepares the changes for rows with this layout and these `key` columns. Returns `None` if
+    /// one cannot be applied: a truncate, or a change with other columns or without its key.
+    pub(super) fn patches(&self, layout: u64, key: &[usize]) -> Option<Patches> {
+        let mut patches = Patches { key: key.to_vec(), ..Patches::default() };
+        for (index, entry) in self.entries.iter().enumerate() {
+            if entry.operation == Operation::Truncate || entry.layout != layout {
+                return None;
+            }
+            let images = RowImages::parse(&entry.tuples)?;
+            if !key.is_empty() {
+                patches.reread.extend(key_to_reread(entry.operation, &images, key)?);
+            }
+            if entry.operation != Operation::Insert {
+                let old = images.old_key(key)?;
+                let stays = entry.operation == Operation::Update && images.new_key(key)? == old;
+                patches.by_key.entry(old).or_default().push_back(stays.then_some(index));
+            }
+        }
+        Some(patches)
+    }
+}
+
+impl fmt::Debug for Tail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} changes", self.entries.len())
+    }
+}
+
+/// Returns the key that a change introduces without all its values, if it does. The outer `None`
+/// means that this cannot be determined.
+pub(super) fn key_to_reread(
+    operation: Operation,
+    images: &RowImages<'_>,
+    key: &[usize],
+) -> Option<Option<RowKey>> {
+    if !images.is_missing_a_value() {
+        return Some(None);
+    }
+    let new = images.new_key(key)?;
+    // A publication's row filter turns an update into an insert, which can be missing values too.
+    let is_new = operation == Operation::Insert || images.old_key(key)? != new;
+    Some(is_new.then_some(new))
+}
+
+/// The changes of a [`Tail`], indexed by the key of the row that they modify.
+#[derive(Debug, Default)]
+pub(super) struct Patches {
+    key: Vec<usize>,
+    /// For each key, in order: the index of an update in place, or `None` for a delete or key change.
+    by_key: HashMap<RowKey, VecDeque<Option<usize>>>,
+    /// The keys that these changes introduce without all their values.
+    pub(super) reread: BTreeSet<RowKey>,
+}
+
+impl Patches {
+    /// The indexes of the key columns.
+    pub(super) fn key(&self) -> &[usize] {
+        &self.key
+    }
+
+    /// Returns the tuple `row` as it is after the changes, or `None` if its key no longer exists.
+    /// Each change is used once, because a table without a key can have identical rows.
+    pub(super) fn apply<'a>(&mut self, row: &'a [u8], tail: &Tail) -> Option<Cow<'a, [u8]>> {
+        let mut row = Cow::Borrowed(row);
+        if self.by_key.is_empty() {
+            return Some(row);
+        }
+        let key = RowImages::parse(&row).and_then(|images| images.new_key(&self.key));
+        let Some(changes) = key.and_then(|key| self.by_key.get_mut(&key)) else { return Some(row) };
+        while let Some(change) = changes.pop_front() {
+            let update = RowImages::parse(&tail.entries.get(change?)?.tuples)?;
+            row = Cow::Owned(update.overwrite(&row)?);
+        }
+        Some(row)
+    }
+}

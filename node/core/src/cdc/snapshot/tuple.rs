@@ -1,0 +1,116 @@
+//! Reads keys from pgoutput tuples, and writes tuples.
+
+use tidewire_shared::RowKey;
+
+use crate::cdc::decode::pgoutput::{Rows, TupleColumn, TupleKind};
+
+/// Stands for NULL in the key of a table without one, which is its whole row. Text has no NUL.
+const NULL: &[u8] = b"\0";
+
+/// The tuples of a row message. One that the message does not have is empty.
+#[derive(Debug, Default)]
+pub(super) struct RowImages<'a> {
+    old: Vec<TupleColumn<'a>>,
+    /// Whether `old` has only the replica identity, and NULL in the other columns.
+    old_is_key: bool,
+    new: Vec<TupleColumn<'a>>,
+}
+
+impl<'a> RowImages<'a> {
+    /// Returns `None` if the tuples are malformed.
+    pub(super) fn parse(tuples: &'a [u8]) -> Option<Self> {
+        let (mut rows, mut images) = (Rows::new(tuples), Self::default());
+        while rows.end().is_err() {
+            let (kind, width) = rows.header().ok()?;
+            let columns = (0..width).map(|_| rows.column().ok()).collect::<Option<_>>()?;
+            match kind {
+                TupleKind::New => images.new = columns,
+                _ => (images.old, images.old_is_key) = (columns, kind == TupleKind::OldKey),
+            }
+        }
+        Some(images)
+    }
+
+    /// The key before the change, or `None` if it was not sent. An update without an old row has
+    /// kept its key. No `columns` means the whole row.
+    pub(super) fn old_key(&self, columns: &[usize]) -> Option<RowKey> {
+        if columns.is_empty() && (self.old.is_empty() || self.old_is_key) {
+            return None;
+        }
+        if self.old.is_empty() {
+            return self.new_key(columns);
+        }
+        key(columns, self.old.len(), |index| self.old.get(index).copied())
+    }
+
+    /// The key after the change, or `None` if it was not sent. No `columns` means the whole row.
+    pub(super) fn new_key(&self, columns: &[usize]) -> Option<RowKey> {
+        key(columns, self.new.len(), |index| self.new_value(index))
+    }
+
+    /// Whether the new row has a TOAST value that neither tuple contains.
+    pub(super) fn is_missing_a_value(&self) -> bool {
+        (0..self.new.len()).any(|index| self.new_value(index).is_none())
+    }
+
+    /// Returns the tuple `row` with the values that this update carries.
+    pub(super) fn overwrite(&self, row: &[u8]) -> Option<Vec<u8>> {
+        let row = RowImages::parse(row)?;
+        let values = row.new.iter().enumerate().map(|(index, before)| {
+            match self.new_value(index).unwrap_or(*before) {
+                TupleColumn::Text(text) => Some(text),
+                _ => None,
+            }
+        });
+        let mut tuple = Vec::new();
+        write(&mut tuple, values);
+        Some(tuple)
+    }
+
+    fn new_value(&self, index: usize) -> Option<TupleColumn<'a>> {
+        match self.new.get(index)? {
+            TupleColumn::Unchanged => {
+                self.old.get(index).copied().filter(|old| matches!(old, TupleColumn::Text(_)))
+            }
+            sent => Some(*sent),
+        }
+    }
+}
+
+fn key<'a>(
+    columns: &[usize],
+    width: usize,
+    value: impl Fn(usize) -> Option<TupleColumn<'a>>,
+) -> Option<RowKey> {
+    // Key columns are NOT NULL, so NULL in one of them stands for a value that was not sent.
+    let text = |index| match value(index)? {
+        TupleColumn::Text(text) => Some(text.to_vec()),
+        TupleColumn::Null if columns.is_empty() => Some(NULL.to_vec()),
+        _ => None,
+    };
+    let values: Option<Vec<_>> = match columns {
+        [] => (0..width).map(text).collect(),
+        _ => columns.iter().copied().map(text).collect(),
+    };
+    values.map(RowKey)
+}
+
+/// Appends a new-row tuple. `None` is NULL.
+#[inline]
+pub(super) fn write<'a>(
+    out: &mut Vec<u8>,
+    values: impl ExactSizeIterator<Item = Option<&'a [u8]>>,
+) {
+    // A table has at most 1,600 columns, and a value at most 1 GiB.
+    out.push(b'N');
+    out.extend_from_slice(&u16::try_from(values.len()).unwrap_or(u16::MAX).to_be_bytes());
+    for value in values {
+        let Some(text) = value else {
+            out.push(b'n');
+            continue;
+        };
+        out.push(b't');
+        out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
+        out.extend_from_slice(text);
+    }
+}

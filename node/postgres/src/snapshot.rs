@@ -1,0 +1,18 @@
+//! Reads tables in chunks for snapshots (docs/concepts/snapshots.md).
+//!
+//! * `reader`: runs one short transaction per chunk.
+//! * `plan`: reads the table definition that the queries depend on.
+//! * `key_range`, `page_range`: build the queries for tables with and without a key.
+//! * `activity`: finds the transactions and locks that a table has to wait for.
+
+mod activity;
+mod key_range;
+mod page_range;
+mod plan;
+mod reader;
+
+pub use activity::{
+    Writer, end_predecessor_reads, estimate_rows, fence, has_rows, lock_faults, open_writers,
+    visibility,
+};
+pub use reader::TableReader;

@@ -1,0 +1,192 @@
+//! Finds the open transactions and locks on tables. Except for [`has_rows`], nothing here takes or
+//! waits for a table lock.
+
+use std::collections::BTreeMap;
+
+use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::snapshot::Visibility;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, FaultKind, Lsn};
+
+use crate::row::Columns;
+use crate::{Sql, partitions, quote};
+
+/// WAL pages are this large, or a multiple of it.
+const WAL_PAGE_BYTES: u64 = 8 << 10;
+/// The size of the longer kind of WAL page header.
+const WAL_PAGE_HEADER_BYTES: u64 = 40;
+
+/// Describes the holder of lock `l`, whose session is `a`. The query text can contain row values.
+const HOLDER: &str = "CASE WHEN l.pid IS NULL THEN 'a prepared transaction' \
+     ELSE 'backend ' || l.pid || coalesce(' of role ' || a.usename, '') \
+       || CASE WHEN length(a.application_name) > 0 THEN ' (' || a.application_name || ')' \
+          ELSE ' (no application name)' END END";
+
+/// The granted locks `l` on the tables `w.id` of `$1` and their partitions.
+fn locks() -> String {
+    let leaves = partitions::leaves_without_locks("w.id");
+    format!(
+        "unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \
+         JOIN locks l ON l.relation = t.id AND l.granted \
+           AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+         LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
+    )
+}
+
+/// An open transaction that has written to a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The ID of the transaction or of one of its subtransactions.
+    pub xid: u32,
+    /// Describes its session.
+    pub holder: String,
+}
+
+/// Returns the open transactions that have written to a table or one of its partitions.
+///
+/// This includes a transaction that has been streamed but is not visible yet, because it releases
+/// its locks only afterwards. A snapshot's own list of running transactions omits the newest ones.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn open_writers(sql: &Sql, table: u32) -> Result<Vec<Writer>, Fault> {
+    let statement = format!(
+        "WITH locks AS (SELECT * FROM pg_locks) \
+         SELECT DISTINCT x.transactionid::text::oid, {HOLDER} FROM {} \
+         JOIN locks x ON x.virtualtransaction = l.virtualtransaction \
+           AND x.locktype = 'transactionid' AND x.mode = 'ExclusiveLock' AND x.granted \
+         WHERE l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock') ORDER BY 1",
+        locks()
+    );
+    let rows = sql.all(&statement, &[&[table].as_slice()]).await?;
+    rows.iter().map(|row| Ok(Writer { xid: row.value(0)?, holder: row.text(1)? })).collect()
+}
+
+/// Returns an error that names the lock holder for each of `tables` that cannot be added to a
+/// publication right now. Autovacuum, whose session has no role, yields to a waiting statement.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn lock_faults(
+    sql: &Sql,
+    tables: &[(u32, &TableName)],
+) -> Result<Vec<(TableName, Fault)>, Fault> {
+    if tables.is_empty() {
+        return Ok(Vec::new());
+    }
+    let statement = format!(
+        "WITH locks AS (SELECT * FROM pg_locks) \
+         SELECT DISTINCT ON (w.id) w.id, l.mode, {HOLDER} FROM {} \
+         WHERE l.mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock') \
+           AND (l.pid IS NULL OR a.usename IS NOT NULL) ORDER BY w.id, l.mode",
+        locks()
+    );
+    let names: BTreeMap<u32, &TableName> = tables.iter().copied().collect();
+    let oids: Vec<u32> = names.keys().copied().collect();
+    let mut faults = Vec::new();
+    for row in sql.all(&statement, &[&oids]).await? {
+        let Some(&name) = names.get(&row.value(0)?) else { continue };
+        let message = format!("is locked ({}) by {}", row.text(1)?, row.text(2)?);
+        let fault = Fault::new(FaultKind::SourceBusy, format!("table {name}"), message)
+            .remedy("wait for that transaction, or end it; the table then continues by itself");
+        faults.push((name.clone(), fault));
+    }
+    Ok(faults)
+}
+
+/// Returns what a new transaction sees.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn visibility(sql: &Sql) -> Result<Visibility, Fault> {
+    let text = sql.one("SELECT txid_current_snapshot()::text", &[]).await?.text(0)?;
+    Visibility::parse(&text).ok_or_else(|| unreadable(sql.host(), "snapshot"))
+}
+
+/// Returns an LSN before which every visible transaction has committed.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn fence(sql: &Sql) -> Result<Lsn, Fault> {
+    let text = sql.one("SELECT pg_current_wal_insert_lsn()::text", &[]).await?.text(0)?;
+    parse_fence(&text).ok_or_else(|| unreadable(sql.host(), "WAL position"))
+}
+
+/// Parses the WAL insert position, which also covers asynchronous commits.
+///
+/// After a full page it points past the next page's header, where no stream arrives before another
+/// record is written. Only a record that began on the previous page can end that early in a page, so
+/// the page boundary is an equivalent fence.
+pub(super) fn parse_fence(text: &str) -> Option<Lsn> {
+    let Lsn(insert) = text.parse().ok()?;
+    let offset = insert % WAL_PAGE_BYTES;
+    Some(Lsn(if offset <= WAL_PAGE_HEADER_BYTES { insert - offset } else { insert }))
+}
+
+pub(super) fn unreadable(host: &str, what: &str) -> Fault {
+    Fault::new(FaultKind::Decode, host, format!("cannot parse the server's {what}"))
+}
+
+/// Whether a table has any rows.
+///
+/// # Errors
+/// `SourceDenied` if the role may not read all of them; `SourceBusy` if the table stays locked.
+pub async fn has_rows(sql: &Sql, oid: u32, name: &TableName) -> Result<bool, Fault> {
+    let kind = "SELECT FROM pg_class WHERE oid = $1 AND relkind = 'p'";
+    let is_partitioned = !sql.all(kind, &[&oid]).await?.is_empty();
+    let table = if is_partitioned { quote::table(name)? } else { quote::only(name)? };
+    let statement = format!("SELECT FROM {table} LIMIT 1");
+    Ok(!sql.query_for(&format!("table {name}"), &statement, &[]).await?.is_empty())
+}
+
+/// Estimates the number of rows in each table from the server's statistics. Omits tables that have
+/// none.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn estimate_rows(sql: &Sql, tables: &[u32]) -> Result<BTreeMap<u32, u64>, Fault> {
+    let leaves = partitions::leaves_without_locks("w.id");
+    let statement = format!(
+        "SELECT w.id, sum(greatest(c.reltuples::int8, pg_stat_get_live_tuples(c.oid)))::int8 \
+         FROM unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \
+         JOIN pg_class c ON c.oid = t.id AND c.relkind = 'r' GROUP BY w.id"
+    );
+    let mut estimates = BTreeMap::new();
+    for row in sql.all(&statement, &[&tables]).await? {
+        if let Ok(rows @ 1..) = u64::try_from(row.value::<i64>(1)?) {
+            estimates.insert(row.value(0)?, rows);
+        }
+    }
+    Ok(estimates)
+}
+
+/// Terminates the open transactions of the shard's earlier owners. A node that froze while it was
+/// receiving a chunk would otherwise keep its table lock.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn end_predecessor_reads(sql: &Sql, owner: &Owner) -> Result<(), Fault> {
+    let sessions = "SELECT pid, application_name FROM pg_stat_activity \
+         WHERE usename = current_user AND backend_type = 'client backend' AND xact_start IS NOT NULL";
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+         WHERE pid = $1 AND application_name = $2";
+    for row in sql.all(sessions, &[]).await? {
+        let (pid, name): (i32, String) = (row.value(0)?, row.text(1)?);
+        if owner.succeeds(&name) {
+            sql.all(terminate, &[&pid, &name]).await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fence_after_a_page_header_is_the_page_boundary() {
+        assert_eq!(parse_fence("0/2018"), Some(Lsn(0x2000)));
+        assert_eq!(parse_fence("0/1000028"), Some(Lsn(0x100_0000)));
+        assert_eq!(parse_fence("0/2030"), Some(Lsn(0x2030)));
+    }
+}

@@ -1,0 +1,143 @@
+//! Builds the queries that read a table in the order of a unique index.
+//!
+//! Every comparison names the index's own operator and collation. With the session's `search_path`,
+//! a plain `>` would compare a type such as `citext` as text, and skip rows.
+
+use tidewire_shared::RowKey;
+
+/// One column of the index, as fragments of SQL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct KeyColumn {
+    /// The column's value.
+    pub(super) column: String,
+    /// The column as an operand: with the index's collation, and without a domain.
+    pub(super) operand: String,
+    /// The type of that operand.
+    pub(super) type_name: String,
+    /// The operators for before, at most, equal and after, in the order of the index.
+    pub(super) operators: [String; 4],
+    pub(super) nulls_first: bool,
+}
+
+/// Builds queries for one table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyRange<'a> {
+    pub(super) key: &'a [KeyColumn],
+    /// The `FROM` and `WHERE` clauses.
+    pub(super) source: &'a str,
+    /// Whether key values are in the server's encoding rather than UTF-8.
+    pub(super) raw_text: bool,
+}
+
+impl KeyRange<'_> {
+    /// Selects the largest key.
+    pub(super) fn upper(&self) -> String {
+        let columns: Vec<_> = self.key.iter().map(|it| it.column.as_str()).collect();
+        format!("SELECT {} {} {} LIMIT 1", columns.join(", "), self.source, self.order(true))
+    }
+
+    /// Selects up to `limit` rows after `cursor`, up to `upper`.
+    ///
+    /// A row comparison allows only one operator for all columns, so each prefix of the key gets a
+    /// query of its own. The server runs them in order, and only as far as needed.
+    pub(super) fn rows(
+        &self,
+        columns: &str,
+        (cursor, upper): (Option<&RowKey>, &RowKey),
+        limit: usize,
+    ) -> String {
+        let starts: Vec<String> = match cursor {
+            Some(cursor) => self.after(cursor).collect(),
+            None => vec!["true".to_owned()],
+        };
+        let mut end = self.compare(upper, 0, 1);
+        if self.key.len() > 1 {
+            end = format!("{end} AND NOT {}", any(self.after(upper)));
+        }
+        let (source, order) = (self.source, self.order(false));
+        let query = |start: &String| {
+            format!("(SELECT {columns} {source} AND {start} AND {end} {order} LIMIT {limit})")
+        };
+        let queries: Vec<_> = starts.iter().map(query).collect();
+        format!("SELECT * FROM ({}) AS chunk LIMIT {limit}", queries.join(" UNION ALL "))
+    }
+
+    /// Selects the rows with these keys, except those in the `unread` range of cursor and upper key.
+    pub(super) fn reread(
+        &self,
+        columns: &str,
+        keys: &[RowKey],
+        unread: Option<(Option<&RowKey>, &RowKey)>,
+    ) -> String {
+        let wanted = any(keys.iter().map(|key| self.equal(key, self.key.len()).join(" AND ")));
+        let skipped = unread.map_or_else(
+            || "false".to_owned(),
+            |(cursor, upper)| {
+                let start = cursor.map_or_else(|| "true".to_owned(), |it| any(self.after(it)));
+                format!("({start} AND NOT {})", any(self.after(upper)))
+            },
+        );
+        format!("SELECT {columns} {} AND {wanted} AND NOT {skipped}", self.source)
+    }
+
+    /// The conditions for the rows after `key`, nearest first.
+    fn after(&self, key: &RowKey) -> impl Iterator<Item = String> {
+        (0..self.key.len()).rev().map(move |last| {
+            let mut terms = self.equal(key, last);
+            terms.push(self.compare(key, last, 3));
+            terms.join(" AND ")
+        })
+    }
+
+    fn equal(&self, key: &RowKey, columns: usize) -> Vec<String> {
+        (0..columns).map(|index| self.compare(key, index, 2)).collect()
+    }
+
+    fn compare(&self, key: &RowKey, index: usize, operator: usize) -> String {
+        let KeyColumn { operand, type_name, operators, .. } = &self.key[index];
+        let value = literal(key.0.get(index).map_or(&[], Vec::as_slice), self.raw_text);
+        format!("({operand} {} {value}::{type_name})", operators[operator])
+    }
+
+    fn order(&self, backward: bool) -> String {
+        let column = |it: &KeyColumn| {
+            let operator = &it.operators[if backward { 3 } else { 0 }];
+            let nulls = if it.nulls_first == backward { "LAST" } else { "FIRST" };
+            format!("{} USING {operator} NULLS {nulls}", it.operand)
+        };
+        format!("ORDER BY {}", self.key.iter().map(column).collect::<Vec<_>>().join(", "))
+    }
+}
+
+fn any(conditions: impl Iterator<Item = String>) -> String {
+    format!("({})", conditions.collect::<Vec<_>>().join(" OR "))
+}
+
+/// Quotes a value. With `raw_text`, its bytes are escaped, because they need not be valid UTF-8.
+fn literal(value: &[u8], raw_text: bool) -> String {
+    let mut text = "E'".to_owned();
+    let escape = |text: &mut String, byte: u8| text.push_str(&format!("\\x{byte:02x}"));
+    for chunk in value.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if matches!(character, '\'' | '\\') || (raw_text && !character.is_ascii()) {
+                character.encode_utf8(&mut [0; 4]).bytes().for_each(|it| escape(&mut text, it));
+            } else {
+                text.push(character);
+            }
+        }
+        chunk.invalid().iter().for_each(|byte| escape(&mut text, *byte));
+    }
+    text + "'"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_values_stay_text() {
+        assert_eq!(literal("a'; --\\é".as_bytes(), false), "E'a\\x27; --\\x5cé'");
+        assert_eq!(literal(b"\xc3\xa9\xff", true), "E'\\xc3\\xa9\\xff'");
+        assert_eq!(literal(b"", false), "E''");
+    }
+}

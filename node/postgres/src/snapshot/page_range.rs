@@ -1,0 +1,72 @@
+//! Builds the queries that read a table without a key in `ctid` order, a few pages at a time.
+
+use tidewire_shared::RowKey;
+
+/// The most pages in one query. The server sorts their rows in memory.
+const MAX_PAGES: u64 = 512;
+/// An estimate that is low enough for a query to return about as many rows as its limit allows.
+const ROWS_PER_PAGE: u64 = 4;
+
+/// Selects the `ctid` at the start of the first page that the relation does not have.
+pub(super) fn upper(relation: u32) -> String {
+    format!(
+        "SELECT '(' || pg_relation_size({relation}::oid) / current_setting('block_size')::int8 || ',0)'"
+    )
+}
+
+/// The pages that one query reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PageRange {
+    /// The page and item of the cursor.
+    start: (u64, u64),
+    /// The first page that is not read.
+    end: u64,
+    /// Whether `end` is the end of the relation.
+    pub(super) is_last: bool,
+}
+
+impl PageRange {
+    /// The pages after `cursor` for about `rows` rows. Returns `None` if a key is not a `ctid`.
+    pub(super) fn new((cursor, upper): (Option<&RowKey>, &RowKey), rows: usize) -> Option<Self> {
+        let (start, (pages, _)) = (cursor.map_or(Some((0, 0)), parse)?, parse(upper)?);
+        let end = pages.min(start.0 + (rows as u64 / ROWS_PER_PAGE).clamp(1, MAX_PAGES));
+        Some(Self { start, end, is_last: end == pages })
+    }
+
+    /// The cursor after these pages.
+    pub(super) fn end(self) -> RowKey {
+        RowKey(vec![format!("({},0)", self.end).into_bytes()])
+    }
+
+    /// Selects up to `limit` rows, with the `ctid` as an additional column. `source` has the `FROM`
+    /// and `WHERE` clauses.
+    pub(super) fn rows(
+        self,
+        columns: &str,
+        source: &str,
+        limit: usize,
+        version_num: u32,
+    ) -> String {
+        let Self { start: (page, item), end, .. } = self;
+        let pages = match version_num {
+            140_000.. => format!("t.ctid < '({end},0)'"),
+            // Older servers cannot scan a range, so list every item that a page can have.
+            _ => format!(
+                "t.ctid = ANY (ARRAY(SELECT ('(' || p || ',' || i || ')')::tid \
+                 FROM generate_series({page}, {end} - 1) p, \
+                   generate_series(1, (current_setting('block_size')::int4 - 24) / 28) i))"
+            ),
+        };
+        let separator = if columns.is_empty() { "" } else { ", " };
+        format!(
+            "SELECT {columns}{separator}t.ctid {source} AND t.ctid > '({page},{item})' AND {pages} \
+             ORDER BY t.ctid LIMIT {limit}"
+        )
+    }
+}
+
+fn parse(key: &RowKey) -> Option<(u64, u64)> {
+    let text = std::str::from_utf8(key.0.first()?).ok()?;
+    let (page, item) = text.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+    Some((page.parse::<u32>().ok()?.into(), item.parse().ok()?))
+}

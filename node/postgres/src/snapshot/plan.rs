@@ -1,0 +1,246 @@
+//! Reads the definition of a table, from which the queries of its snapshot are built.
+//!
+//! The definition is read without holding a lock. Its *version* is read first, and again in every
+//! chunk's transaction, so that a chunk is used only if the definition still applied to it.
+
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
+use tidewire_node_core::cdc::publication_mark::name_hash;
+use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::key_range::KeyColumn;
+use crate::row::Columns;
+use crate::{Sql, catalog, partitions, quote};
+
+/// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
+/// come first, the collation if it is not the column's, and the operators `<`, `<=`, `=`, `>=`, `>`.
+const INDEX_COLUMNS: &str = "SELECT a.attname::text, k.flags & 1 <> 0, k.flags & 2 <> 0, \
+       (SELECT format('%I.%I', n.nspname, c.collname) FROM pg_collation c \
+          JOIN pg_namespace n ON n.oid = c.collnamespace \
+        WHERE c.oid = k.coll AND (c.oid <> a.attcollation OR y.typtype = 'd')), \
+       ARRAY(SELECT format('OPERATOR(%I.%s)', n.nspname, o.oprname) FROM pg_amop m \
+          JOIN pg_operator o ON o.oid = m.amopopr JOIN pg_namespace n ON n.oid = o.oprnamespace \
+        WHERE m.amopfamily = p.opcfamily AND m.amoplefttype = p.opcintype \
+          AND m.amoprighttype = p.opcintype ORDER BY m.amopstrategy), k.coll \
+     FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid \
+       CROSS JOIN LATERAL unnest(i.indkey::int2[], i.indoption::int2[], i.indcollation::oid[], \
+         i.indclass::oid[]) WITH ORDINALITY AS k(attnum, flags, coll, opclass, place) \
+       JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = k.attnum AND k.attnum > 0 \
+       JOIN pg_type y ON y.oid = a.atttypid JOIN pg_opclass p ON p.oid = k.opclass \
+     WHERE i.indrelid = $1 AND x.relname = $2::text::name ORDER BY k.place";
+
+/// The row filter and column list (15+) of table `$1` in the publications `$2`. The server ignores
+/// both if the table's whole schema is published.
+const PUBLICATION_ENTRY: &str = "SELECT pg_get_expr(r.prqual, r.prrelid), \
+       (SELECT array_agg(a.attname::text) FROM pg_attribute a \
+        WHERE a.attrelid = r.prrelid AND a.attnum = ANY (r.prattrs)) \
+     FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
+       JOIN pg_class c ON c.oid = r.prrelid \
+     WHERE r.prrelid = $1 AND p.pubname = ANY ($2::text[]) \
+       AND NOT EXISTS (SELECT FROM pg_publication_namespace s \
+         WHERE s.pnpubid = p.oid AND s.pnnspid = c.relnamespace)";
+
+/// How to read one relation of a table.
+#[derive(Debug)]
+pub(super) struct ScanPlan {
+    pub(super) shape: Arc<TableShape>,
+    /// The table or, if it is partitioned and has no key, one of its partitions.
+    pub(super) relation: u32,
+    /// The partition to read after this one.
+    pub(super) next_relation: Option<u32>,
+    /// The relation as `LOCK TABLE` names it.
+    pub(super) target: String,
+    /// The `FROM` and `WHERE` clauses.
+    pub(super) source: String,
+    /// The select list.
+    pub(super) columns: String,
+    /// The scan's key, or nothing for `ctid` order.
+    pub(super) key: Vec<KeyColumn>,
+    /// The names of the key columns, and their indexes in the select list.
+    pub(super) key_names: Vec<String>,
+    pub(super) key_indexes: Vec<usize>,
+    /// A hash of everything that the meaning of a cursor depends on.
+    pub(super) order: u32,
+    /// An SQL expression that is true while this plan is valid.
+    pub(super) is_current: String,
+}
+
+/// A relation's name and the version of its definition.
+struct Version {
+    name: TableName,
+    file: u32,
+    /// An SQL expression that is true while the definition is unchanged.
+    is_current: String,
+}
+
+/// What a publication sends of a table.
+#[derive(Default)]
+struct PublishedPart {
+    row_filter: Option<String>,
+    columns: Option<Vec<String>>,
+    generated_columns: bool,
+}
+
+impl PublishedPart {
+    async fn read(sql: &Sql, table: u32, publications: &[String]) -> Result<Self, Fault> {
+        let mut part = Self::default();
+        if sql.version_num() >= 150_000
+            && let Some(row) = sql.all(PUBLICATION_ENTRY, &[&table, &publications]).await?.first()
+        {
+            (part.row_filter, part.columns) = (row.value(0)?, row.value(1)?);
+        }
+        if sql.version_num() >= 180_000 {
+            let stored = "SELECT FROM pg_publication \
+                 WHERE pubname = ANY ($1::text[]) AND pubgencols = 's'";
+            part.generated_columns = !sql.all(stored, &[&publications]).await?.is_empty();
+        }
+        Ok(part)
+    }
+
+    fn includes(&self, column: &ColumnFacts) -> bool {
+        match &self.columns {
+            Some(list) => list.contains(&column.name),
+            None => !column.generated || (self.generated_columns && !column.is_virtual),
+        }
+    }
+}
+
+impl ScanPlan {
+    /// Plans the scan of `table`, or returns `None` if it does not exist. A partitioned table without
+    /// a key is read from its first partition whose OID is at least `from`. `raw_text` is whether
+    /// values arrive in the server's encoding.
+    pub(super) async fn read(
+        sql: &mut Sql,
+        (table, from): (u32, u32),
+        publications: &[String],
+        raw_text: bool,
+    ) -> Result<Option<Self>, Fault> {
+        let Some(root) = Version::read(sql, table).await? else { return Ok(None) };
+        let Some(facts) = catalog::tables_by_oid(sql, &[table]).await?.pop() else {
+            return Ok(None);
+        };
+        let part = PublishedPart::read(sql, table, publications).await?;
+        let columns: Vec<_> =
+            facts.columns.iter().filter(|it| part.includes(it)).cloned().collect();
+        let position = |name: &str| columns.iter().position(|column| column.name == name);
+        let index = scan_key(&facts, |name| position(name).is_some());
+        let key_names = index.map(|index| index.columns.clone()).unwrap_or_default();
+        let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
+        let (leaf, next_relation) = match index {
+            None if facts.kind == 'p' => next_partition(sql, table, from).await?,
+            _ => (None, None),
+        };
+        let (relation, version) = leaf.as_ref().map_or((table, &root), |(oid, it)| (*oid, it));
+        let (key, order) = match index {
+            Some(index) => key_columns(sql, &facts, index).await?,
+            None => (Vec::new(), format!("file {}", version.file)),
+        };
+        let target = match facts.kind {
+            'p' if index.is_some() => quote::table(&version.name)?,
+            _ => quote::only(&version.name)?,
+        };
+        let list = columns.iter().map(|it| Ok(format!("t.{}", quote::identifier(&it.name)?)));
+        let filter = part.row_filter.as_deref().unwrap_or("true");
+        Ok(Some(Self {
+            relation,
+            next_relation,
+            source: format!("FROM {target} t WHERE ({filter})"),
+            target,
+            columns: list.collect::<Result<Vec<_>, Fault>>()?.join(", "),
+            key,
+            key_names,
+            key_indexes,
+            order: name_hash(&format!("{order} {raw_text}")),
+            is_current: format!("{} AND {}", root.is_current, version.is_current),
+            shape: Arc::new(TableShape { facts, columns }),
+        }))
+    }
+}
+
+impl Version {
+    /// Any DDL on a table writes new versions of some of these catalog rows.
+    async fn read(sql: &Sql, oid: u32) -> Result<Option<Self>, Fault> {
+        let version = format!(
+            "(SELECT concat_ws('/', c.xmin, c.relfilenode, n.xmin, \
+               (SELECT string_agg(xmin::text, ',' ORDER BY attnum) FROM pg_attribute \
+                WHERE attrelid = c.oid AND attnum > 0), \
+               (SELECT string_agg(xmin::text, ',' ORDER BY indexrelid) FROM pg_index \
+                WHERE indrelid = c.oid AND indisunique)) \
+             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = {oid}::oid)"
+        );
+        let statement = format!(
+            "SELECT n.nspname::text, c.relname::text, c.relfilenode, {version} \
+             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1"
+        );
+        let Some(row) = sql.all(&statement, &[&oid]).await?.pop() else { return Ok(None) };
+        let is_current = format!("{version} = {}", quote::literal(row.value(3)?)?);
+        Ok(Some(Self { name: row.table_name(0)?, file: row.value(2)?, is_current }))
+    }
+}
+
+/// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the
+/// one after it.
+async fn next_partition(
+    sql: &Sql,
+    table: u32,
+    from: u32,
+) -> Result<(Option<(u32, Version)>, Option<u32>), Fault> {
+    let statement = format!(
+        "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
+         WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
+        partitions::leaves_without_locks("$1::oid")
+    );
+    let rows = sql.all(&statement, &[&table, &from]).await?;
+    let mut oids = rows.iter().map(|row| row.value::<u32>(0));
+    while let Some(oid) = oids.next().transpose()? {
+        if let Some(version) = Version::read(sql, oid).await? {
+            return Ok((Some((oid, version)), oids.next().transpose()?));
+        }
+    }
+    Ok((None, None))
+}
+
+/// Returns the columns of `index`, and a description of its order.
+async fn key_columns(
+    sql: &Sql,
+    table: &TableFacts,
+    index: &UniqueKey,
+) -> Result<(Vec<KeyColumn>, String), Fault> {
+    let changed = || {
+        let message = format!("index {} changed while its definition was being read", index.name);
+        Fault::new(FaultKind::SourceBusy, format!("table {}", table.name), message)
+    };
+    let rows = sql.all(INDEX_COLUMNS, &[&table.oid, &index.name]).await?;
+    if rows.len() != index.columns.len() {
+        return Err(changed());
+    }
+    let (mut key, mut order) = (Vec::new(), String::new());
+    for row in rows {
+        let name: &str = row.value(0)?;
+        let facts = table.columns.iter().find(|it| it.name == name).ok_or_else(changed)?;
+        let [less, at_most, equal, at_least, greater] =
+            <[String; 5]>::try_from(row.value::<Vec<String>>(4)?).map_err(|_| changed())?;
+        let operators = match row.value(1)? {
+            true => [greater, at_least, equal, less],
+            false => [less, at_most, equal, greater],
+        };
+        let (base, column) = (&facts.base, format!("t.{}", quote::identifier(name)?));
+        let type_name =
+            format!("{}.{}", quote::identifier(&base.schema)?, quote::identifier(&base.name)?);
+        let mut operand = column.clone();
+        if facts.type_oid != base.oid {
+            operand = format!("{operand}::{type_name}");
+        }
+        if let Some(collation) = row.value::<Option<&str>>(3)? {
+            operand = format!("({operand} COLLATE {collation})");
+        }
+        let collation: u32 = row.value(5)?;
+        order +=
+            &format!("{name} {} {} {collation} {};", base.oid, facts.type_modifier, operators[0]);
+        key.push(KeyColumn { column, operand, type_name, operators, nulls_first: row.value(2)? });
+    }
+    Ok((key, order))
+}

@@ -1,0 +1,392 @@
+//! Reads the chunks of a table, each in one short transaction and one round trip.
+//!
+//! Rows arrive on a [`Wire`], because `tokio-postgres` offers text results only as validated UTF-8,
+//! and values must be exactly those that the replication stream would carry.
+
+use std::time::Duration;
+
+use postgres_protocol::message::backend::{DataRowBody, Message};
+use tidewire_node_core::cdc::decode::Charset;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, Visibility};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, ScanRange};
+use tokio::time::timeout;
+use tokio_postgres::fallible_iterator::FallibleIterator;
+
+use super::activity::{lock_faults, parse_fence, unreadable};
+use super::key_range::KeyRange;
+use super::page_range::{self, PageRange};
+use super::plan::ScanPlan;
+use crate::fault::{ServerError, connection_error, protocol_error};
+use crate::wire::{Received, Wire};
+use crate::{Source, Sql, catalog};
+
+/// Makes the planner follow the index or the pages even without statistics, and keeps the order of
+/// `UNION ALL`. A transaction waits only briefly for its lock, because the table can wait instead.
+const SETTINGS: &str = "SET statement_timeout = '30s'; SET lock_timeout = '2s'; \
+     SET enable_sort = off; SET enable_seqscan = off; SET max_parallel_workers_per_gather = 0; \
+     SET jit = off; SET work_mem = '16MB'";
+/// Ends the transaction of a node that has stopped receiving (12+).
+const SEND_TIMEOUT_SETTING: &str = "SET tcp_user_timeout = '30s'";
+/// Longer than the session's `statement_timeout`.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(35);
+/// The number of rows in a table's first chunk, before their size is known.
+const FIRST_ROWS: usize = 256;
+/// By how much the number of rows may grow from one chunk to the next.
+const GROWTH_FACTOR: usize = 4;
+/// Chunks shrink if they take longer than this, as on a table that is not cached.
+const SLOW_CHUNK: Duration = Duration::from_secs(1);
+/// How often a chunk is tried with a fresh definition before the table has to wait.
+const MAX_TRIES: usize = 3;
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
+/// Reads one table at a time. It must be replaced if one of its futures is dropped.
+#[derive(Debug)]
+pub struct TableReader {
+    source: Source,
+    publications: Vec<String>,
+    sql: Sql,
+    charset: Option<Charset>,
+    /// The connection for rows. It is closed to abandon a chunk that is too large.
+    wire: Option<Wire>,
+    table: u32,
+    plan: Option<ScanPlan>,
+    /// The partitions before this OID have been read.
+    from_relation: u32,
+    /// The range and cursor after the chunks returned so far. Its `reread` is not used.
+    scan: Option<Scan>,
+    rows_per_chunk: usize,
+}
+
+/// The result of a chunk's transaction.
+struct Response {
+    visibility: Visibility,
+    fence: Lsn,
+    read_at_us: i64,
+    rows: ChunkRows,
+    /// Whether the server had more rows than the byte limit allows.
+    is_cut: bool,
+}
+
+/// Why a transaction returned no chunk.
+enum Failure {
+    /// The table's definition has changed.
+    Outdated,
+    Server(ServerError),
+    Other(Fault),
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Self::Other(fault)
+    }
+}
+
+impl TableReader {
+    /// Connects. Tables are read as far as `publications` publish them.
+    ///
+    /// # Errors
+    /// See [`Source::connect`].
+    pub async fn open(source: &Source, publications: &[&str]) -> Result<Self, Fault> {
+        let sql = source.connect().await?;
+        Ok(Self {
+            source: source.only_at(sql.host()),
+            publications: publications.iter().map(|name| (*name).to_owned()).collect(),
+            charset: catalog::charset(&sql).await?,
+            sql,
+            wire: None,
+            table: 0,
+            plan: None,
+            from_relation: 0,
+            scan: None,
+            rows_per_chunk: FIRST_ROWS,
+        })
+    }
+
+    /// A connection to the same server.
+    #[must_use]
+    pub fn sql(&self) -> &Sql {
+        &self.sql
+    }
+
+    /// The encoding of the rows' text; `None` for UTF-8.
+    #[must_use]
+    pub fn charset(&self) -> Option<&Charset> {
+        self.charset.as_ref()
+    }
+
+    /// Selects the table to read, from its beginning or from where `resume` ended.
+    pub fn start(&mut self, table: u32, resume: Option<&Scan>) {
+        (self.table, self.plan, self.rows_per_chunk) = (table, None, FIRST_ROWS);
+        self.from_relation = resume.map_or(0, |scan| scan.range.relation);
+        self.scan = resume.cloned();
+    }
+
+    /// Whether the chunks returned so far cover the whole table.
+    #[must_use]
+    pub fn is_scanned(&self) -> bool {
+        self.scan.as_ref().is_some_and(|scan| scan.scanned)
+    }
+
+    /// Reads the next rows of the table. Returns `None` if the table has been dropped.
+    ///
+    /// # Errors
+    /// `SourceDenied` if the role may not read all rows; `SourceBusy` if the table is locked;
+    /// `SourceUnreachable` if the connection fails.
+    pub async fn next(&mut self, limits: ChunkLimits) -> Result<Option<Chunk>, Fault> {
+        self.read(&[], limits).await
+    }
+
+    /// Like [`Self::next`], but reads the rows that have some of these `keys`, if there are any.
+    ///
+    /// # Errors
+    /// See [`Self::next`].
+    pub async fn read(
+        &mut self,
+        keys: &[RowKey],
+        limits: ChunkLimits,
+    ) -> Result<Option<Chunk>, Fault> {
+        let mut tries = 0;
+        loop {
+            let (mut wire, raw_text) = self.wire().await?;
+            let plan = match self.plan.take() {
+                Some(plan) => Some(plan),
+                None => {
+                    let table = (self.table, self.from_relation);
+                    ScanPlan::read(&mut self.sql, table, &self.publications, raw_text).await?
+                }
+            };
+            let Some(plan) = plan else { return Ok(None) };
+            let read = self.read_planned(&mut wire, &plan, keys, limits);
+            let timed_out = || format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
+            let failure = match timeout(CHUNK_TIMEOUT, read).await {
+                Ok(Ok((chunk, is_cut))) => {
+                    self.wire = (!is_cut).then_some(wire);
+                    self.plan = Some(plan).filter(|plan| plan.relation >= self.from_relation);
+                    return Ok(Some(chunk));
+                }
+                Ok(Err(failure)) => failure,
+                Err(_) => connection_error(&wire.host, timed_out()).into(),
+            };
+            // Closing the connection ends the transaction. A renamed or dropped table fails with a
+            // server error, so that too calls for a fresh definition.
+            let session = wire.session.clone();
+            drop(wire);
+            tries += 1;
+            let may_be_outdated = match &failure {
+                Failure::Outdated => true,
+                Failure::Server(error) => error.code.starts_with("42") || error.code == "3F000",
+                Failure::Other(_) => false,
+            };
+            if !may_be_outdated || tries == MAX_TRIES {
+                return Err(self.explain(failure, &plan, &session).await);
+            }
+        }
+    }
+
+    /// Returns the connection for rows, and whether its text is in the server's encoding.
+    async fn wire(&mut self) -> Result<(Wire, bool), Fault> {
+        let wire = match self.wire.take() {
+            Some(wire) => wire,
+            None => {
+                let mut wire = self.source.open_wire().await?;
+                let host = wire.host.clone();
+                let send_timeout =
+                    (self.sql.version_num() >= 120_000).then_some(SEND_TIMEOUT_SETTING);
+                let settings = [Some(SETTINGS), send_timeout].into_iter().flatten();
+                wire.command(&host, &settings.collect::<Vec<_>>().join("; ")).await?;
+                if let Some(charset) = &self.charset {
+                    wire.disable_conversion(Some(charset.clone())).await?;
+                }
+                wire
+            }
+        };
+        let raw_text = wire.raw_text;
+        Ok((wire, raw_text))
+    }
+
+    /// Runs the transaction that follows the chunks returned so far, and advances the cursor.
+    async fn read_planned(
+        &mut self,
+        wire: &mut Wire,
+        plan: &ScanPlan,
+        keys: &[RowKey],
+        limits: ChunkLimits,
+    ) -> Result<(Chunk, bool), Failure> {
+        let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+        let is_valid =
+            |it: &Scan| (it.range.relation, it.range.order) == (plan.relation, plan.order);
+        let limit = self.rows_per_chunk.min(limits.rows).max(1);
+        let (mut scan, kind, response, is_exhausted);
+        match self.scan.clone().filter(is_valid) {
+            None => {
+                let query = match plan.key.is_empty() {
+                    true => page_range::upper(plan.relation),
+                    false => by_key.upper(),
+                };
+                let mut bounds = run(wire, plan, &query, (false, limits.bytes)).await?;
+                let columns: Vec<_> = (0..plan.key.len().max(1)).collect();
+                let upper = std::mem::take(&mut bounds.rows).cursor(0, &columns);
+                let (relation, order, key) = (plan.relation, plan.order, plan.key_names.clone());
+                is_exhausted = upper.is_none();
+                scan = Scan { range: ScanRange { relation, order, key, upper }, ..Scan::default() };
+                (kind, response) = (ChunkKind::Bounds, bounds);
+            }
+            Some(valid) if !keys.is_empty() => {
+                scan = valid;
+                let keys = &keys[..keys.len().min(limit).min(FIRST_ROWS)];
+                let unread = scan.range.upper.as_ref().filter(|_| !scan.scanned);
+                let unread = unread.map(|upper| (scan.cursor.as_ref(), upper));
+                let query = by_key.reread(&plan.columns, keys, unread);
+                response = run(wire, plan, &query, (false, limits.bytes)).await?;
+                // After a cut, the absence of a key means nothing.
+                let requested = if response.is_cut { Vec::new() } else { keys.to_vec() };
+                (kind, is_exhausted) = (ChunkKind::Reread(requested), scan.scanned);
+            }
+            Some(valid) => {
+                scan = valid;
+                (response, is_exhausted) =
+                    self.scan_rows(wire, plan, &mut scan, (limit, limits.bytes)).await?;
+                kind = ChunkKind::Rows(scan.cursor.clone());
+            }
+        }
+        match plan.next_relation.filter(|_| is_exhausted) {
+            Some(next) => self.from_relation = next,
+            None => scan.scanned = is_exhausted,
+        }
+        let Response { visibility, fence, read_at_us, rows, is_cut } = response;
+        let (shape, range, scanned) =
+            (std::sync::Arc::clone(&plan.shape), scan.range.clone(), scan.scanned);
+        self.scan = Some(scan);
+        Ok((Chunk { shape, visibility, fence, read_at_us, range, kind, rows, scanned }, is_cut))
+    }
+
+    /// Reads the rows after the cursor and advances it. Also returns whether the range has ended.
+    async fn scan_rows(
+        &mut self,
+        wire: &mut Wire,
+        plan: &ScanPlan,
+        scan: &mut Scan,
+        (limit, bytes): (usize, usize),
+    ) -> Result<(Response, bool), Failure> {
+        let invalid = || unreadable(&wire.host, "row location");
+        let range = (scan.cursor.as_ref(), scan.range.upper.as_ref().ok_or_else(invalid)?);
+        let pages = plan.key.is_empty().then(|| PageRange::new(range, limit).ok_or_else(invalid));
+        let pages = pages.transpose()?;
+        let query = match pages {
+            Some(pages) => pages.rows(&plan.columns, &plan.source, limit, self.sql.version_num()),
+            None => KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
+                .rows(&plan.columns, range, limit),
+        };
+        let started = tokio::time::Instant::now();
+        let response = run(wire, plan, &query, (pages.is_some(), bytes)).await?;
+        let rows = &response.rows;
+        let is_complete = rows.len() < limit && !response.is_cut;
+        if let Some(last) = rows.len().checked_sub(1) {
+            scan.cursor = rows.cursor(last, &plan.key_indexes);
+            let most =
+                if started.elapsed() > SLOW_CHUNK { limit / 2 } else { limit * GROWTH_FACTOR };
+            self.rows_per_chunk = most.min(bytes / rows.size().div_ceil(rows.len()));
+        }
+        if let Some(pages) = pages.filter(|_| is_complete) {
+            scan.cursor = Some(pages.end());
+        }
+        Ok((response, is_complete && pages.is_none_or(|pages| pages.is_last)))
+    }
+
+    async fn explain(&self, failure: Failure, plan: &ScanPlan, session: &str) -> Fault {
+        let facts = &plan.shape.facts;
+        let object = format!("table {}", facts.name);
+        let error = match failure {
+            Failure::Other(fault) => return fault,
+            Failure::Outdated => {
+                let message = "its definition keeps changing while it is read";
+                return Fault::new(FaultKind::SourceBusy, object, message)
+                    .remedy("wait for the schema changes to end");
+            }
+            Failure::Server(error) => error,
+        };
+        if error.code == LOCK_NOT_AVAILABLE
+            && let Ok(mut locks) = lock_faults(&self.sql, &[(facts.oid, &facts.name)]).await
+            && let Some((_, fault)) = locks.pop()
+        {
+            return fault;
+        }
+        let (fault, role) = (error.fault(&object, session), &self.source.login.user);
+        if error.code != INSUFFICIENT_PRIVILEGE || !facts.reachable {
+            return fault;
+        }
+        fault.remedy(tidewire_node_core::cdc::precheck::read_remedy(facts, role))
+    }
+}
+
+/// Runs `query` in a transaction of its own. With `has_location`, its last column is the `ctid`.
+///
+/// The lock precedes the snapshot, because a table that was rewritten after a snapshot appears empty
+/// to it. Stops receiving at twice the intended size, which leaves the connection unusable.
+async fn run(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    query: &str,
+    (has_location, bytes): (bool, usize),
+) -> Result<Response, Failure> {
+    let ScanPlan { target, is_current, .. } = plan;
+    wire.send_query(&format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {target} IN ACCESS SHARE MODE; \
+         SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
+           (extract(epoch FROM clock_timestamp()) * 1000000)::int8, ({is_current}) IS TRUE; \
+         {query}; COMMIT"
+    ))
+    .await?;
+    let mut response: Option<Response> = None;
+    let mut ranges = Vec::new();
+    loop {
+        let Received::Message(message) = wire.receive().await? else { continue };
+        match (message, &mut response) {
+            (Message::ErrorResponse(body), _) => {
+                return Err(Failure::Server(ServerError::from_response(&body)));
+            }
+            (Message::DataRow(row), None) => response = Some(begin_response(wire, &row)?),
+            (Message::DataRow(_), Some(response)) if response.rows.size() >= bytes * 2 => {
+                response.is_cut = true;
+                break;
+            }
+            (Message::DataRow(row), Some(Response { rows, .. })) => {
+                ranges.clear();
+                let pushed = row.ranges().for_each(|range| {
+                    ranges.push(range);
+                    Ok(())
+                });
+                pushed.map_err(|error| protocol_error(&wire.host, error))?;
+                let value =
+                    |range: &Option<std::ops::Range<usize>>| row.buffer().get(range.clone()?);
+                if let Some(location) = ranges.pop_if(|_| has_location) {
+                    rows.push_location(value(&location).unwrap_or_default());
+                }
+                rows.push(ranges.iter().map(value));
+            }
+            (Message::ReadyForQuery(_), _) => break,
+            _ => {}
+        }
+    }
+    Ok(response.ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+}
+
+/// Parses the row that describes the transaction.
+fn begin_response(wire: &Wire, row: &DataRowBody) -> Result<Response, Failure> {
+    let columns = wire.columns(row)?;
+    let column = |index: usize| columns.get(index)?.as_deref();
+    if column(3) != Some("t") {
+        return Err(Failure::Outdated);
+    }
+    let parse = || {
+        Some(Response {
+            visibility: Visibility::parse(column(0)?)?,
+            fence: parse_fence(column(1)?)?,
+            read_at_us: column(2)?.parse().ok()?,
+            rows: ChunkRows::default(),
+            is_cut: false,
+        })
+    };
+    Ok(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+}

@@ -1,0 +1,106 @@
+//! Runs the source side of snapshots, and reports the state of each table.
+//!
+//! `tidewire_node_core::cdc::snapshot` merges the rows into the stream and explains the method.
+//! An error here never stops the pipeline: the table waits and is tried again.
+
+mod join;
+mod read;
+mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::Recipient;
+use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
+use tidewire_postgres::snapshot::Writer;
+use tidewire_postgres::{Feedback, Source};
+use tidewire_shared::spec::{Limits, TableName};
+use tidewire_shared::{Fault, FaultKind, Lsn};
+use tokio::sync::{Notify, watch};
+
+pub(crate) use status::TableStatus;
+
+use super::pipeline::DecodeInput;
+use crate::runtime::kill::KillSwitch;
+use crate::runtime::stage::{Batch, forward};
+
+/// How often a condition at the source is checked while a table waits for it.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a table waits after an error.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a table waits for open transactions before that is reported.
+const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the snapshots of one pipeline need.
+pub(crate) struct Snapshots {
+    pub(crate) source: Source,
+    pub(crate) publications: Vec<String>,
+    pub(crate) owner: Owner,
+    /// The rates at which rows are read.
+    pub(crate) limits: Limits,
+    /// Whether this server's stream must reconnect after a table has joined.
+    pub(crate) must_reconnect: bool,
+    pub(crate) feedback: Feedback,
+    /// Requests an immediate heartbeat, if heartbeats are enabled.
+    pub(crate) heartbeat_request: Option<Arc<Notify>>,
+    pub(crate) status: TableStatus,
+}
+
+/// The connection to the decode stage.
+#[derive(Clone)]
+pub(crate) struct MergerLink {
+    pub(crate) events: Recipient<Batch<DecodeInput>>,
+    pub(crate) view: watch::Receiver<MergerView>,
+}
+
+impl MergerLink {
+    async fn send(&self, event: ReaderEvent) -> Result<(), Fault> {
+        forward(&self.events, DecodeInput::Snapshot(event)).await
+    }
+
+    fn view(&self) -> MergerView {
+        self.view.borrow().clone()
+    }
+
+    /// Waits until the view changes, but no longer than the poll interval.
+    async fn changed(&mut self) {
+        // Without a sender, the pipeline is stopping.
+        if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, self.view.changed()).await {
+            std::future::pending().await
+        }
+    }
+}
+
+impl Snapshots {
+    /// Works until no table is joining or pending, then waits for the pipeline to stop.
+    pub(crate) async fn run(self, link: MergerLink, kill: KillSwitch) {
+        let _guard = kill.guard("snapshot");
+        let work = async {
+            tokio::join!(join::run(&self, &link), read::run(&self, link.clone()));
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = work => {}
+            () = kill.tripped() => {}
+        }
+    }
+
+    /// Requests a heartbeat if the stream is idle before `fence`. The server flushes the WAL of open
+    /// transactions only with a later commit.
+    fn flush_wal(&self, fence: Lsn) {
+        if let Some(request) = &self.heartbeat_request
+            && self.feedback.waits_at().is_some_and(|at| at < fence)
+        {
+            request.notify_one();
+        }
+    }
+}
+
+/// Returns the error of a table that waits for an open transaction.
+fn waits_for_writer(table: &TableName, writer: &Writer) -> Fault {
+    let Writer { xid, holder } = writer;
+    let message = format!("waits for transaction {xid} of {holder}, which has written to it");
+    Fault::new(FaultKind::SourceBusy, format!("table {table}"), message)
+        .remedy("commit or roll back that transaction; the table then continues by itself")
+}

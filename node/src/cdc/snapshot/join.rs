@@ -1,0 +1,89 @@
+//! Completes the join of newly published tables.
+//!
+//! The stream omits whatever a transaction wrote to a table before it was published. A table has
+//! therefore joined only when the transactions that were writing to it have ended.
+
+use std::collections::BTreeMap;
+
+use tidewire_node_core::cdc::snapshot::ReaderEvent;
+use tidewire_postgres::Sql;
+use tidewire_postgres::snapshot::{Writer, fence, has_rows, open_writers, visibility};
+use tidewire_shared::{Fault, Lsn};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    MergerLink, POLL_INTERVAL, RETRY_INTERVAL, Snapshots, WRITER_REPORT_TIMEOUT, waits_for_writer,
+};
+
+/// A table's state at the first check after it was published.
+struct FirstCheck {
+    writers: Vec<Writer>,
+    has_rows: bool,
+}
+
+/// Returns when all tables have joined.
+pub(super) async fn run(snapshots: &Snapshots, link: &MergerLink) {
+    let state = link.view().tables;
+    let waiting = state.joining.iter().filter(|(_, reconnect_lsn)| **reconnect_lsn == Lsn::ZERO);
+    let mut tables = waiting.map(|(table, _)| (*table, None)).collect::<BTreeMap<_, _>>();
+    let (mut sql, started) = (None, Instant::now());
+    while !tables.is_empty() {
+        let poll = async {
+            let sql = snapshots.source.reconnect(&mut sql).await?;
+            poll(snapshots, link, sql, &mut tables, started).await
+        };
+        match poll.await {
+            Ok(()) => sleep(POLL_INTERVAL).await,
+            Err(fault) => {
+                tables.keys().for_each(|it| snapshots.status.set_fault(*it, Some(fault.clone())));
+                sql = None;
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Reports and removes the tables whose writers have ended.
+async fn poll(
+    snapshots: &Snapshots,
+    link: &MergerLink,
+    sql: &Sql,
+    tables: &mut BTreeMap<u32, Option<FirstCheck>>,
+    started: Instant,
+) -> Result<(), Fault> {
+    let (status, pending) = (&snapshots.status, &link.view().tables.pending);
+    for (table, check) in tables.iter_mut().filter(|(_, check)| check.is_none()) {
+        let writers = open_writers(sql, *table).await?;
+        let has_rows = match status.table(*table).filter(|it| it.inserts) {
+            // A table that cannot be read may have rows.
+            Some(it) if writers.is_empty() && !pending.contains(table) => {
+                has_rows(sql, it.oid, &it.name).await.unwrap_or(true)
+            }
+            delivered => delivered.is_some(),
+        };
+        *check = Some(FirstCheck { writers, has_rows });
+    }
+    let now = visibility(sql).await?;
+    let mut joined = Vec::new();
+    for (table, check) in tables.iter().filter_map(|(oid, it)| Some((*oid, it.as_ref()?))) {
+        match check.writers.iter().find(|writer| !now.sees(writer.xid)) {
+            None => joined.push((table, check.has_rows)),
+            Some(writer) if started.elapsed() >= WRITER_REPORT_TIMEOUT => {
+                let fault = status.table(table).map(|it| waits_for_writer(&it.name, writer));
+                status.set_fault(table, fault);
+            }
+            Some(_) => {}
+        }
+    }
+    for (table, has_rows) in joined {
+        let reconnect_lsn = match snapshots.must_reconnect {
+            true => Some(fence(sql).await?),
+            false => None,
+        };
+        status.set_fault(table, None);
+        link.send(ReaderEvent::Joined { table, has_rows, reconnect_lsn }).await?;
+        reconnect_lsn.into_iter().for_each(|lsn| snapshots.flush_wal(lsn));
+        tables.remove(&table);
+    }
+    Ok(())
+}

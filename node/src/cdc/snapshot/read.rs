@@ -1,0 +1,173 @@
+//! Reads the pending tables one at a time, and sends their chunks to the decode stage.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidewire_node_core::cdc::snapshot::{ChunkLimits, MergerView, ReaderEvent};
+use tidewire_node_core::delivery::throttle::Throttle;
+use tidewire_postgres::Sql;
+use tidewire_postgres::snapshot::{
+    TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
+};
+use tidewire_shared::{Fault, Lsn, RowKey};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    MergerLink, POLL_INTERVAL, RETRY_INTERVAL, Snapshots, WRITER_REPORT_TIMEOUT, waits_for_writer,
+};
+
+/// The number of chunks that may wait for the stream. One is emitted while the next is read.
+const MAX_WAITING_CHUNKS: u64 = 2;
+/// How long a table waits for open transactions before tables that had an error get another turn.
+const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct ReadLoop<'a> {
+    snapshots: &'a Snapshots,
+    link: MergerLink,
+    attempt: u64,
+    /// When each table that had an error is tried again.
+    retry_at: BTreeMap<u32, Instant>,
+    throttle: Throttle,
+    started: Instant,
+}
+
+/// Returns when no snapshot is pending.
+pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
+    let mut reads = ReadLoop {
+        snapshots,
+        link,
+        attempt: 0,
+        retry_at: BTreeMap::new(),
+        throttle: Throttle::new(&snapshots.limits, 1),
+        started: Instant::now(),
+    };
+    let mut reader = None;
+    while !reads.link.view().tables.pending.is_empty() {
+        let Some(table) = reads.ready_tables().first().copied() else {
+            reads.link.changed().await;
+            continue;
+        };
+        if let Err(fault) = reads.read(&mut reader, table).await {
+            snapshots.status.set_fault(table, Some(fault));
+            reads.retry_at.insert(table, Instant::now() + RETRY_INTERVAL);
+        }
+    }
+}
+
+impl ReadLoop<'_> {
+    /// The tables that can be read now: those without an error first, then those that have begun.
+    fn ready_tables(&self) -> Vec<u32> {
+        let (tables, now) = (self.link.view().tables, Instant::now());
+        let pending = tables.pending.iter().filter(|it| !tables.joining.contains_key(it));
+        let mut ready: Vec<_> = pending
+            .filter(|it| self.retry_at.get(it).is_none_or(|at| *at <= now))
+            .copied()
+            .collect();
+        ready.sort_by_key(|it| (self.retry_at.get(it), !tables.scans.contains_key(it)));
+        ready
+    }
+
+    /// Runs one attempt. `cached` keeps the connections, unless it fails.
+    async fn read(&mut self, cached: &mut Option<TableReader>, table: u32) -> Result<(), Fault> {
+        let mut reader = match cached.take() {
+            Some(reader) => reader,
+            None => self.connect().await?,
+        };
+        self.attempt += 1;
+        self.link.send(ReaderEvent::Begin { attempt: self.attempt, table }).await?;
+        while self.link.view().attempt != self.attempt {
+            self.link.changed().await;
+        }
+        reader.start(table, self.link.view().tables.scans.get(&table));
+        self.wait_for_writers(reader.sql(), table).await?;
+        self.send_chunks(&mut reader, table).await?;
+        *cached = Some(reader);
+        Ok(())
+    }
+
+    async fn connect(&self) -> Result<TableReader, Fault> {
+        let Snapshots { source, publications, owner, status, .. } = self.snapshots;
+        let publications: Vec<_> = publications.iter().map(String::as_str).collect();
+        let reader = TableReader::open(source, &publications).await?;
+        end_predecessor_reads(reader.sql(), owner).await?;
+        let pending: Vec<_> = self.link.view().tables.pending.iter().copied().collect();
+        status.set_estimates(estimate_rows(reader.sql(), &pending).await?);
+        Ok(reader)
+    }
+
+    /// Waits until a new transaction sees every change that was streamed before the attempt began.
+    /// Fails if that takes long and another table could be read instead.
+    async fn wait_for_writers(&self, sql: &Sql, table: u32) -> Result<(), Fault> {
+        let (writers, since) = (open_writers(sql, table).await?, Instant::now());
+        loop {
+            let now = visibility(sql).await?;
+            let open = writers.iter().find(|writer| !now.sees(writer.xid));
+            self.link.send(ReaderEvent::Visible(now)).await?;
+            let Some((writer, known)) = open.zip(self.snapshots.status.table(table)) else {
+                return Ok(());
+            };
+            if since.elapsed() >= WRITER_REPORT_TIMEOUT {
+                let fault = waits_for_writer(&known.name, writer);
+                let goes_first = |other: &u32| {
+                    *other != table
+                        && (!self.retry_at.contains_key(other)
+                            || since.elapsed() > WRITER_YIELD_TIMEOUT)
+                };
+                if self.ready_tables().iter().any(goes_first) {
+                    return Err(fault);
+                }
+                self.snapshots.status.set_fault(table, Some(fault));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends chunks until the attempt ends.
+    async fn send_chunks(&mut self, reader: &mut TableReader, table: u32) -> Result<(), Fault> {
+        let (mut sent, mut fence) = (0, Lsn::ZERO);
+        // The value of `sent` after the last chunk of reread rows.
+        let mut last_reread = 0;
+        while let MergerView { emitted: Some(emitted), tables, .. } = self.link.view() {
+            // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
+            let may_reread = emitted >= last_reread && (sent > last_reread || reader.is_scanned());
+            let listed = tables.scans.get(&table).filter(|_| may_reread).map(|scan| &scan.reread);
+            let keys: Vec<RowKey> = listed.into_iter().flatten().cloned().collect();
+            if sent - emitted >= MAX_WAITING_CHUNKS || (keys.is_empty() && reader.is_scanned()) {
+                self.snapshots.flush_wal(fence);
+                self.link.changed().await;
+                continue;
+            }
+            let pause = self.throttle.wait(self.started.elapsed());
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            let Some(chunk) = reader.read(&keys, self.chunk_limits()).await? else {
+                self.snapshots.status.remove(|known| known.oid == table);
+                return self.link.send(ReaderEvent::Dropped(table)).await;
+            };
+            self.retry_at.remove(&table);
+            self.snapshots.status.set_reading(table);
+            self.throttle.spend(
+                self.started.elapsed(),
+                chunk.rows.size() as u64,
+                chunk.len() as u64,
+            );
+            (sent, fence) = (sent + 1, chunk.fence);
+            if !keys.is_empty() {
+                last_reread = sent;
+            }
+            self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await?;
+            self.snapshots.flush_wal(fence);
+        }
+        Ok(())
+    }
+
+    /// Under a rate limit, small chunks keep the load even and changes from waiting behind them.
+    fn chunk_limits(&self) -> ChunkLimits {
+        let cap = |most: usize, limit: Option<u64>| {
+            limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))
+        };
+        let (default, (rows, bytes)) = (ChunkLimits::default(), self.throttle.batch_limits());
+        ChunkLimits { rows: cap(default.rows, rows), bytes: cap(default.bytes, bytes) }
+    }
+}

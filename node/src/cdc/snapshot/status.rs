@@ -1,0 +1,115 @@
+//! Keeps the tables in the shard's report current, and logs when their state changes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tidewire_node_core::cdc::snapshot::{StatusBoard, TaskTable, UnpublishedTable};
+use tidewire_shared::{Fault, PgPosition, TablePositions};
+
+use crate::clock::mono_ms;
+use crate::runtime::meter::Meter;
+
+/// A shared handle to the status of a pipeline's tables.
+#[derive(Clone)]
+pub(crate) struct TableStatus {
+    state: Arc<Mutex<State>>,
+    meter: Meter,
+}
+
+struct State {
+    board: StatusBoard,
+    /// The last state that the task log reflects.
+    logged: Arc<TablePositions>,
+}
+
+impl TableStatus {
+    /// Reports `board`. `claim` is the position that the pipeline starts from.
+    pub(crate) fn new(board: StatusBoard, claim: &PgPosition, meter: Meter) -> Self {
+        let logged = claim.tables.clone().unwrap_or_default();
+        let status = Self { state: Arc::new(Mutex::new(State { board, logged })), meter };
+        status.update(|_| true);
+        status
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies `change`, and renews the report if it returns `true`.
+    fn update(&self, change: impl FnOnce(&mut StatusBoard) -> bool) {
+        let board = &mut self.state().board;
+        if change(board) {
+            let (tables, request) = (board.reports(mono_ms()), board.durable.last_request);
+            self.meter.update(|it| (it.tables, it.snapshot_request) = (tables, request));
+        }
+    }
+
+    /// Returns a published table.
+    pub(super) fn table(&self, oid: u32) -> Option<TaskTable> {
+        self.state().board.tables.iter().find(|table| table.oid == oid).cloned()
+    }
+
+    /// Sets or clears the reason why a published table waits. Logs a new reason.
+    pub(super) fn set_fault(&self, table: u32, fault: Option<Fault>) {
+        self.update(|board| match fault {
+            None => board.faults.remove(&table).is_some(),
+            Some(fault) if board.faults.get(&table) == Some(&fault) => false,
+            Some(fault) => {
+                self.meter.log().warn(&fault, "the table waits");
+                board.faults.insert(table, fault);
+                true
+            }
+        });
+    }
+
+    /// Records that rows of `table` have just been read.
+    pub(super) fn set_reading(&self, table: u32) {
+        self.update(|board| board.set_reading(table, mono_ms()));
+    }
+
+    pub(super) fn set_estimates(&self, estimates: BTreeMap<u32, u64>) {
+        self.update(|board| std::mem::replace(&mut board.estimates, estimates) != board.estimates);
+    }
+
+    /// Sets the tables that wait to be published.
+    pub(crate) fn set_unpublished(&self, tables: Vec<UnpublishedTable>) {
+        self.update(|board| std::mem::replace(&mut board.unpublished, tables) != board.unpublished);
+    }
+
+    /// Stops reporting the tables that were dropped.
+    pub(crate) fn remove(&self, is_dropped: impl Fn(&TaskTable) -> bool) {
+        self.update(|board| board.tables.extract_if(.., |table| is_dropped(table)).count() > 0);
+    }
+
+    /// Takes over the state of a position that has become durable.
+    pub(crate) fn committed(&self, position: &PgPosition) {
+        let Some(now) = &position.tables else { return };
+        let before = std::mem::replace(&mut self.state().logged, Arc::clone(now));
+        if Arc::ptr_eq(&before, now) {
+            return;
+        }
+        self.update(|board| {
+            let started = std::mem::replace(&mut board.durable, Arc::clone(now));
+            for TaskTable { oid, name, .. } in &board.tables {
+                let log = self.meter.log();
+                let was_joining = [&before, &started].iter().any(|it| it.joining.contains_key(oid));
+                if was_joining && !now.joining.contains_key(oid) {
+                    let lsn = position.lsn;
+                    log.info(format!(
+                        "table {name} is published: its changes after {lsn} are replicated"
+                    ));
+                }
+                if now.incomplete.contains(oid) && !before.incomplete.contains(oid) {
+                    log.notice(format!(
+                        "table {name} has rows that were not delivered; `tidewire task snapshot` \
+                         delivers them"
+                    ));
+                }
+                if started.pending.contains(oid) && !now.pending.contains(oid) {
+                    log.info(format!("the snapshot of table {name} is complete"));
+                }
+            }
+            true
+        });
+    }
+}

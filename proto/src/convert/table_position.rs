@@ -1,0 +1,82 @@
+//! Protobuf conversions for the table and snapshot state in a PostgreSQL position.
+
+use std::sync::Arc;
+
+use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
+
+use super::ConvertError;
+use crate::position::v1 as pb;
+
+impl From<&TablePositions> for pb::TablePositions {
+    fn from(tables: &TablePositions) -> Self {
+        let previous = std::iter::once(&0).chain(tables.known.keys());
+        Self {
+            known: tables.known.keys().zip(previous).map(|(oid, before)| oid - before).collect(),
+            destinations: tables.known.values().copied().collect(),
+            joining: tables.joining.iter().map(|(oid, lsn)| joining(*oid, *lsn)).collect(),
+            incomplete: tables.incomplete.iter().copied().collect(),
+            pending: tables.pending.iter().copied().collect(),
+            scans: tables.scans.iter().map(|(oid, it)| encode_scan(*oid, it.clone())).collect(),
+            last_request: tables.last_request,
+        }
+    }
+}
+
+impl TryFrom<pb::TablePositions> for TablePositions {
+    type Error = ConvertError;
+
+    fn try_from(tables: pb::TablePositions) -> Result<Self, Self::Error> {
+        let oids = tables.known.iter().scan(0_u32, |oid, delta| {
+            *oid = oid.checked_add(*delta)?;
+            Some(*oid)
+        });
+        let oids: Vec<u32> = oids.collect();
+        if [oids.len(), tables.destinations.len()] != [tables.known.len(); 2] {
+            let problem = "has mismatched array lengths or out-of-range values";
+            return Err(ConvertError::new("known", problem));
+        }
+        Ok(Self {
+            known: Arc::new(oids.into_iter().zip(tables.destinations).collect()),
+            joining: tables.joining.iter().map(|it| (it.table, Lsn(it.reconnect_lsn))).collect(),
+            incomplete: tables.incomplete.into_iter().collect(),
+            pending: tables.pending.into_iter().collect(),
+            scans: tables.scans.into_iter().map(|it| (it.table, decode_scan(it))).collect(),
+            last_request: tables.last_request,
+        })
+    }
+}
+
+fn joining(table: u32, lsn: Lsn) -> pb::JoiningTable {
+    pb::JoiningTable { table, reconnect_lsn: lsn.0 }
+}
+
+fn encode_scan(table: u32, scan: Scan) -> pb::Scan {
+    let key = |key: RowKey| pb::RowKey { values: key.0 };
+    pb::Scan {
+        table,
+        relation: scan.range.relation,
+        order: scan.range.order,
+        key: scan.range.key,
+        upper: scan.range.upper.map(key),
+        cursor: scan.cursor.map(key),
+        scanned: scan.scanned,
+        reread: scan.reread.into_iter().map(key).collect(),
+        rows: scan.rows,
+    }
+}
+
+fn decode_scan(scan: pb::Scan) -> Scan {
+    let key = |key: pb::RowKey| RowKey(key.values);
+    Scan {
+        range: ScanRange {
+            relation: scan.relation,
+            order: scan.order,
+            key: scan.key,
+            upper: scan.upper.map(key),
+        },
+        cursor: scan.cursor.map(key),
+        scanned: scan.scanned,
+        reread: scan.reread.into_iter().map(key).collect(),
+        rows: scan.rows,
+    }
+}

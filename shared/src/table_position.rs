@@ -1,0 +1,85 @@
+//! The part of a CDC position that records which tables need a snapshot, and how far each has come.
+//! Tables are identified by OID.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use crate::lsn::Lsn;
+
+/// The state of a shard's tables. It is committed together with the records that it covers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TablePositions {
+    /// Every published table, with a hash of its name and topic. A table that is missing here, or
+    /// has another hash, has just joined the task.
+    pub known: Arc<BTreeMap<u32, u32>>,
+    /// Joined tables whose changes may still be incomplete. The LSN is zero while transactions from
+    /// before the publication may be open, and then the LSN past which the stream must reconnect.
+    pub joining: BTreeMap<u32, Lsn>,
+    /// Tables with rows that were never delivered.
+    pub incomplete: BTreeSet<u32>,
+    /// Tables whose snapshot is queued or running.
+    pub pending: BTreeSet<u32>,
+    /// The progress of those pending tables whose snapshot has begun.
+    pub scans: BTreeMap<u32, Scan>,
+    /// ID of the last snapshot request that was applied, so that each runs once.
+    pub last_request: u64,
+}
+
+/// The progress of one table's snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Scan {
+    /// What is being read.
+    pub range: ScanRange,
+    /// The key of the last row read, or `None` before the first.
+    pub cursor: Option<RowKey>,
+    /// Whether every range of the table has been read.
+    pub scanned: bool,
+    /// Keys that a change introduced without all their values. These rows are read separately.
+    pub reread: BTreeSet<RowKey>,
+    /// Number of rows read.
+    pub rows: u64,
+}
+
+/// The rows that a scan reads, and their order. A cursor is valid only within its range.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ScanRange {
+    /// The table or, for a partitioned table without a key, one of its partitions.
+    pub relation: u32,
+    /// A hash of everything that determines the order: the key's definition, or the relation's file.
+    pub order: u32,
+    /// The key columns. Empty for a table without a key, which is read in `ctid` order.
+    pub key: Vec<String>,
+    /// The largest key when the scan began, or `None` if there were no rows.
+    pub upper: Option<RowKey>,
+}
+
+/// The values of a row's key columns, as the server prints them. Only the server can order keys:
+/// `Ord` exists for use in sets. `Debug` hides the values.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RowKey(pub Vec<Vec<u8>>);
+
+impl RowKey {
+    /// Approximate size in a position record, in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.0.iter().map(|value| value.len() + 2).sum::<usize>() + 2
+    }
+}
+
+impl fmt::Debug for RowKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RowKey(…)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_has_no_key_values() {
+        let scan = Scan { cursor: Some(RowKey(vec![vec![201, 202]])), ..Scan::default() };
+        assert!(!format!("{scan:?}").contains("201"), "{scan:?}");
+    }
+}
