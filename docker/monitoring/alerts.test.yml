@@ -15,6 +15,8 @@ tests:
       - {series: 'tidewire_nodes{state="ready"}', values: 2x5 0 2x13}
       - {series: tidewire_certificate_expiry_timestamp_seconds, values: 1300000x20}
       - {series: 'tidewire_task_phase{task="a",phase="Synchronizing"}', values: 1x20}
+      - {series: 'tidewire_task_health{task="a",health="degraded"}', values: _x3 1x2 stale}
+      - {series: 'tidewire_task_health{task="a",health="healthy"}', values: 1x2 stale _x2 1x13}
       - {series: 'tidewire_task_delay_seconds{task="a"}', values: 60x20}
       - {series: 'tidewire_task_wal_retained_bytes{task="a"}', values: 9x20}
       - {series: 'tidewire_task_wal_budget_bytes{task="a",threshold="warn"}', values: 10x20}
@@ -103,6 +105,8 @@ tests:
       - {series: 'tidewire_task_dead_letters_total{task="f",instance="c1"}', values: 7x2 stale}
       - {series: 'tidewire_task_dead_letters_total{task="f",instance="c2"}', values: _x3 8x3}
       - {series: 'tidewire_task_failovers_total{task="g"}', values: 0 1 2 3x3}
+      - {series: 'tidewire_task_health{task="h",health="degraded",instance="c1"}', values: 1x4 stale}
+      - {series: 'tidewire_task_health{task="h",health="degraded",instance="c2"}', values: _x5 1x1}
     promql_expr_test:
       - expr: *firing
         eval_time: 6m
@@ -115,3 +119,4 @@ tests:
           - {labels: '{alertname="TidewireWalUnknown",task="e"}', value: 1}
           - {labels: '{alertname="TidewireDeadLetters",task="f"}', value: 1}
           - {labels: '{alertname="TidewireFrequentFailovers",task="g"}', value: 1}
+          - {labels: '{alertname="TidewireTaskDegraded",task="h"}', value: 1}

@@ -71,6 +71,14 @@ groups:
           summary: Task {{ $labels.task }} has failed
           description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
+      - alert: TidewireTaskDegraded
+        expr: max by (cluster, task) (tidewire_task_health{health="degraded"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Task {{ $labels.task }} cannot publish or read some of its tables
+          description: Run `tidewire task get {{ $labels.task }}` for the tables, the cause and the fix.
+
       - alert: TidewireTaskRetrying
         expr: max by (cluster, task) (tidewire_task_phase{phase="Retrying"})
         for: 5m

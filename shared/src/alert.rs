@@ -5,9 +5,10 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::health::Health;
 use crate::id::{AlertName, ChannelName};
 use crate::phase::Phase;
-use crate::schema::{Phases, between, distinct, non_empty, zero_or_between};
+use crate::schema::{HealthValues, Phases, between, distinct, non_empty, zero_or_between};
 use crate::unit::{ByteSize, Period};
 
 /// One alert of a task.
@@ -49,10 +50,15 @@ pub struct When {
     /// The task is delayed by more than this.
     #[schemars(transform = between(When::DELAY_BOUNDS))]
     pub delay_above: Option<Period>,
-    /// The task is in one of these phases. By default, any phase matches.
+    /// The task is in one of these phases. By default, any phase matches. `Failed` also matches
+    /// while a missing privilege or a lock keeps a table out of the publication.
     #[serde(default, rename = "phase")]
     #[schemars(with = "Phases", transform = non_empty(), transform = distinct())]
     pub phases: Vec<Phase>,
+    /// The task's health is one of these values. By default, any value matches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "HealthValues", transform = non_empty(), transform = distinct())]
+    pub health: Vec<Health>,
     /// The task's slot retains more WAL than this. CDC tasks only.
     pub wal_above: Option<ByteSize>,
     /// How long the conditions must hold continuously.
@@ -70,7 +76,10 @@ impl When {
     /// Whether no condition is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.delay_above.is_none() && self.phases.is_empty() && self.wal_above.is_none()
+        self.delay_above.is_none()
+            && self.phases.is_empty()
+            && self.health.is_empty()
+            && self.wal_above.is_none()
     }
 }
 
@@ -79,9 +88,11 @@ impl fmt::Display for When {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let phases: Vec<&str> = self.phases.iter().map(|phase| phase.as_str()).collect();
         let phases = (!phases.is_empty()).then(|| format!("phase {}", phases.join(" or ")));
+        let health: Vec<&str> = self.health.iter().map(|health| health.as_str()).collect();
+        let health = (!health.is_empty()).then(|| format!("health {}", health.join(" or ")));
         let delay = self.delay_above.map(|delay| format!("delay above {delay}"));
         let wal = self.wal_above.map(|bytes| format!("held WAL above {bytes}"));
-        let parts: Vec<String> = [phases, delay, wal].into_iter().flatten().collect();
+        let parts: Vec<String> = [phases, health, delay, wal].into_iter().flatten().collect();
         f.write_str(&parts.join(" and "))?;
         if self.lasting.0 > 0 {
             write!(f, " for {}", self.lasting)?;
@@ -100,6 +111,7 @@ mod tests {
             when: When {
                 delay_above: Some(Period::from_secs(30)),
                 phases: vec![Phase::Synchronizing, Phase::Retrying],
+                health: Vec::new(),
                 wal_above: None,
                 lasting: Period::from_mins(1),
             },
@@ -115,11 +127,15 @@ mod tests {
         let broken = When {
             delay_above: None,
             phases: vec![Phase::Failed],
+            health: Vec::new(),
             wal_above: None,
             lasting: Period::default(),
         };
         assert_eq!(broken.to_string(), "phase Failed");
         let heavy = When { wal_above: Some(ByteSize(10 << 30)), ..broken };
         assert_eq!(heavy.to_string(), "phase Failed and held WAL above 10GiB");
+        let health = vec![Health::Degraded, Health::Failed];
+        let unhealthy = When { phases: Vec::new(), health, wal_above: None, ..heavy };
+        assert_eq!(unhealthy.to_string(), "health degraded or failed");
     }
 }

@@ -10,6 +10,7 @@ pub mod drill;
 pub mod epoch;
 pub mod fault;
 pub mod filter;
+pub mod health;
 pub mod id;
 pub mod lsn;
 pub mod phase;
@@ -32,6 +33,7 @@ pub use channel::Channel;
 pub use connection::Connection;
 pub use epoch::Epoch;
 pub use fault::{Fault, FaultKind, RetryClass};
+pub use health::Health;
 pub use id::{
     AlertName, ChannelName, ClusterId, ConnectionName, NodeName, SecretName, ShardId, TaskId,
     TaskName, TokenName,

@@ -111,6 +111,8 @@ syntaxes! {
     Database,
     /// The record headers to add.
     Headers,
+    /// One health value or a list of them.
+    HealthValues,
     /// PostgreSQL addresses.
     Hosts,
     /// An email address with an optional name.

@@ -48,6 +48,8 @@ impl Feature {
     pub const TAIL: Self = Self { version: 2, name: "`tidewire task tail`" };
     /// The `snapshot` keys of a task, and the command that requests a snapshot.
     pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
+    /// The `health` condition of an alert rule.
+    pub const HEALTH_ALERTS: Self = Self { version: 2, name: "alerting on health" };
 }
 
 impl fmt::Display for Feature {
@@ -66,7 +68,9 @@ impl TaskSpec {
             }
             Self::KafkaToKafka(task) => of_kafka(&task.source.security),
         };
-        source.max(of_kafka(&self.target().security))
+        let selects_health = self.alerts().iter().any(|rule| !rule.when.health.is_empty());
+        let alerts = selects_health.then_some(Feature::HEALTH_ALERTS);
+        source.max(of_kafka(&self.target().security)).max(alerts)
     }
 }
 

@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tidewire_cluster_tests::{TASK, kafka};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
+use tidewire_testbed::oracle::Format;
 use tidewire_testbed::process::{self, Process, Signal};
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::task::CopyDocument;
@@ -170,7 +171,12 @@ fn prometheus_scrapes_a_secure_cluster() {
         .cli(&["apply", "-f", broken.to_str().unwrap(), "--start", "--wait"])
         .unwrap();
     assert_eq!(applied.code, 5, "{applied:?}");
+    // A throttled snapshot supplies the progress metrics.
+    fixture.client.batch_execute("ANALYZE t").unwrap();
+    let throttled = |yaml| format!("{yaml}\nsnapshot: {{mode: initial, rowsPerSecond: 1}}\n");
+    fixture.start_task("loading", "scraped-loading", Format::DtsAvro, throttled).unwrap();
     assert_metrics_are_complete_and_valid(&fixture.cluster);
+    fixture.cluster.cli_ok(&["task", "delete", "loading", "--yes"]).unwrap();
     prometheus.wait_for(
         "tidewire_task_error{task='broken'} unless on (task) tidewire_task_delay_seconds",
     );

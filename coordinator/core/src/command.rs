@@ -4,6 +4,7 @@
 //! Later releases must be able to read the log: only append variants, and never change a variant's
 //! fields. To change a command, add a new variant gated by a higher cluster version.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -335,6 +336,15 @@ pub enum CommandKind {
         /// The drill's complete new state.
         #[serde(with = "crate::spec_text")]
         drill: Arc<Drill>,
+    },
+    /// Starts or cancels snapshots of a running CDC task.
+    RequestSnapshot {
+        /// The task.
+        task: TaskId,
+        /// The tables by OID, with their names for the audit log. Empty selects all.
+        tables: BTreeMap<u32, String>,
+        /// Whether to cancel the snapshots instead of starting them.
+        cancel: bool,
     },
 }
 

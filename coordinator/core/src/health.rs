@@ -80,7 +80,7 @@ impl Observed {
         health
     }
 
-    fn has_live_owner(&self, shard: &Shard, now_ms: u64) -> bool {
+    pub(crate) fn has_live_owner(&self, shard: &Shard, now_ms: u64) -> bool {
         shard.assignment().is_some_and(|owner| {
             self.liveness(&owner.node, now_ms) == NodeLiveness::Live
                 && self.session(&owner.node).is_some_and(|it| it.instance == owner.instance)

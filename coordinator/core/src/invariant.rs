@@ -25,6 +25,7 @@
 //! | INV-21 | no pending move targets a node where the shard crashed (it could not complete) |
 //! | INV-22 | every secret referenced by a connection, channel or spec exists |
 //! | INV-23 | source and target cluster IDs are stored only for existing tasks |
+//! | INV-24 | snapshot requests are stored only for existing tasks, in the order of their IDs |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -121,6 +122,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
         });
     let stray = state.clusters.keys().find(|id| !state.tasks.contains_key(*id));
     found.require(stray.is_none(), "INV-23", || format!("clusters of {stray:?}"));
+    check_snapshot_requests(&mut found, state);
     found.require(bounded, "INV-05", || "a bounded list exceeds its limit".to_owned());
     let empty = state.nodes.is_empty()
         && state.tasks.is_empty()
@@ -152,6 +154,15 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Violation>
         }
     }
     found.0
+}
+
+fn check_snapshot_requests(found: &mut Violations, state: &ClusterState) {
+    for (name, requests) in &state.snapshot_requests {
+        let ordered = requests.is_sorted_by(|a, b| a.id < b.id);
+        found.require(state.task_named(name).is_some() && ordered, "INV-24", || {
+            format!("task {name}")
+        });
+    }
 }
 
 /// Checks that the current shard numbers are consecutive and above all retired ones.

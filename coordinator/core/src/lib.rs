@@ -25,7 +25,9 @@
 mod remedy;
 mod ring;
 mod slot;
+mod snapshot_request;
 mod spec_text;
+mod task_health;
 mod upgrade;
 
 pub mod activity;
@@ -76,4 +78,5 @@ pub use state::{
     Assignment, AuditEntry, ClusterState, Failure, Leftovers, Node, PrecheckState, RemovedTask,
     Shard, Task,
 };
+pub use task_health::TableFault;
 pub use vault::{Sealed, SecretUsers};

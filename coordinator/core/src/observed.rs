@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TaskId};
+use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TableReport, TaskId};
 
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::health::ShardHealth;
@@ -56,6 +56,8 @@ pub struct ShardObservation {
     pub hint: PositionHint,
     /// The latest durable position record of an at_least_once task. Empty otherwise.
     pub record: Vec<u8>,
+    /// The state of each table. Empty unless this is a CDC shard.
+    pub tables: Vec<TableReport>,
 }
 
 /// A node's open or recently closed control stream to the leader.

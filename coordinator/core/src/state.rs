@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
-    ClusterId, ConnectionName, Desired, Epoch, Fault, NodeName, SecretName, ShardId, TaskId,
-    TaskName, TaskSpec,
+    ClusterId, ConnectionName, Desired, Epoch, Fault, NodeName, SecretName, ShardId,
+    SnapshotRequest, TaskId, TaskName, TaskSpec,
 };
 
 use crate::activity::Activity;
@@ -61,6 +61,8 @@ pub struct ClusterState {
     pub(crate) tokens: Tokens,
     pub(crate) drills: Drills,
     pub(crate) restored: Option<Restored>,
+    /// Keyed by name, so that placement finds them from a spec. They are removed with their task.
+    pub(crate) snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
 }
 
 impl ClusterState {

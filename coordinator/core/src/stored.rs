@@ -15,7 +15,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
-    ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName, TaskId, TaskSpec,
+    ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName, SnapshotRequest, TaskId,
+    TaskName, TaskSpec,
 };
 
 use crate::activity::Activity;
@@ -93,6 +94,8 @@ struct ClusterStateV5 {
     drills: Drills,
     #[serde(skip)]
     restored: Option<Restored>,
+    #[serde(skip)]
+    snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -27,6 +27,7 @@ impl CommandKind {
             Self::RecordAction { .. } => Some(Feature::RECORD_ACTION),
             Self::RecordActivity { .. } => Some(Feature::ACTIVITY),
             Self::ResealSecrets { .. } => Some(Feature::RESEAL),
+            Self::RequestSnapshot { .. } => Some(Feature::SNAPSHOTS),
             Self::Bootstrap { .. }
             | Self::RaiseClusterVersion { .. }
             | Self::RegisterNode { .. }
@@ -82,11 +83,14 @@ impl ClusterState {
             .with_remedy("upgrade all coordinators, then run `tidewire cluster finalize-upgrade`"))
     }
 
-    /// Returns the newest feature that a node needs to run a spec, with its connections, in this cluster.
+    /// Returns the newest feature that a node needs to run a spec in this cluster, counting its
+    /// connections and the snapshot requests of its task.
     pub(crate) fn newest_feature(&self, spec: &TaskSpec) -> Option<Feature> {
         let names = connection_names(spec).into_iter().flatten();
         let features = names.filter_map(|name| self.connection(name)?.document().newest_feature());
-        features.chain(spec.newest_feature()).chain(self.restored.map(|_| Feature::RESTORE)).max()
+        let requests = self.snapshot_requests.get(spec.name()).map(|_| Feature::SNAPSHOTS);
+        let restore = self.restored.map(|_| Feature::RESTORE);
+        features.chain(spec.newest_feature()).chain(requests).chain(restore).max()
     }
 }
 

@@ -10,7 +10,8 @@ use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use super::context::ApiContext;
 use super::relay::leader_service;
 use super::{
-    alert, audit, cluster, connection, document, inspect, lifecycle, rewind, secret, tail, task,
+    alert, audit, cluster, connection, document, inspect, lifecycle, rewind, secret, snapshot,
+    tail, task,
 };
 
 /// The `AdminService` implementation.
@@ -36,6 +37,7 @@ leader_service! {
             lifecycle::indicators;
         Read tail_task(TailTaskRequest) -> TailTaskResponse = tail::read;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
+        Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
         Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;
         Write forget_leftovers(pb::TaskRequest) -> pb::ForgetLeftoversResponse =
             lifecycle::forget_leftovers;

@@ -11,6 +11,9 @@ use tonic::{Code, Status};
 use crate::leader::WorkError;
 use crate::raft::{Handle, ProposeError, ReadError};
 
+/// Names of tasks and tables with a lower similarity are not suggested.
+pub(super) const MIN_SIMILARITY: f64 = 0.8;
+
 fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy: &str) -> Status {
     let detail = ErrorDetail {
         code: label.to_owned(),
@@ -53,8 +56,6 @@ pub(crate) fn task_not_found(object: &str) -> Status {
 
 /// The task does not exist. Suggests a task with a similar name if there is one.
 pub(crate) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
-    /// Names with a lower similarity are not suggested.
-    const MIN_SIMILARITY: f64 = 0.8;
     let object = format!("task {name}");
     let names = state.tasks().map(|task| task.name().as_str());
     match nearest(name.as_str(), names) {

@@ -24,6 +24,8 @@ pub(crate) mod recovery;
 mod relay;
 mod rewind;
 mod secret;
+mod snapshot;
+mod table_lookup;
 mod tail;
 mod task;
 mod validate;

@@ -131,5 +131,5 @@ pub(super) async fn list(
 pub(super) fn view_task(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
     let state = leader.handle().state();
     let task = state.task(id).ok_or_else(|| task_not_found(object))?;
-    with_term(leader, |term| view::task(&state, task, term))
+    with_term(leader, |term| view::task_with_tables(&state, task, term))
 }

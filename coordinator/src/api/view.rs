@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TaskId};
+use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId};
 
 use crate::clock;
 use crate::leader::Term;
@@ -51,11 +51,31 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Returns the API view of a task and its shards.
+/// Like [`task()`], but includes the tables in the shard reports.
+pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
+    let mut view = task(state, stored, term);
+    let table = |table: &TableReport| {
+        let fault = table.fault.clone().map(|fault| fault.of_task(stored.name()));
+        TableReport { fault, ..table.clone() }.into()
+    };
+    for ((id, shard), view) in stored.shards().zip(&mut view.shards) {
+        let observed = term.observed.owner_report(&id, shard);
+        if let Some((report, observed)) = view.report.as_mut().zip(observed) {
+            report.tables = observed.tables.iter().map(table).collect();
+        }
+    }
+    view
+}
+
+/// Returns the API view of a task and its shards. Its size does not depend on the number of tables.
 pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     let now = clock::now();
-    let shards: Vec<_> =
+    let mut shards: Vec<_> =
         task.shards().map(|(id, it)| shard(task, &id, it, term, now.mono_ms)).collect();
+    let snapshot_request = state.last_snapshot_request(task.name());
+    for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
+        report.caught_up &= report.snapshot_request >= snapshot_request;
+    }
     let phase = phase_of(task, &term.observed);
     // A failure is shown together with the phase `Failed`, once it is in the Raft log.
     let is_pending =
@@ -78,6 +98,8 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         id: task.id().to_string(),
         kind: task.spec().kind().to_owned(),
         phase: phase.to_string(),
+        health: term.observed.task_health(task, now.mono_ms).to_string(),
+        snapshot_request,
         desired: task.desired().as_str().to_owned(),
         revision: task.revision(),
         created_at_ms: task.created_at_ms(),

@@ -30,9 +30,9 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 
     (OPERATOR, ADMIN_SERVICE, &[
         "ApplyDocuments", "ApplyTask", "StartTask", "PauseTask", "ResumeTask", "TerminateTask",
-        "DeleteTask", "RewindTask", "MoveTask", "ForgetLeftovers", "ApplyConnection",
-        "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel", "DeleteChannel",
-        "DrainNode", "ResumeNode",
+        "DeleteTask", "RewindTask", "SnapshotTask", "MoveTask", "ForgetLeftovers",
+        "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
+        "DeleteChannel", "DrainNode", "ResumeNode",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
     ]),

@@ -117,7 +117,12 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
             }),
             backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
             unstarted_task_ids: state.unstarted_in_backup().map(|it| it.id().to_string()).collect(),
-            snapshot_requests: Vec::new(),
+            snapshot_requests: state
+                .snapshot_requests(spec.name())
+                .iter()
+                .cloned()
+                .map(Into::into)
+                .collect(),
         }),
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
             task_id: shard.task.to_string(),

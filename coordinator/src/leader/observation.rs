@@ -30,6 +30,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
         durable_lsn,
         hint,
         record: report.record,
+        tables: report.tables,
     }
 }
 

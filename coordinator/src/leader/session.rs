@@ -133,9 +133,11 @@ impl Leader {
         let mut reports = BTreeMap::new();
         let mut observations = BTreeMap::new();
         let mut readings = Vec::new();
-        for (index, wire) in heartbeat.shards.into_iter().enumerate() {
+        for (index, mut wire) in heartbeat.shards.into_iter().enumerate() {
             let report = ShardReport::try_from(wire.clone())
                 .map_err(|error| error.within(&format!("shards[{index}]")))?;
+            // Only the observation keeps the tables, so that listing tasks does not copy them.
+            wire.tables = Vec::new();
             reports.insert(report.shard.clone(), wire);
             let reading = Reading {
                 epoch: report.epoch,

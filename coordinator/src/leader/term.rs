@@ -27,7 +27,7 @@ pub(crate) struct Term {
     pub(super) workers: BTreeMap<NodeName, Outbox<WorkOrder>>,
     /// Work orders awaiting a response.
     pub(super) orders: BTreeMap<u64, PendingOrder>,
-    /// Each node's latest report for each shard, as received.
+    /// Each node's latest report for each shard, as received but without its tables.
     pub(super) reports: BTreeMap<NodeName, BTreeMap<ShardId, ShardReport>>,
     /// Shards that cannot be assigned because this coordinator cannot decrypt one of their secrets.
     pub(crate) withheld: BTreeMap<ShardId, Fault>,

@@ -1,5 +1,6 @@
 //! The metrics that the leader exports for one task.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidewire_coordinator_core::activity::Totals;
@@ -7,7 +8,7 @@ use tidewire_coordinator_core::alert::facts;
 use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;
-use tidewire_shared::Desired;
+use tidewire_shared::{Desired, Health, TableReport, TableState};
 
 use crate::leader::Term;
 
@@ -21,6 +22,7 @@ pub(super) fn collect(
     let name = task.name().as_str();
     let facts = facts(task, (&term.observed, &term.idle_wal), now);
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
+    scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
     let lost_slot = term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused);
     if let Some(fault) = facts.fault.as_ref().or(lost_slot) {
         scrape.add(leader::TASK_ERROR, [name, &format!("{:?}", fault.kind)], true);
@@ -37,6 +39,9 @@ pub(super) fn collect(
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
     }
+    if source.is_some() && matches!(facts.health, Health::Healthy | Health::Degraded) {
+        collect_tables(scrape, name, term.observed.tables(task, now.mono_ms));
+    }
     if !awaits_first_heartbeat(task, term, now) {
         collect_totals(scrape, task, term.activity.task_totals(task.id()));
     }
@@ -49,6 +54,24 @@ fn awaits_first_heartbeat(task: &Task, term: &Term, now: Now) -> bool {
         term.observed.session(&owner.node).is_none_or(|session| session.shards.is_none())
             && term.observed.liveness(&owner.node, now.mono_ms) != NodeLiveness::Gone
     })
+}
+
+fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
+    for state in TableState::ALL {
+        let count = tables.iter().filter(|table| table.state == state).count();
+        scrape.add(leader::TASK_TABLES, [task, state.as_str()], count);
+    }
+    // Names with dots can collide, and Prometheus rejects a repeated series.
+    let mut names = BTreeSet::new();
+    for table in tables {
+        let Some(progress) = table.snapshot.filter(|_| names.insert(&table.name)) else { continue };
+        let labels = [task, &table.name];
+        scrape.add(leader::SNAPSHOT_ROWS, labels, progress.rows);
+        let ratio = progress.percent().map(|percent| f64::from(percent) / 100.0);
+        scrape.add(leader::SNAPSHOT_PROGRESS, labels, ratio);
+        let remaining = progress.remaining_ms.map(Duration::from_millis);
+        scrape.add(leader::SNAPSHOT_REMAINING, labels, remaining);
+    }
 }
 
 fn collect_totals(scrape: &mut Scrape, task: &Task, totals: Totals) {

@@ -15,6 +15,7 @@ mod nodes;
 mod receiver;
 mod recovery;
 mod secrets;
+mod snapshots;
 mod tasks;
 mod tokens;
 mod transport;

@@ -16,17 +16,26 @@ use tidewire_proto::node::v1::{
     Revoke, RewindDone, ToNode, WorkDone,
 };
 use tidewire_proto::task::v1 as task_pb;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, version};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use crate::group::password_of;
 
 /// The epoch of each running shard, keyed by task ID and shard index.
 pub(crate) type Shards = Arc<Mutex<BTreeMap<(String, u32), u64>>>;
+
+/// The table state that a fake node shares between all its shards.
+#[derive(Default)]
+pub(crate) struct Tables {
+    /// The tables to report.
+    pub(crate) reports: Vec<task_pb::TableReport>,
+    /// The snapshot requests in the latest assignment.
+    pub(crate) requests: Vec<task_pb::SnapshotRequest>,
+}
 
 /// A connected fake node.
 pub(crate) struct NodeClient {
@@ -38,6 +47,7 @@ pub(crate) struct NodeClient {
     pub(crate) dismissed: Arc<Mutex<bool>>,
     /// If set, every shard is reported as failed with this error.
     pub(crate) fault: Arc<Mutex<Option<task_pb::Fault>>>,
+    pub(crate) tables: Arc<Mutex<Tables>>,
     /// The passwords in the assigned specs, in order and without consecutive duplicates.
     passwords: Arc<Mutex<Vec<String>>>,
     to_leader: mpsc::Sender<FromNode>,
@@ -49,12 +59,17 @@ pub(crate) fn node_service(address: &str) -> NodeServiceClient<Channel> {
     NodeServiceClient::new(endpoint.connect_lazy())
 }
 
-/// Opens a session at one coordinator.
-pub(crate) async fn open(
+/// Opens a session at one coordinator, as a node of release 0.1.0.
+pub(crate) async fn open(address: &str, name: &str, instance: u64) -> Result<Session, Status> {
+    open_as(address, name, instance, version::OLDEST).await
+}
+
+async fn open_as(
     address: &str,
     name: &str,
     instance: u64,
-) -> Result<(mpsc::Sender<FromNode>, Streaming<ToNode>), Status> {
+    supported: u32,
+) -> Result<Session, Status> {
     let (to_leader, messages) = mpsc::channel(16);
     let register = Register {
         name: name.to_owned(),
@@ -66,15 +81,29 @@ pub(crate) async fn open(
     };
     let first = FromNode { message: Some(Message::Register(register)) };
     to_leader.send(first).await.expect("channel is open");
-    let response = node_service(address).session(ReceiverStream::new(messages)).await?;
+    let mut request = Request::new(ReceiverStream::new(messages));
+    if supported > version::OLDEST {
+        request.metadata_mut().insert(version::METADATA_KEY, supported.into());
+    }
+    let response = node_service(address).session(request).await?;
     Ok((to_leader, response.into_inner()))
 }
 
 impl NodeClient {
     /// Finds the leader among `endpoints` and opens session and work stream there.
     pub(crate) async fn connect(endpoints: &[String], name: &str, instance: u64) -> Self {
+        Self::connect_as(endpoints, name, instance, version::OLDEST).await
+    }
+
+    /// Like [`Self::connect`], for a node that supports the given cluster version.
+    pub(crate) async fn connect_as(
+        endpoints: &[String],
+        name: &str,
+        instance: u64,
+        supported: u32,
+    ) -> Self {
         let (address, (to_leader, received)) = loop {
-            if let Some(found) = find_leader(endpoints, name, instance).await {
+            if let Some(found) = find_leader(endpoints, name, instance, supported).await {
                 break found;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -86,19 +115,27 @@ impl NodeClient {
             leased: Arc::default(),
             dismissed: Arc::default(),
             fault: Arc::default(),
+            tables: Arc::default(),
             passwords: Arc::default(),
             to_leader,
             tasks: Vec::new(),
         };
         node.tasks.push(tokio::spawn(work(address, name.to_owned(), instance)));
         let (shards, fault) = (Arc::clone(&node.shards), Arc::clone(&node.fault));
-        node.tasks.push(tokio::spawn(send_heartbeats(shards, fault, node.to_leader.clone())));
+        let tables = Arc::clone(&node.tables);
+        node.tasks.push(tokio::spawn(send_heartbeats(
+            shards,
+            fault,
+            tables,
+            node.to_leader.clone(),
+        )));
         let listening = listen(
             received,
             Arc::clone(&node.shards),
             node.to_leader.clone(),
             (Arc::clone(&node.leased), Arc::clone(&node.dismissed)),
             Arc::clone(&node.passwords),
+            Arc::clone(&node.tables),
         );
         node.tasks.push(tokio::spawn(listening));
         node
@@ -137,14 +174,19 @@ impl NodeClient {
 
 type Session = (mpsc::Sender<FromNode>, Streaming<ToNode>);
 
-async fn find_leader(endpoints: &[String], name: &str, instance: u64) -> Option<(String, Session)> {
+async fn find_leader(
+    endpoints: &[String],
+    name: &str,
+    instance: u64,
+    supported: u32,
+) -> Option<(String, Session)> {
     for endpoint in endpoints {
-        match open(endpoint, name, instance).await {
+        match open_as(endpoint, name, instance, supported).await {
             Ok(session) => return Some((endpoint.clone(), session)),
             Err(status) => {
                 let leader = status.metadata().get(LEADER_METADATA)?.to_str().ok()?;
                 let leader = leader.strip_prefix("http://")?.to_owned();
-                if let Ok(session) = open(&leader, name, instance).await {
+                if let Ok(session) = open_as(&leader, name, instance, supported).await {
                     return Some((leader, session));
                 }
             }
@@ -156,11 +198,16 @@ async fn find_leader(endpoints: &[String], name: &str, instance: u64) -> Option<
 async fn send_heartbeats(
     shards: Shards,
     fault: Arc<Mutex<Option<task_pb::Fault>>>,
+    tables: Arc<Mutex<Tables>>,
     to_leader: mpsc::Sender<FromNode>,
 ) {
     for sequence in 1.. {
         let running = shards.lock().expect("lock").clone();
         let fault = fault.lock().expect("lock").clone();
+        let (tables, snapshot_request) = {
+            let tables = tables.lock().expect("lock");
+            (tables.reports.clone(), tables.requests.last().map_or(0, |request| request.id))
+        };
         let phase = match fault {
             None => task_pb::ShardPhase::Synchronizing,
             Some(_) => task_pb::ShardPhase::Failed,
@@ -174,6 +221,8 @@ async fn send_heartbeats(
             durable_lsn: 100 + sequence,
             serial: sequence,
             caught_up: true,
+            tables: tables.clone(),
+            snapshot_request,
             counters: Some(task_pb::Counters::default()),
             ..task_pb::ShardReport::default()
         });
@@ -192,10 +241,13 @@ async fn listen(
     to_leader: mpsc::Sender<FromNode>,
     (leased, dismissed): (Arc<Mutex<u64>>, Arc<Mutex<bool>>),
     passwords: Arc<Mutex<Vec<String>>>,
+    tables: Arc<Mutex<Tables>>,
 ) {
     while let Ok(Some(message)) = received.message().await {
         match message.message {
-            Some(LeaderMessage::Assign(Assign { task_id, shard, epoch, spec, .. })) => {
+            Some(LeaderMessage::Assign(assign)) => {
+                let Assign { task_id, shard, epoch, spec, snapshot_requests, .. } = assign;
+                tables.lock().expect("lock").requests = snapshot_requests;
                 if let Some(password) = password_of(spec) {
                     let mut passwords = passwords.lock().expect("lock");
                     passwords.push(password);

@@ -18,8 +18,8 @@ use tidewire_shared::spec::{
     TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
-    AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Lsn, Period,
-    Phase, SecretName, SecretRef, TaskName, TaskSpec,
+    AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
+    Period, Phase, SecretName, SecretRef, TaskName, TaskSpec,
 };
 
 use super::mapping::{
@@ -75,12 +75,16 @@ map_message!(Limits => pb::Limits {
     record_bytes = Self::default().record_bytes, bytes_per_second, rows_per_second,
 });
 map_message!(AlertRule => pb::AlertRule {
-    name, delay_above as delay_above_ms, phases, wal_above as wal_above_bytes, lasting as for_ms,
-    to, repeat as repeat_ms,
-} shape { name, when: When { delay_above, phases, wal_above, lasting }, to, repeat });
+    name, delay_above as delay_above_ms, phases, health, wal_above as wal_above_bytes,
+    lasting as for_ms, to, repeat as repeat_ms,
+} shape { name, when: When { delay_above, phases, health, wal_above, lasting }, to, repeat });
 map_value!(Phase => String,
     |phase| phase.to_string(),
     |text, decoder| decoder.check(text.parse()).or(Some(Self::NotStarted))
+);
+map_value!(Health => String,
+    |health| health.to_string(),
+    |text, decoder| decoder.check(text.parse()).or(Some(Self::Unknown))
 );
 
 // Kafka clusters.

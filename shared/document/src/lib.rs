@@ -31,6 +31,7 @@ pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
 pub use kind::KINDS;
 use kind::{Family, read_document};
 pub use problem::{Problem, Problems};
+pub use rules::parse_table_reference;
 pub use schema::{schema, schema_of};
 pub use yaml::MAX_BYTES;
 

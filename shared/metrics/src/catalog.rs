@@ -93,6 +93,9 @@ catalog! {
         TASKS: GAUGE "tidewire_tasks" [phase];
         /// 1 for the current phase of the task. The other phases have no series.
         TASK_PHASE: GAUGE "tidewire_task_phase" [task, phase];
+        /// 1 for the current health of the task: `healthy`, `degraded`, `failed` or `unknown`. The other
+        /// values have no series.
+        TASK_HEALTH: GAUGE "tidewire_task_health" [task, health];
         /// 1 while the task has an error of this kind, otherwise absent.
         TASK_ERROR: GAUGE "tidewire_task_error" [task, kind];
         /// Age of the oldest undelivered change, or 0 when caught up. Keeps growing while the task is
@@ -109,6 +112,15 @@ catalog! {
         TASK_WAL_RETAINED: GAUGE "tidewire_task_wal_retained_bytes" [task];
         /// The `warn` and `limit` thresholds of the WAL budget of a task that may retain WAL.
         TASK_WAL_BUDGET: GAUGE "tidewire_task_wal_budget_bytes" [task, threshold];
+        /// Number of tables that are `waiting`, `snapshotting` or `streaming`. Only for PostgreSQL
+        /// sources, while the task is healthy or degraded.
+        TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
+        /// Rows that the table's snapshot has read. Only while the snapshot is queued or running.
+        SNAPSHOT_ROWS: GAUGE "tidewire_task_snapshot_rows" [task, table];
+        /// Estimated part of the table that its snapshot has read, from 0 to 0.99.
+        SNAPSHOT_PROGRESS: GAUGE "tidewire_task_snapshot_progress_ratio" [task, table];
+        /// Estimated time until the table's snapshot is complete.
+        SNAPSHOT_REMAINING: GAUGE "tidewire_task_snapshot_remaining_seconds" [task, table];
         /// Records committed to the target.
         TASK_RECORDS: COUNTER "tidewire_task_records_total" [task];
         /// Bytes of keys and values committed to the target, before compression.

@@ -39,6 +39,12 @@ macro_rules! integer_values {
 
 integer_values!(u64, i64, usize);
 
+impl Value for f64 {
+    fn sample(self) -> Option<f64> {
+        Some(self)
+    }
+}
+
 impl Value for bool {
     fn sample(self) -> Option<f64> {
         Some(self.into())

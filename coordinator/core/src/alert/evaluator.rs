@@ -50,13 +50,14 @@ pub struct TaskObservation {
     pub delay_ms: Option<u64>,
     /// Bytes of WAL retained at the source. `None` if unknown or if the source is not PostgreSQL.
     pub wal_bytes: Option<u64>,
-    /// Why the task is retrying or has failed.
+    /// Why the task is retrying, degraded or has failed.
     pub fault: Option<Fault>,
 }
 
 impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
-        let Facts { phase, delay_ms, wal_bytes, fault, .. } = facts;
+        let Facts { phase, delay_ms, wal_bytes, fault, table_fault, .. } = facts;
+        let fault = fault.or_else(|| table_fault.map(|it| it.fault));
         Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
     }
 }

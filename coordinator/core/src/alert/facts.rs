@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::alert::When;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::{Fault, FaultKind, Phase, TaskId};
+use tidewire_shared::{Fault, FaultKind, Health, Phase, TaskId};
 
 use crate::health::DelayBasis;
 use crate::lifecycle::{phase_of, settled_phase};
 use crate::observed::{Now, Observed, ShardPhase};
 use crate::state::Task;
+use crate::task_health::TableFault;
 
 /// The inputs to alert conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,10 @@ pub struct Facts {
     pub phase: Phase,
     /// Whether all reports that determine the phase have arrived.
     pub phase_is_known: bool,
+    /// The health shown to users.
+    pub health: Health,
+    /// Whether the task should run but has no current report of its tables, which may have errors.
+    pub awaits_tables: bool,
     /// Lower bound on the replication delay in milliseconds. `None` if the task is not expected to
     /// keep up.
     pub delay_ms: Option<u64>,
@@ -31,6 +36,8 @@ pub struct Facts {
     pub wal_bytes: Option<u64>,
     /// Why the task is retrying, has failed or did not start.
     pub fault: Option<Fault>,
+    /// Why the task is degraded.
+    pub table_fault: Option<TableFault>,
 }
 
 /// Returns the bytes of WAL that a task retains at its source. `idle_wal` has measurements for
@@ -58,9 +65,12 @@ pub fn facts(
     let outage = || task.shards().find_map(|(id, shard)| observed.outage(&id, shard, now.mono_ms));
     let reported =
         || task.shards().find_map(|(id, shard)| observed.owner_report(&id, shard)?.fault.clone());
+    let health = observed.task_health(task, now.mono_ms);
     Facts {
         phase: phase_of(task, observed),
         phase_is_known: phase_is_known(task, observed),
+        health,
+        awaits_tables: health == Health::Unknown && task.may_run(),
         delay_ms: delay.map(|delay| delay.ms),
         delay_is_exact: delay.is_none_or(|delay| delay.basis == DelayBasis::Measured),
         wal_bytes: wal_bytes(task, observed, idle_wal),
@@ -69,6 +79,7 @@ pub fn facts(
             .or_else(outage)
             .or_else(reported)
             .or_else(|| precheck_error(task)),
+        table_fault: observed.table_fault(task, now.mono_ms),
     }
 }
 
@@ -96,9 +107,18 @@ fn phase_is_known(task: &Task, observed: &Observed) -> bool {
 /// Evaluates a condition. Returns `None` if the result is not known yet.
 #[must_use]
 pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
+    let has_failed_table = facts.table_fault.as_ref().is_some_and(|it| it.counts_as_failure);
     let phase = match when.phases.as_slice() {
         [] => Some(true),
+        phases if has_failed_table && phases.contains(&Phase::Failed) => Some(true),
         phases => facts.phase_is_known.then(|| phases.contains(&facts.phase)),
+    };
+    let health = match when.health.as_slice() {
+        [] => Some(true),
+        values if values.contains(&facts.health) => facts.phase_is_known.then_some(true),
+        // A restart or an outage does not show that a table's error is gone.
+        values if facts.awaits_tables && values.contains(&Health::Degraded) => None,
+        _ => facts.phase_is_known.then_some(false),
     };
     let lagging = when.delay_above.map_or(Some(true), |above| match facts.delay_ms {
         None => Some(false),
@@ -109,7 +129,7 @@ pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
         (None, _) => Some(true),
         (Some(above), bytes) => bytes.map(|bytes| bytes > above.0),
     };
-    let parts = [phase, lagging, wal_exceeded];
+    let parts = [phase, health, lagging, wal_exceeded];
     if parts.contains(&Some(false)) {
         return Some(false);
     }
@@ -126,6 +146,7 @@ mod tests {
         When {
             delay_above: delay_above.map(Period),
             phases: phases.to_vec(),
+            health: Vec::new(),
             wal_above: None,
             lasting: Period::default(),
         }
@@ -133,7 +154,17 @@ mod tests {
 
     fn facts_with(phase: Phase, known: bool, delay_ms: Option<u64>, exact: bool) -> Facts {
         let (phase_is_known, delay_is_exact) = (known, exact);
-        Facts { phase, phase_is_known, delay_ms, delay_is_exact, wal_bytes: None, fault: None }
+        Facts {
+            phase,
+            phase_is_known,
+            health: Health::Unknown,
+            awaits_tables: false,
+            delay_ms,
+            delay_is_exact,
+            wal_bytes: None,
+            fault: None,
+            table_fault: None,
+        }
     }
 
     #[test]

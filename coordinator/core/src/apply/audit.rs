@@ -9,8 +9,8 @@ use crate::lifecycle::TaskAction;
 use crate::revision::{MAX_TASK_HISTORY, TaskHistoryEntry};
 use crate::state::{AuditEntry, ClusterState, MAX_AUDIT_ENTRIES, Task};
 
-/// Maximum number of partitions listed in the entry for a rewind.
-const MAX_LISTED_PARTITIONS: usize = 50;
+/// Maximum number of partitions or tables listed in one entry.
+const MAX_LISTED_ITEMS: usize = 50;
 
 /// Maximum number of acknowledged errors sent to a node. The node continues past a problem that
 /// matches one of them.
@@ -90,6 +90,7 @@ fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &C
         | CommandKind::ClearFault { task }
         | CommandKind::RecordMove { task, .. }
         | CommandKind::Reshard { task }
+        | CommandKind::RequestSnapshot { task, .. }
         | CommandKind::Waive { task, .. } => task,
         CommandKind::TaskFailed { shard, .. }
         | CommandKind::MoveShard { shard, .. }
@@ -170,9 +171,17 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (task(&shard.task), format!("{REWIND_PREFIX}shard {} to {to}", shard.index))
         }
         CommandKind::RecordMove { task: id, moved } => {
-            (task(id), format!("{REWIND_PREFIX}{}", describe_rewind(moved)))
+            (task(id), format!("{REWIND_PREFIX}{}", bounded_list(moved.iter(), "; ")))
         }
         CommandKind::Reshard { task: id } => (task(id), describe_reshard(state, id)),
+        CommandKind::RequestSnapshot { task: id, tables, cancel } => {
+            let verb = if *cancel { "cancel snapshot of" } else { "snapshot" };
+            let tables = match tables.is_empty() {
+                true => "all tables".to_owned(),
+                false => bounded_list(tables.values(), ", "),
+            };
+            (task(id), format!("{verb} {tables}"))
+        }
         CommandKind::RecordAction { object, action, .. } => (object.clone(), action.clone()),
         CommandKind::RegisterNode { .. }
         | CommandKind::RecordLeftovers { .. }
@@ -198,10 +207,11 @@ fn describe_waivers(ignore: &[String], overrides: &[String]) -> String {
     description.collect::<Vec<_>>().join("; ")
 }
 
-fn describe_rewind(moved: &[String]) -> String {
-    let shown = moved.iter().take(MAX_LISTED_PARTITIONS).cloned().collect::<Vec<_>>().join("; ");
-    match moved.len().saturating_sub(MAX_LISTED_PARTITIONS) {
+fn bounded_list<'i>(items: impl ExactSizeIterator<Item = &'i String>, separator: &str) -> String {
+    let omitted = items.len().saturating_sub(MAX_LISTED_ITEMS);
+    let shown = items.take(MAX_LISTED_ITEMS).cloned().collect::<Vec<_>>().join(separator);
+    match omitted {
         0 => shown,
-        rest => format!("{shown}; and {rest} more"),
+        _ => format!("{shown}{separator}and {omitted} more"),
     }
 }

@@ -127,6 +127,9 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::Token { command } => token::apply(&mut state.tokens, command, at_ms),
         CommandKind::ResealSecrets { secrets } => Ok(vault::reseal(state, secrets)),
         CommandKind::RecordDrill { drill } => drill::record(state, drill),
+        CommandKind::RequestSnapshot { task, tables, cancel } => {
+            crate::snapshot_request::apply(state, task, tables, *cancel, at_ms)
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

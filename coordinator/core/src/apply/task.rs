@@ -312,6 +312,7 @@ pub(super) fn remove(
     state.clusters.remove(id);
     state.activity.retain_tasks(|task| task != id);
     if let Some(task) = state.tasks.remove(id) {
+        state.snapshot_requests.remove(task.name());
         leftovers::insert(state, &task, left, at_ms);
     }
     Ok(Outcome::Done)

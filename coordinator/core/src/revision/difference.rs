@@ -50,7 +50,11 @@ pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<Change> {
 
 fn tree(spec: &TaskSpec) -> Value {
     let tree = match spec {
-        TaskSpec::PostgresToKafka(task) => serde_json::to_value(task),
+        TaskSpec::PostgresToKafka(task) => serde_json::to_value(task).and_then(|mut tree| {
+            // Stored JSON omits the default section, whose unchanged keys would then appear as added.
+            tree["snapshot"] = serde_json::to_value(task.snapshot)?;
+            Ok(tree)
+        }),
         TaskSpec::KafkaToKafka(task) => serde_json::to_value(task),
     };
     tree.unwrap_or(Value::Null)

@@ -19,7 +19,7 @@ use tidewire_shared::connection::REDACTED;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{
-    AlertName, AlertRule, Channel, FaultKind, NodeName, Period, Phase, SecretRef, TaskSpec,
+    AlertName, AlertRule, Channel, FaultKind, Health, NodeName, Period, Phase, SecretRef, TaskSpec,
 };
 
 use crate::sample;
@@ -40,6 +40,7 @@ fn rule(delay_above: Option<u64>, phases: &[Phase], lasting: u64, repeat: u64) -
         when: When {
             delay_above: delay_above.map(Period::from_secs),
             phases: phases.to_vec(),
+            health: Vec::new(),
             wal_above: None,
             lasting: Period::from_secs(lasting),
         },
@@ -153,6 +154,47 @@ fn sustained_delay_fires_once_and_resolves_once() {
         (fixture.kinds(), fixture.alert_phase()),
         (vec!["fired", "resolved"], AlertPhase::Quiet)
     );
+}
+
+#[test]
+fn failed_rule_fires_for_a_table_that_cannot_be_published() {
+    let mut fixture = Fixture::running(rule(None, &[Phase::Failed], 0, 0));
+    fixture.cluster.tables = vec![
+        sample::waiting_table("public.keyless", false, FaultKind::SourceState),
+        sample::waiting_table("public.unreadable", true, FaultKind::SourceDenied),
+    ];
+    fixture.run_seconds(10);
+    assert_eq!(fixture.kinds(), [] as [&str; 0]);
+    let denied = sample::waiting_table("public.backup", false, FaultKind::SourceDenied);
+    fixture.cluster.tables.push(denied);
+    fixture.run_seconds(10);
+    assert_eq!(fixture.kinds(), ["fired"]);
+    let fault = fixture.messages()[0].seen.clone().and_then(|it| it.fault).expect("an error");
+    let expected = "table public.backup: role tidewire: is blocked (3 tables have errors)";
+    assert_eq!((fault.to_string().as_str(), fault.remedy.as_str()), (expected, "repair task-0"));
+    fixture.cluster.tables.pop();
+    fixture.run_seconds(30);
+    assert_eq!(fixture.kinds(), ["fired", "resolved"]);
+}
+
+#[test]
+fn degraded_rule_keeps_firing_until_a_report_shows_no_error() {
+    let mut rule = rule(None, &[], 0, 0);
+    rule.when.health = vec![Health::Degraded];
+    let mut fixture = Fixture::running(rule);
+    assert_eq!(fixture.kinds(), [] as [&str; 0]);
+    fixture.cluster.tables = vec![sample::waiting_table("public.a", true, FaultKind::SourceState)];
+    fixture.run_seconds(5);
+    assert_eq!(fixture.messages()[0].condition, "health degraded");
+    for node in [0, 1] {
+        fixture.cluster.kill(&sample::node(node));
+    }
+    fixture.run_seconds(60);
+    assert_eq!(fixture.kinds(), ["fired"]);
+    fixture.cluster.tables.clear();
+    fixture.cluster.join(sample::node(0));
+    fixture.run_seconds(40);
+    assert_eq!(fixture.kinds(), ["fired", "resolved"]);
 }
 
 #[test]

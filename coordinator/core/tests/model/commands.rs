@@ -96,7 +96,13 @@ fn task_kinds() -> impl Strategy<Value = CommandKind> {
         let clusters = ClusterIds { source, target };
         CommandKind::RecordClusters { task: sample::task(task), clusters }
     });
+    let snapshot =
+        (0..TASKS, vec(0..4_u32, 0..3), any::<bool>()).prop_map(|(task, oids, cancel)| {
+            let tables = oids.into_iter().map(|oid| (oid, format!("public.t{oid}"))).collect();
+            CommandKind::RequestSnapshot { task: sample::task(task), tables, cancel }
+        });
     prop_oneof![
+        1 => snapshot,
         1 => waive,
         1 => clusters,
         3 => modify,

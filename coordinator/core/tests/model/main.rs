@@ -15,5 +15,6 @@ mod sample;
 mod scenarios;
 mod secrets;
 mod simulation;
+mod snapshots;
 mod tokens;
 mod upgrade;

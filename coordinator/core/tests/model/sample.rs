@@ -6,7 +6,8 @@ use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Shape, Webhook};
 use tidewire_shared::spec::{Delivery, KafkaTask, PostgresTask, Shards, TableName};
 use tidewire_shared::{
-    AlertRule, Channel, NodeName, Period, Phase, SecretRef, ShardId, TaskId, TaskSpec,
+    AlertRule, Channel, Fault, FaultKind, NodeName, Period, Phase, SecretRef, ShardId, TableReport,
+    TableState, TaskId, TaskSpec,
 };
 
 /// Returns a CDC spec with one table.
@@ -94,6 +95,7 @@ pub(crate) fn alerting(name: &str, channels: &[String]) -> Arc<TaskSpec> {
         when: When {
             delay_above: None,
             phases: vec![Phase::Failed],
+            health: Vec::new(),
             wal_above: None,
             lasting: Period(0),
         },
@@ -115,6 +117,20 @@ pub(crate) fn channel(name: &str, secret: &str) -> Channel {
             sign: None,
             ca: None,
         }),
+    }
+}
+
+/// Returns a table that waits because of an error.
+pub(crate) fn waiting_table(name: &str, published: bool, kind: FaultKind) -> TableReport {
+    let fault = Fault::new(kind, "role tidewire", "is blocked").remedy("repair <task>");
+    TableReport {
+        oid: 1,
+        name: name.to_owned(),
+        state: TableState::Waiting,
+        published,
+        fault: Some(fault),
+        incomplete: false,
+        snapshot: None,
     }
 }
 

@@ -13,7 +13,9 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TaskId, TaskSpec, version};
+use tidewire_shared::{
+    Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TableReport, TaskId, TaskSpec, version,
+};
 
 use crate::sample;
 
@@ -55,6 +57,8 @@ pub(crate) struct Cluster {
     pub(crate) stalled: bool,
     /// The delay that every shard reports.
     pub(crate) delay_ms: u64,
+    /// The tables that every shard reports.
+    pub(crate) tables: Vec<TableReport>,
     /// The time and description of every action that the leader executed.
     pub(crate) actions: Vec<(u64, String)>,
     /// The owner of every epoch issued so far.
@@ -75,6 +79,7 @@ impl Cluster {
             crashing: false,
             stalled: false,
             delay_ms: 0,
+            tables: Vec::new(),
             actions: Vec::new(),
             owners: BTreeMap::new(),
         };
@@ -301,7 +306,8 @@ impl Cluster {
                 .shards
                 .iter()
                 .map(|(id, (epoch, fault))| {
-                    (id.clone(), report(*epoch, *fault, self.serial, self.delay_ms))
+                    let report = report(*epoch, *fault, self.serial, self.delay_ms);
+                    (id.clone(), ShardObservation { tables: self.tables.clone(), ..report })
                 })
                 .collect();
             self.observed.heartbeat(name, instance, shards, now_ms);
@@ -416,5 +422,6 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         durable_lsn: Lsn(serial),
         hint: PositionHint { serial, ..PositionHint::default() },
         record: Vec::new(),
+        tables: Vec::new(),
     }
 }

@@ -124,7 +124,8 @@ fn writable_state_formats_are_written_unchanged() {
     assert!(codec::encode_as(7, &StateV7::from(v7.clone())).expect("encode") == bytes);
     let (v8, bytes) = read_state("0.2.0", 8);
     assert!(codec::encode_state(&v8).expect("encode") == bytes);
-    assert!(v8.tasks().eq(v7.tasks()));
+    assert!(v7.tasks().all(|task| v8.task(task.id()) == Some(task)));
+    assert_eq!(v8.last_snapshot_request(&"backfill".parse().expect("a name")), 1_790_000_071_000);
     assert_eq!(v8, replay());
 }
 

@@ -51,7 +51,7 @@ fn variants_of_stored_enums_are_only_appended() {
         drill::{DrillStage, Victim},
         shared_drill::{DrillFault},
         token::{Role, TokenCommand},
-        shared::{Desired, FaultKind, Phase, SecretRef, TaskSpec},
+        shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec},
         precheck::{CheckResult, WaiverKind},
         channel::{MailSecurity, Shape, ChannelTransport},
         connection::{Endpoint},
@@ -59,7 +59,8 @@ fn variants_of_stored_enums_are_only_appended() {
             AtLimit, BadRecord, BinaryMode, Compression, DecimalMode, Delivery, ExistingData,
             Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange,
             Managed, NamePattern, PartitionPolicy, RecordKey, SaslMechanism, SecurityProtocol,
-            Shards, SlotFailover, StartAt, TimeMode, TimestampUnit, TlsMode, TopicChange
+            Shards, SlotFailover, SnapshotMarker, SnapshotMode, StartAt, TimeMode, TimestampUnit,
+            TlsMode, TopicChange
         }
     };
     for release in RELEASES {

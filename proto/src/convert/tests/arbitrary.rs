@@ -20,7 +20,7 @@ use tidewire_shared::spec::{
     TlsMode, TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
-    AlertRule, ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind,
+    AlertRule, ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind, Health,
     InTransaction, KafkaPosition, Lsn, PartitionPosition, PartitionProgress, Period, PgPosition,
     Phase, PositionHint, PublicationMark, RetryWindow, SecretRef, ShardId, ShardPhase, ShardReport,
     SnapshotProgress, TableReport, TableState, TopicPosition,
@@ -240,10 +240,11 @@ fn limits() -> impl Strategy<Value = Limits> {
 fn alerts() -> impl Strategy<Value = Vec<AlertRule>> {
     let delay = (100..=604_800_000_u64).prop_map(Period);
     let phases = prop::sample::subsequence(Phase::ALL.to_vec(), 0..4);
-    let when = (option::of(delay), phases, 0..=86_400_000_u64)
-        .prop_map(|(delay_above, phases, ms)| {
+    let health = prop::sample::subsequence(Health::ALL.to_vec(), 0..3);
+    let when = (option::of(delay), phases, health, 0..=86_400_000_u64)
+        .prop_map(|(delay_above, phases, health, ms)| {
             let wal_above = delay_above.map(|delay| ByteSize(delay.0));
-            When { delay_above, phases, wal_above, lasting: Period(ms) }
+            When { delay_above, phases, health, wal_above, lasting: Period(ms) }
         })
         .prop_filter("no condition", |it| it.delay_above.is_some() || !it.phases.is_empty());
     let to = vec("[a-z0-9]{1,9}", 1..4)

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use tidewire_shared::channel::{Mail, MailSecurity};
-use tidewire_shared::schema::{Mailbox, Phases};
-use tidewire_shared::{AlertRule, Phase};
+use tidewire_shared::schema::{HealthValues, Mailbox, Phases};
+use tidewire_shared::{AlertRule, Health, Phase};
 
 use super::Either;
 use crate::Problem;
@@ -15,6 +15,10 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<Phases>().form(|_, phases: Either<Phase, _>| match phases {
         Either::Short(phase) => Some(vec![phase]),
         Either::Long(phases) => Some(phases),
+    });
+    types.of::<HealthValues>().form(|_, health: Either<Health, _>| match health {
+        Either::Short(value) => Some(vec![value]),
+        Either::Long(values) => Some(values),
     });
     types.of::<Mailbox>().syntax(mailbox);
     types.of::<Mail>().check(mail);
@@ -32,7 +36,7 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
             let wal = if has_slot { ", `walAbove`" } else { "" };
             when.error(
                 "has no condition",
-                format!("set one or more of `delayAbove`, `phase`{wal}"),
+                format!("set one or more of `delayAbove`, `phase`, `health`{wal}"),
             );
         }
         if alert.when.wal_above.is_some() && !has_slot {

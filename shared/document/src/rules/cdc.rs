@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::spec::{
     BadRecord, Compression, DebeziumOptions, Delivery, Format, FormatKind, Managed,
-    PartitionPolicy, PostgresTask, StartAt, TimestampUnit,
+    PartitionPolicy, PostgresTask, SnapshotMarker, SnapshotMode, StartAt, TimestampUnit,
 };
 use tidewire_shared::{Lsn, schema};
 
@@ -56,6 +56,7 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
         let remedy = "set delivery: exactly_once, or set atomic: false";
         at.key("atomic").error("requires Kafka transactions", remedy);
     }
+    snapshot(&at.key("snapshot"), task);
     if matches!(task.start, StartAt::Lsn(_)) && task.source.slot == Managed::Managed {
         let remedy = "add slot: {mode: existing, name: …}";
         at.key("start").key("lsn").error("requires an existing slot", remedy);
@@ -65,6 +66,19 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
     {
         let at = at.key("onBadRecord").key("deadLetterTopic");
         at.error("is also used for table changes", "use a separate topic for dead letters");
+    }
+}
+
+fn snapshot(at: &Cursor<'_>, task: &PostgresTask) {
+    if task.snapshot.mode != SnapshotMode::Never && task.delivery != Delivery::ExactlyOnce {
+        let remedy = "set delivery: exactly_once, or set snapshot.mode: never";
+        at.key("mode").error("snapshots require delivery: exactly_once", remedy);
+    }
+    if task.snapshot.marker == SnapshotMarker::Init
+        && !matches!(task.format.kind, FormatKind::DtsAvro | FormatKind::CanalJson)
+    {
+        let problem = "`init` applies only to the formats dts_avro and canal_json";
+        at.key("marker").error(problem, "use auto or insert");
     }
 }
 

@@ -61,6 +61,18 @@ pub(super) fn table(text: &str) -> Result<TableName, Problem> {
         .ok_or_else(|| Problem::new("must not be a pattern", "specify a single table"))
 }
 
+/// Parses `table` or `schema.table` as SQL does. Returns the schema, if there is one, and the table.
+///
+/// # Errors
+/// If `text` is not the name of a single table.
+pub fn parse_table_reference(text: &str) -> Result<(Option<String>, String), Problem> {
+    let mut parts = identifiers(text, Wildcards::Refused)?.into_iter().map(|it| it.to_string());
+    match (parts.next_back(), parts.next_back(), parts.next()) {
+        (Some(table), schema, None) => Ok((schema, table)),
+        _ => invalid("has more than two parts", "use TABLE or SCHEMA.TABLE"),
+    }
+}
+
 /// Returns the table of a pattern without wildcards.
 pub(super) fn exact(pattern: &TablePattern) -> Option<TableName> {
     let (NamePattern::Exact(schema), NamePattern::Exact(table)) = (&pattern.schema, &pattern.table)

@@ -14,7 +14,7 @@ use tidewire_shared::spec::{
     SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode,
     TopicChange, TopicRule, WalBudget,
 };
-use tidewire_shared::{ByteSize, Lsn, Period, Phase, SecretRef, TaskSpec};
+use tidewire_shared::{ByteSize, Health, Lsn, Period, Phase, SecretRef, TaskSpec};
 
 /// Generates plain strings and strings with a special meaning in YAML.
 pub(super) fn text() -> impl Strategy<Value = String> {
@@ -421,10 +421,12 @@ fn when() -> impl Strategy<Value = When> {
     let some = |(delay_above, phases): &(Option<Period>, Vec<Phase>)| {
         delay_above.is_some() || !phases.is_empty()
     };
-    ((delay, phases).prop_filter("no condition", some), 0..=86_400_000_u64).prop_map(
-        |((delay_above, phases), ms)| When {
+    let health = prop::sample::subsequence(Health::ALL.to_vec(), 0..3);
+    ((delay, phases).prop_filter("no condition", some), health, 0..=86_400_000_u64).prop_map(
+        |((delay_above, phases), health, ms)| When {
             delay_above,
             phases,
+            health,
             wal_above: None,
             lasting: Period(ms),
         },

@@ -473,7 +473,24 @@ const CASES: &[(&str, &str, &str)] = &[
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\nalerts: [{name: late, when: {for: 1m}, to: [ops]}]",
         "15:29: alerts[0].when: has no condition; set one or more of `delayAbove`, `phase`, \
-         `walAbove`",
+         `health`, `walAbove`",
+    ),
+    (
+        "format: {type: dts_avro}",
+        "format: {type: dts_avro}\nalerts: [{name: late, when: {health: degradd}, to: [ops]}]",
+        "15:38: alerts[0].when.health: unknown value `degradd`; did you mean `degraded`?",
+    ),
+    (
+        "format: {type: dts_avro}",
+        "format: {type: dts_avro}\ndelivery: at_least_once\nsnapshot: {mode: new_tables}",
+        "16:18: snapshot.mode: snapshots require delivery: exactly_once; set delivery: \
+         exactly_once, or set snapshot.mode: never",
+    ),
+    (
+        "format: {type: dts_avro}",
+        "format: {type: debezium_json}\nsnapshot: {marker: init}",
+        "15:20: snapshot.marker: `init` applies only to the formats dts_avro and canal_json; use \
+         auto or insert",
     ),
     (
         "format: {type: dts_avro}",

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use tidewire_shared::TaskSpec;
 use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::version::Feature;
 
 use super::refusals::MIRROR;
 use super::{PLAIN, parse_task};
@@ -39,6 +40,7 @@ fn invalid_cdc_specs_are_rejected() {
         ("target.compression", json!("keep"), "target.compression"),
         ("target.properties.acks", json!("0"), "target.properties.acks"),
         ("limits.rowsPerSecond", json!(u64::MAX), "limits.rowsPerSecond"),
+        ("snapshot.rowsPerSecond", json!(0), "snapshot.rowsPerSecond"),
         (skip, json!(true), skip),
     ] {
         assert_eq!(problems(PLAIN, field, value), expected);
@@ -98,4 +100,22 @@ fn stored_json_is_unchanged_unless_hostname_verification_is_skipped() {
     let security: KafkaSecurity = serde_json::from_str(stored).unwrap();
     assert!(!security.skip_hostname_verification);
     assert_eq!(serde_json::to_string(&security).unwrap(), stored);
+}
+
+#[test]
+fn snapshot_and_health_keys_are_stored_and_gated_only_if_set() {
+    let alerts = |when| format!("alerts: [{{name: a, when: {{{when}}}, to: [ops]}}]");
+    for (lines, expected) in [
+        (format!("snapshot: {{mode: never, marker: auto}}\n{}", alerts("phase: Failed")), None),
+        ("snapshot: {mode: initial}".to_owned(), Some(Feature::SNAPSHOTS)),
+        ("snapshot: {rowsPerSecond: 1}".to_owned(), Some(Feature::SNAPSHOTS)),
+        ("snapshot: {marker: init}".to_owned(), Some(Feature::SNAPSHOTS)),
+        (alerts("health: degraded"), Some(Feature::HEALTH_ALERTS)),
+    ] {
+        let spec = parse_task(&format!("{PLAIN}{lines}"));
+        assert_eq!(spec.newest_feature(), expected, "{lines}");
+        let stored = json!(spec).to_string();
+        let has_new_key = stored.contains("\"snapshot\"") || stored.contains("\"health\"");
+        assert_eq!(has_new_key, expected.is_some(), "{stored}");
+    }
 }

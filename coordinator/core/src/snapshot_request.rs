@@ -1,0 +1,113 @@
+//! Stores the snapshot requests of tasks, which every assignment carries to the owner.
+//!
+//! A node reads the requests only when a shard starts, and skips those that its position record has
+//! already seen. The coordinators do not track which ones those are. They keep each request until
+//! later ones supersede it.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Phase, SnapshotRequest, TaskId, TaskName};
+
+use crate::apply::ApplyResult;
+use crate::connection::SpecRevisions;
+use crate::lifecycle::settled_phase;
+use crate::outcome::{Outcome, Rejection, RejectionCode};
+use crate::state::{ClusterState, Task};
+
+/// The oldest requests of a task are dropped while those before the newest name more tables than
+/// this. Dropped tables would otherwise accumulate, because no later request names them.
+const MAX_SUPERSEDABLE_TABLES: usize = 10_000;
+
+impl ClusterState {
+    /// Returns a task's snapshot requests, oldest first.
+    #[must_use]
+    pub fn snapshot_requests(&self, task: &TaskName) -> &[SnapshotRequest] {
+        self.snapshot_requests.get(task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the ID of a task's latest snapshot request, or 0.
+    #[must_use]
+    pub fn last_snapshot_request(&self, task: &TaskName) -> u64 {
+        self.snapshot_requests(task).last().map_or(0, |request| request.id)
+    }
+}
+
+impl Task {
+    /// Checks that the task accepts snapshot requests now.
+    ///
+    /// # Errors
+    /// `Refused` unless it is a running `exactly_once` task with a PostgreSQL source.
+    pub fn check_snapshot_request(&self) -> Result<(), Rejection> {
+        let (name, phase) = (self.name(), settled_phase(self));
+        let (message, remedy) = if self.spec.as_postgres().is_none() {
+            (
+                "snapshots apply only to PostgreSQL tasks".to_owned(),
+                format!(
+                    "to copy records again, pause the task and run `tidewire task rewind {name}`"
+                ),
+            )
+        } else if self.spec.delivery() != Delivery::ExactlyOnce {
+            (
+                "snapshots require delivery: exactly_once".to_owned(),
+                "create a task with delivery: exactly_once and snapshot.mode: initial".to_owned(),
+            )
+        } else if self.may_run() {
+            return Ok(());
+        } else {
+            let remedy = match phase {
+                Phase::Paused | Phase::Failed => format!("run `tidewire task resume {name}` first"),
+                Phase::NotStarted | Phase::Ready | Phase::PrecheckFailed => {
+                    format!("run `tidewire task start {name}` first")
+                }
+                Phase::Terminated => "create a task with snapshot.mode: initial".to_owned(),
+                _ => format!("retry when `tidewire task get {name}` shows Synchronizing"),
+            };
+            (format!("snapshots require a running task, but the task is {phase}"), remedy)
+        };
+        Err(Rejection::new(RejectionCode::Refused, format!("task {name}"), message)
+            .with_remedy(remedy))
+    }
+}
+
+/// Stores a request, and has the shard reassigned to its owner so that the owner reads it.
+pub(crate) fn apply(
+    state: &mut ClusterState,
+    id: &TaskId,
+    tables: &BTreeMap<u32, String>,
+    cancel: bool,
+    at_ms: i64,
+) -> ApplyResult {
+    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    task.check_snapshot_request()?;
+    for owner in task.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
+        owner.given = SpecRevisions::default();
+    }
+    task.updated_at_ms = at_ms;
+    let requests = state.snapshot_requests.entry(task.name().clone()).or_default();
+    // The time keeps IDs rising after a restore, when position records may have later IDs than the state.
+    let next = requests.last().map_or(0, |last| last.id).saturating_add(1);
+    let id = u64::try_from(at_ms).unwrap_or(0).max(next);
+    remove_superseded(requests, tables);
+    requests.push(SnapshotRequest { id, tables: tables.keys().copied().collect(), cancel });
+    Ok(Outcome::Done)
+}
+
+/// Removes `tables` from earlier requests. An empty map stands for all tables.
+fn remove_superseded(requests: &mut Vec<SnapshotRequest>, tables: &BTreeMap<u32, String>) {
+    if tables.is_empty() {
+        return requests.clear();
+    }
+    requests.retain_mut(|request| {
+        let is_for_all = request.tables.is_empty();
+        request.tables.retain(|oid| !tables.contains_key(oid));
+        // A request that has lost its last table must not turn into one for all tables.
+        is_for_all || !request.tables.is_empty()
+    });
+    let mut named: usize = requests.iter().map(|request| request.tables.len()).sum();
+    requests.retain(|request| {
+        let fits = named <= MAX_SUPERSEDABLE_TABLES;
+        named -= request.tables.len();
+        fits
+    });
+}

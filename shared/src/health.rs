@@ -1,0 +1,57 @@
+//! Task health, which summarizes a task's phase and the errors of its tables.
+
+use std::fmt;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Whether a task delivers all that it should.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// The task is synchronizing, and no table has an error.
+    Healthy,
+    /// The task runs, but at least one table cannot be published or read.
+    Degraded,
+    /// The task or its precheck has failed.
+    Failed,
+    /// The task is stopped, starting or retrying, or has no current report.
+    Unknown,
+}
+
+impl Health {
+    /// All values.
+    pub const ALL: [Self; 4] = [Self::Healthy, Self::Degraded, Self::Failed, Self::Unknown];
+
+    /// Returns the name used in documents, the API and metric labels.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Failed => "failed",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// A string is not the name of a [`Health`] value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not one of healthy, degraded, failed or unknown")]
+pub struct InvalidHealth(String);
+
+impl FromStr for Health {
+    type Err = InvalidHealth;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = Self::ALL.into_iter().find(|health| health.as_str() == text);
+        found.ok_or_else(|| InvalidHealth(text.to_owned()))
+    }
+}
