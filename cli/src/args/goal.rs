@@ -12,8 +12,11 @@ pub(crate) enum Goal {
     Auto,
     /// A specific phase.
     Phase(Phase),
-    /// Everything committed at the source before the wait began is durable at the target.
+    /// Everything committed at the source before the wait began is durable at the target, and no
+    /// snapshot is pending.
     CaughtUp,
+    /// No snapshot is pending. Only `task snapshot --wait` waits for this.
+    SnapshotsDone,
 }
 
 impl Goal {
@@ -29,6 +32,7 @@ impl fmt::Display for Goal {
             Self::Auto => f.write_str("auto"),
             Self::Phase(phase) => phase.fmt(f),
             Self::CaughtUp => f.write_str("caught-up"),
+            Self::SnapshotsDone => f.write_str("done with its snapshots"),
         }
     }
 }

@@ -76,6 +76,12 @@ pub(crate) enum TaskCommand {
   tidewire task resume mirror"
     )]
     Rewind(RewindArgs),
+    /// Deliver the rows that a running task's tables have now, or cancel such snapshots.
+    #[command(after_help = "Examples: all tables; two tables; cancel all snapshots
+  tidewire task snapshot orders --wait --timeout 2h
+  tidewire task snapshot orders --table customers --table sales.invoices
+  tidewire task snapshot orders --cancel")]
+    Snapshot(SnapshotArgs),
     /// Move a task, or one of its shards, to another node.
     #[command(after_help = "Examples: move a single-shard task; move shard 3 of a task
   tidewire task move orders --to node-2
@@ -218,6 +224,21 @@ pub(crate) struct RewindArgs {
     /// permanently.
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct SnapshotArgs {
+    /// Task name.
+    pub(crate) name: TaskName,
+    /// A table of the task, as TABLE or SCHEMA.TABLE; can be repeated. Defaults to all tables.
+    #[arg(long = "table", value_name = "TABLE")]
+    pub(crate) tables: Vec<String>,
+    /// Cancel queued and running snapshots instead. Rows that were delivered stay in the target.
+    #[arg(long)]
+    pub(crate) cancel: bool,
+    /// Show progress until the task has no queued or running snapshot.
+    #[arg(long)]
+    pub(crate) wait: bool,
 }
 
 #[derive(Debug, ClapArgs)]

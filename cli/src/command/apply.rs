@@ -162,7 +162,9 @@ async fn apply_all(
     }
     for Entry { resource, task, .. } in entries {
         if let (Resource::Task(spec), Some(started)) = (resource, task.take()) {
-            *task = Some(change::wait_if_requested(client, spec.name(), started, options).await?);
+            *task = Some(
+                change::wait_if_requested(client, spec.name(), started, options, format).await?,
+            );
         }
     }
     Ok(())

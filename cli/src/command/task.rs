@@ -3,6 +3,7 @@
 pub(super) mod change;
 mod logs;
 mod rewind;
+mod snapshot;
 
 use std::path::Path;
 use std::time::Duration;
@@ -74,6 +75,9 @@ pub(super) async fn run(
             let client = client.with_default_timeout(wait::WAIT_TIMEOUT);
             show_without_error(rewind::run(&client, args).await?, format)
         }
+        TaskCommand::Snapshot(args) => {
+            show_state(snapshot::run(client, args, format).await?, format)
+        }
         TaskCommand::Move(args) => show(relocate(client, args).await?, format),
         TaskCommand::Indicators { name } => {
             let request = pb::GetTaskRequest { name: name.to_string() };
@@ -93,7 +97,7 @@ pub(super) async fn run(
         TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { name, goal } => {
-            show(wait::until(client, &name, goal.or(Phase::Synchronizing)).await?, format)
+            show(wait::until(client, &name, goal.or(Phase::Synchronizing), format).await?, format)
         }
         TaskCommand::Explain { file } => explain(&file, format),
     }
@@ -109,7 +113,7 @@ async fn apply(
     let name = spec.name().clone();
     let task = change::apply(client, spec, options.waive.clone(), format).await?;
     let task = change::start_if_requested(client, &name, task, &options, format).await?;
-    let task = change::wait_if_requested(client, &name, task, &options).await?;
+    let task = change::wait_if_requested(client, &name, task, &options, format).await?;
     if !options.start && options.wait.is_none() && change::needs_resume(&task) {
         return show_without_error(task, format);
     }
@@ -184,7 +188,7 @@ async fn finish(
 ) -> Result<(), Failure> {
     let task = match change.wait {
         None => task,
-        Some(goal) => wait::until(client, &change.name, goal.or(default_phase)).await?,
+        Some(goal) => wait::until(client, &change.name, goal.or(default_phase), format).await?,
     };
     show_state(task, format)
 }
@@ -216,8 +220,7 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
         let left: Vec<_> = response.leftovers.into_iter().map(LeftoversView::from).collect();
         return print(format, &left, |_| leftovers_table(&left));
     }
-    let tasks =
-        response.tasks.into_iter().map(TaskView::try_from).collect::<Result<Vec<_>, _>>()?;
+    let tasks = response.tasks.into_iter().map(TaskView::listed).collect::<Result<Vec<_>, _>>()?;
     print(format, &tasks, |wide| task_list(&tasks, wide))
 }
 

@@ -1,19 +1,22 @@
-//! Polls a task until it reaches a phase, catches up with its source or finishes a precheck.
+//! Polls a task until it reaches a phase, catches up with its source, or finishes its snapshots or
+//! a precheck.
 
 mod catch_up;
+mod progress;
 
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Fault, Phase, TaskName};
+use tidewire_shared::{Desired, Fault, Phase, TableReport, TaskName};
 
 use self::catch_up::CatchUp;
+use self::progress::Progress;
 use crate::args::goal::Goal;
 use crate::client::{Admin, Client};
 use crate::failure::{Exit, Failure};
+use crate::output::task::tables::{snapshots_done, tables};
 use crate::output::{Format, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,21 +38,24 @@ pub(super) async fn until(
     client: &Client,
     name: &TaskName,
     goal: Goal,
+    format: Format,
 ) -> Result<pb::Task, Failure> {
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline();
     let mut catch_up = CatchUp::default();
-    // indicatif draws only on a terminal.
-    let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    let mut progress = Progress::new(format);
+    let awaits_data = matches!(goal, Goal::CaughtUp | Goal::SnapshotsDone);
     loop {
         let task = get(client, name).await?;
-        let records = crate::output::task::totals(&task).records;
-        spinner.set_message(format!("task {name}: {}, {records} records", task.phase));
-        spinner.tick();
+        let tables = if awaits_data { tables(&task)? } else { Vec::new() };
+        progress.update(&task, &tables);
         let reached = match goal {
             Goal::Auto => true,
             Goal::Phase(phase) => task.phase == phase.as_str(),
-            Goal::CaughtUp => catch_up.is_reached(client, &task, deadline).await,
+            Goal::CaughtUp => {
+                catch_up.is_reached(client, &task, deadline).await && snapshots_done(&task)
+            }
+            Goal::SnapshotsDone => snapshots_done(&task),
         };
         if reached {
             return Ok(task);
@@ -57,13 +63,11 @@ pub(super) async fn until(
         if let Some(failure) = terminal_failure(&task)? {
             return Err(failure);
         }
-        if goal == Goal::CaughtUp
-            && let Some(failure) = inactive_error(name, &task)
-        {
+        if awaits_data && let Some(failure) = inactive_error(name, &task) {
             return Err(failure);
         }
         if Instant::now() + POLL_INTERVAL >= deadline {
-            return Err(timeout_error(name, &task, goal, catch_up.error()));
+            return Err(timeout_error(name, &task, &tables, goal, catch_up.error()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -179,16 +183,25 @@ fn terminal_failure(task: &pb::Task) -> Result<Option<Failure>, Failure> {
     }))
 }
 
-/// Returns the timeout error, including the last task or source error.
+/// Returns the timeout error, including the last task or source error, or the pending snapshots.
 fn timeout_error(
     name: &TaskName,
     task: &pb::Task,
+    tables: &[TableReport],
     goal: Goal,
     source_error: Option<&str>,
 ) -> Failure {
     let mut reason = format!("is {} and did not become {goal} in time", task.phase);
+    let pending = tables.iter().filter(|table| table.snapshot.is_some());
     if let Some(fault) = &task.error {
         reason.push_str(&format!(": {}: {} {}", fault.kind, fault.object, fault.message));
+    } else if let Some(table) = pending.clone().min_by_key(|table| table.fault.is_none()) {
+        let cause = table.fault.as_ref().map(|it| format!(" ({})", it.message)).unwrap_or_default();
+        let others = match pending.count() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        reason.push_str(&format!(": the snapshot continues for {}{cause}{others}", table.name));
     } else if let Some(error) = source_error {
         reason.push_str(&format!(": cannot read the end of its source: {error}"));
     }

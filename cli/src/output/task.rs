@@ -6,9 +6,10 @@ use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{WalBudget, WalState};
-use tidewire_shared::{Counters, Fault, Phase, TaskSpec};
+use tidewire_shared::{Counters, Fault, Health, Phase, TaskSpec};
 
 mod position;
+pub(crate) mod tables;
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,7 @@ use super::precheck::{PrecheckView, precheck_table};
 use super::retry::RetryView;
 use super::{Table, duration, or_dash, size, time};
 use position::PositionView;
+use tables::TableView;
 
 /// JSON view of a task, with stable keys, RFC 3339 timestamps and durations in milliseconds.
 #[derive(Clone, Debug, Serialize)]
@@ -27,6 +29,7 @@ pub(crate) struct TaskView {
     kind: String,
     display_name: String,
     phase: String,
+    health: String,
     desired: String,
     revision: u64,
     /// Null if unknown.
@@ -48,6 +51,9 @@ pub(crate) struct TaskView {
     /// Null unless a new revision is being prechecked or was rejected.
     modification: Option<ModificationView>,
     alerts: Vec<AlertView>,
+    /// Absent in a list of tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tables: Option<Vec<TableView>>,
 }
 
 /// A pending or rejected revision.
@@ -187,6 +193,9 @@ impl TryFrom<pb::Task> for TaskView {
             Ok::<_, ConvertError>(ModificationView { revision: it.revision, refused })
         });
         let modification = modification.transpose()?;
+        let delivery = spec.as_ref().map(TaskSpec::delivery).unwrap_or_default();
+        let tables = tables::tables(&task)?.into_iter();
+        let tables = tables.map(|table| TableView::new(table, &task.name, delivery)).collect();
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
         Ok(Self {
             delay_ms: delay_ms(&task),
@@ -215,10 +224,13 @@ impl TryFrom<pb::Task> for TaskView {
             kind: task.kind,
             display_name: task.display_name,
             phase: task.phase,
+            // Release 0.1.0 reports no health.
+            health: if task.health.is_empty() { Health::Unknown.to_string() } else { task.health },
             desired: task.desired,
             revision: task.revision,
             modification,
             alerts: alerts.collect::<Result<_, _>>()?,
+            tables: Some(tables),
         })
     }
 }
@@ -305,6 +317,9 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
         .column("RECORDS/S", |it| {
             format!("{:.0}", it.shards.iter().fold(0.0, |sum, it| sum + it.records_per_second))
         })
+        .column("HEALTH", |it| {
+            or_dash(Some(&it.health).filter(|it| *it != Health::Unknown.as_str()))
+        })
         .column_if(wide, "ID", |it| &it.id)
         .column_if(wide, "DESIRED", |it| &it.desired)
         .column_if(wide, "EPOCH", |it| joined(it.shards.iter().map(|shard| shard.epoch)))
@@ -335,14 +350,14 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     text
 }
 
-/// Renders a task's summary row, followed by its error, shards, retries and warnings.
+/// Renders a task's summary row, followed by its error, tables, shards, retries and warnings.
 pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     let mut text = task_list(std::slice::from_ref(task), wide);
     if let Some(fault) = &task.error {
-        text.push_str(&format!(
-            "\n\nerror: {}\n  why: {}\n  do:  {}",
-            fault.object, fault.message, fault.remedy
-        ));
+        text.push_str(&format!("\n\n{}", fault_lines(fault)));
+    }
+    if let Some(tables) = task.tables.as_ref().and_then(|it| tables::render(it, &task.name)) {
+        text.push_str(&format!("\n\n{tables}"));
     }
     if task.shards.len() > 1 {
         text.push_str(&format!("\n\n{}", shard_table(&task.shards)));
@@ -364,6 +379,11 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     text
 }
 
+fn fault_lines(Fault { object, message, remedy, .. }: &Fault) -> String {
+    let remedy = if remedy.is_empty() { String::new() } else { format!("\n  do:  {remedy}") };
+    format!("error: {object}\n  why: {message}{remedy}")
+}
+
 /// Renders one row per shard.
 fn shard_table(shards: &[ShardView]) -> String {
     Table::of(shards)
@@ -381,6 +401,11 @@ fn shard_table(shards: &[ShardView]) -> String {
 }
 
 impl TaskView {
+    /// Converts an item of a task list, for which the coordinator sends no tables.
+    pub(crate) fn listed(task: pb::Task) -> Result<Self, ConvertError> {
+        Ok(Self { tables: None, ..task.try_into()? })
+    }
+
     fn is_copy(&self) -> bool {
         self.kind == "kafka_to_kafka"
     }

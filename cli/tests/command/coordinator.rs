@@ -21,8 +21,8 @@ use tonic_prost::ProstCodec;
 type RpcResult<T> = Result<T, Status>;
 type Reply = BoxFuture<http::Response<Body>, Infallible>;
 
-/// Serves fixed tasks, including `orders`, whose precheck fails, `broken`, which is Failed, and
-/// `slow`, which is Synchronizing from the third poll on.
+/// Serves fixed tasks, including `orders`, whose precheck fails, `broken`, which is Failed,
+/// `slow`, which is Synchronizing from the third poll on, and `loading`, which takes a snapshot.
 #[derive(Clone, Default)]
 pub(crate) struct Coordinator {
     calls: Arc<Mutex<Vec<String>>>,
@@ -113,6 +113,7 @@ impl Service<http::Request<Body>> for Coordinator {
             "DeleteTask" => self.reply(request, Self::delete_task),
             "DrainNode" => self.reply(request, Self::drain_node),
             "GetTask" => self.reply(request, Self::get_task),
+            "GetSourceEnd" => self.reply(request, |_, ()| Ok(())),
             "ListAlerts" => self.reply(request, Self::list_alerts),
             "ListNodes" => self.reply(request, Self::list_nodes),
             "ListSecrets" => self.reply(request, Self::list_secrets),
@@ -123,6 +124,7 @@ impl Service<http::Request<Body>> for Coordinator {
             "ResumeTask" => self.reply(request, Self::resume_task),
             "RewindTask" => self.reply(request, Self::rewind_task),
             "SetSecret" => self.reply(request, Self::set_secret),
+            "SnapshotTask" => self.reply(request, Self::snapshot_task),
             "StartTask" => self.reply(request, Self::start_task),
             "TerminateTask" => self.reply(request, Self::terminate_task),
             "TestChannel" => self.reply(request, Self::test_channel),
@@ -164,6 +166,40 @@ fn task(name: &str, phase: &str) -> pb::Task {
         desired: "running".into(),
         ..pb::Task::default()
     }
+}
+
+/// Returns a task that has yet to see its snapshot request at the first poll, takes the snapshot at
+/// the next two, and is done from the fourth.
+fn loading(poll: usize) -> pb::Task {
+    let progress =
+        wire::SnapshotProgress { rows: 40, estimated_rows: Some(100), remaining_ms: None };
+    let snapshot = matches!(poll, 2 | 3).then_some(progress);
+    let state = if snapshot.is_some() {
+        wire::TableState::Snapshotting
+    } else {
+        wire::TableState::Streaming
+    };
+    let fault = wire::Fault {
+        kind: "SourceBusy".into(),
+        object: "table public.b".into(),
+        message: "is locked by process 7".into(),
+        remedy: "end it".into(),
+    };
+    let table = |oid, name: &str, state: wire::TableState| wire::TableReport {
+        oid,
+        name: name.into(),
+        state: state.into(),
+        ..wire::TableReport::default()
+    };
+    let tables = vec![
+        wire::TableReport { snapshot, ..table(1, "public.a", state) },
+        wire::TableReport { fault: Some(fault), ..table(2, "public.b", wire::TableState::Waiting) },
+    ];
+    let snapshot_request = if poll > 1 { 9 } else { 0 };
+    let report =
+        Some(wire::ShardReport { tables, snapshot_request, ..wire::ShardReport::default() });
+    let shards = vec![pb::Shard { report, ..pb::Shard::default() }];
+    pb::Task { shards, snapshot_request: 9, ..task("loading", "Synchronizing") }
 }
 
 fn failed_precheck() -> wire::PrecheckReport {
@@ -266,6 +302,10 @@ impl Coordinator {
         Ok(pb::TaskResponse { task: Some(task) })
     }
 
+    fn snapshot_task(&self, request: pb::SnapshotTaskRequest) -> RpcResult<pb::TaskResponse> {
+        Ok(pb::TaskResponse { task: Some(task(&request.name, "Modifying")) })
+    }
+
     fn pause_task(&self, _: pb::TaskRequest) -> RpcResult<pb::TaskResponse> {
         refusal(
             Code::FailedPrecondition,
@@ -315,6 +355,7 @@ impl Coordinator {
                 ..task("broken", "Failed")
             },
             "resting" => pb::Task { desired: "paused".into(), ..task("resting", "Paused") },
+            "loading" => loading(self.count("GetTask")),
             "slow" => match self.count("GetTask") {
                 1 | 2 => task("slow", "Initializing"),
                 _ => task("slow", "Synchronizing"),

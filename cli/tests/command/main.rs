@@ -4,6 +4,7 @@ mod apply;
 mod coordinator;
 mod profile;
 mod setup;
+mod snapshot;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

@@ -99,9 +99,10 @@ pub(crate) async fn wait_if_requested(
     name: &TaskName,
     task: pb::Task,
     options: &TaskOptions,
+    format: Format,
 ) -> Result<pb::Task, Failure> {
     match options.wait.filter(|_| task.desired == Desired::Running.as_str()) {
-        Some(goal) => wait::until(client, name, goal.or(Phase::Synchronizing)).await,
+        Some(goal) => wait::until(client, name, goal.or(Phase::Synchronizing), format).await,
         None => Ok(task),
     }
 }

@@ -56,7 +56,7 @@ fn task_json_is_stable() {
         serde_json::to_string(&view).expect("json"),
         concat!(
             r#"{"name":"orders","id":"k3v9","kind":"postgres_to_kafka","displayName":"","phase":"Synchronizing","#,
-            r#""desired":"running","revision":3,"delayMs":12,"caughtUp":true,"#,
+            r#""health":"unknown","desired":"running","revision":3,"delayMs":12,"caughtUp":true,"#,
             r#""createdAt":"2026-01-01T00:00:00.000Z","updatedAt":"2026-01-01T00:00:00.123Z","#,
             r#""shards":[{"id":"orders/0","node":"node-2","epoch":7,"phase":"Synchronizing","#,
             r#""position":{"source":"0/16B3748","durable":"0/16B3748","committed":"0/16B3700","confirmed":null},"#,
@@ -67,7 +67,7 @@ fn task_json_is_stable() {
             r#""limitBytes":53687091200,"state":"ok"},"predictedFailoverMs":4200,"error":null,"#,
             r#""precheck":{"result":"passed","at":"2026-01-01T00:00:00.000Z","items":[{"name":"wal_level","#,
             r#""result":"pass","found":"logical","message":"","remedy":"","overridable":false,"#,
-            r#""waiver":null}]},"modification":null,"alerts":[]}"#,
+            r#""waiver":null}]},"modification":null,"alerts":[],"tables":[]}"#,
         )
     );
 }
@@ -210,4 +210,71 @@ fn a_copy_shows_offsets_and_lag_instead_of_log_positions() {
         text.lines().find(|line| line.starts_with(" orders/1") || line.starts_with("orders/1"));
     let cells: Vec<_> = shard.expect("a shard").split_whitespace().collect();
     assert_eq!(cells[3..6], ["-", "-", "-"], "phase, partitions and lag: {text}");
+}
+
+fn table(name: &str, state: wire::TableState) -> wire::TableReport {
+    wire::TableReport { name: name.into(), state: state.into(), ..Default::default() }
+}
+
+fn with_tables(tables: Vec<wire::TableReport>) -> pb::Task {
+    let mut task = pb::Task { health: "degraded".into(), ..synchronizing() };
+    task.shards[0].report.as_mut().expect("a report").tables = tables;
+    task
+}
+
+fn degraded() -> pb::Task {
+    use wire::TableState::{Snapshotting, Streaming, Waiting};
+    let progress = wire::SnapshotProgress {
+        rows: 250,
+        estimated_rows: Some(1_000),
+        remaining_ms: Some(61_200),
+    };
+    let fault = wire::Fault {
+        kind: "SourceDenied".into(),
+        object: "table public.backup".into(),
+        message: "belongs to another role".into(),
+        remedy: "change its owner".into(),
+    };
+    with_tables(vec![
+        table("public.orders", Streaming),
+        wire::TableReport { snapshot: Some(progress), ..table("public.items", Snapshotting) },
+        wire::TableReport { fault: Some(fault), ..table("public.backup", Waiting) },
+        wire::TableReport { incomplete: true, ..table("public.Late Rows", Streaming) },
+    ])
+}
+
+#[test]
+fn text_shows_only_tables_that_are_not_simply_streaming() {
+    let text = task_table(&TaskView::try_from(degraded()).expect("a task"), false);
+    expect_test::expect![[r#""#]].assert_eq(&text);
+    let streaming = with_tables(vec![table("public.orders", wire::TableState::Streaming)]);
+    assert_eq!(
+        task_table(&TaskView::try_from(streaming).expect("a task"), false).lines().count(),
+        2
+    );
+}
+
+#[test]
+fn text_is_bounded_and_json_lists_all_tables() {
+    let tables = (0..500).map(|n| table(&format!("public.t{n}"), wire::TableState::Waiting));
+    let view = TaskView::try_from(with_tables(tables.collect())).expect("a task");
+    let text = task_table(&view, false);
+    assert!(text.lines().count() < 20 && text.contains("tables: 500 waiting\n"), "{text}");
+    assert!(text.ends_with("and 490 more; see `tidewire task get orders -o json`"), "{text}");
+    let json = serde_json::to_value(&view).expect("json");
+    assert_eq!(json["tables"].as_array().map(Vec::len), Some(500));
+}
+
+#[test]
+fn table_json_is_stable_and_absent_from_lists() {
+    let json = serde_json::to_value(TaskView::try_from(degraded()).expect("a task")).expect("json");
+    let expected = serde_json::json!({
+        "name": "public.items", "state": "snapshotting", "error": null, "warning": null,
+        "snapshot": {"rows": 250, "estimatedRows": 1000, "percent": 25, "remainingMs": 61200},
+    });
+    assert_eq!(json["tables"][2], expected);
+    assert_eq!(json["tables"][1]["error"]["remedy"], "change its owner");
+    assert!(json["tables"][0]["warning"].is_string());
+    let listed = serde_json::to_value(TaskView::listed(degraded()).expect("a task")).expect("json");
+    assert_eq!((listed["health"].as_str(), listed.get("tables")), (Some("degraded"), None));
 }

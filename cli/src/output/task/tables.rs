@@ -1,0 +1,176 @@
+//! JSON and text output for the tables of a CDC task.
+
+use serde::Serialize;
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, each};
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Fault, Phase, SnapshotProgress, TableReport, TableState};
+
+use super::{fault_lines, reports};
+use crate::output::{Table, duration, or_dash};
+
+/// Number of tables in text output. JSON output has all.
+const SHOWN_MAX: usize = 10;
+
+/// JSON view of a table.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct TableView {
+    name: String,
+    state: &'static str,
+    /// Why the table cannot be published or read right now.
+    error: Option<Fault>,
+    /// Set if the target is missing rows of the table and no snapshot is pending.
+    warning: Option<String>,
+    /// Null unless a snapshot is queued or running.
+    snapshot: Option<SnapshotView>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SnapshotView {
+    rows: u64,
+    estimated_rows: Option<u64>,
+    percent: Option<u8>,
+    remaining_ms: Option<u64>,
+}
+
+impl From<SnapshotProgress> for SnapshotView {
+    fn from(progress: SnapshotProgress) -> Self {
+        let SnapshotProgress { rows, estimated_rows, remaining_ms } = progress;
+        Self { rows, estimated_rows, percent: progress.percent(), remaining_ms }
+    }
+}
+
+impl TableView {
+    pub(super) fn new(table: TableReport, task: &str, delivery: Delivery) -> Self {
+        let warning = (table.incomplete && table.snapshot.is_none()).then(|| {
+            let remedy = match delivery {
+                Delivery::ExactlyOnce => {
+                    format!(
+                        "run `tidewire task snapshot {task} --table {}`",
+                        shell_word(&table.name)
+                    )
+                }
+                Delivery::AtLeastOnce => "snapshots require delivery: exactly_once".to_owned(),
+            };
+            format!("some existing rows were not delivered; {remedy}")
+        });
+        let TableReport { name, state, fault, snapshot, .. } = table;
+        Self {
+            name,
+            state: state.as_str(),
+            error: fault,
+            warning,
+            snapshot: snapshot.map(Into::into),
+        }
+    }
+
+    /// Returns the sort key in text output, or `None` for a table that is simply streaming.
+    fn rank(&self) -> Option<u8> {
+        match self {
+            _ if self.state == TableState::Snapshotting.as_str() => Some(0),
+            Self { error: Some(_), .. } => Some(1),
+            Self { warning: Some(_), .. } => Some(2),
+            _ if self.state == TableState::Waiting.as_str() || self.snapshot.is_some() => Some(3),
+            _ => None,
+        }
+    }
+}
+
+/// Quotes `text` for a POSIX shell if necessary.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.')) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns the tables in a task's shard reports, sorted by name.
+pub(crate) fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
+    let wire = reports(task).flat_map(|report| &report.tables).cloned().collect();
+    let mut tables: Vec<TableReport> = each("task.tables", wire)?;
+    tables.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(tables)
+}
+
+/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left.
+pub(crate) fn snapshots_done(task: &pb::Task) -> bool {
+    task.phase == Phase::Synchronizing.as_str()
+        && task.shards.iter().all(|shard| {
+            shard.report.as_ref().is_some_and(|report| {
+                report.snapshot_request >= task.snapshot_request
+                    && report.tables.iter().all(|table| table.snapshot.is_none())
+            })
+        })
+}
+
+/// Describes a table's snapshot, such as `1200 rows, 40%, 12s left`.
+pub(crate) fn describe_progress(table: &TableReport) -> String {
+    let Some(progress) = table.snapshot.filter(|_| table.state != TableState::Waiting) else {
+        return table.state.as_str().to_owned();
+    };
+    let parts = [
+        Some(format!("{} rows", progress.rows)),
+        progress.percent().map(|percent| format!("{percent}%")),
+        progress.remaining_ms.map(|ms| format!("{} left", time_left(ms))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+/// Formats an estimate in whole seconds.
+fn time_left(ms: u64) -> String {
+    duration(ms.div_ceil(1_000).saturating_mul(1_000))
+}
+
+/// Renders a summary, and the tables that are not simply streaming. Returns `None` if there are none.
+pub(super) fn render(tables: &[TableView], task: &str) -> Option<String> {
+    let mut shown: Vec<_> = tables.iter().filter(|table| table.rank().is_some()).collect();
+    if shown.is_empty() {
+        return None;
+    }
+    shown.sort_by_key(|table| table.rank());
+    let omitted = shown.len().saturating_sub(SHOWN_MAX);
+    shown.truncate(SHOWN_MAX);
+    let rows = Table::of(&shown)
+        .column("TABLE", |it| &it.name)
+        .column("STATE", |it| it.state)
+        .column("ROWS", |it| or_dash(it.snapshot.map(|it| it.rows)))
+        .column("DONE", |it| or_dash(it.snapshot.and_then(|it| Some(format!("{}%", it.percent?)))))
+        .column("LEFT", |it| or_dash(it.snapshot.and_then(|it| it.remaining_ms).map(time_left)))
+        .render();
+    let mut text = format!("{}\n{rows}", summary(tables));
+    if omitted > 0 {
+        text.push_str(&format!("\nand {omitted} more; see `tidewire task get {task} -o json`"));
+    }
+    for TableView { name, error, warning, .. } in shown {
+        if let Some(fault) = error {
+            let object = match fault.object.contains(name) {
+                true => fault.object.clone(),
+                false => format!("table {name}: {}", fault.object),
+            };
+            text.push_str(&format!("\n\n{}", fault_lines(&Fault { object, ..fault.clone() })));
+        }
+        if let Some(warning) = warning {
+            text.push_str(&format!("\n\nwarning: table {name}: {warning}"));
+        }
+    }
+    Some(text)
+}
+
+/// Counts the tables, such as `tables: 1 waiting, 7 streaming (1 with an error)`.
+fn summary(tables: &[TableView]) -> String {
+    let count = |label: &str, selects: &dyn Fn(&TableView) -> bool| {
+        let count = tables.iter().filter(|table| selects(table)).count();
+        (count > 0).then(|| format!("{count} {label}"))
+    };
+    let states = TableState::ALL.map(|it| count(it.as_str(), &|table| table.state == it.as_str()));
+    let problems = [
+        count("with an error", &|table| table.error.is_some()),
+        count("incomplete", &|table| table.warning.is_some()),
+    ];
+    let states = states.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    match problems.into_iter().flatten().collect::<Vec<_>>().join(", ") {
+        problems if problems.is_empty() => format!("tables: {states}"),
+        problems => format!("tables: {states} ({problems})"),
+    }
+}
