@@ -44,7 +44,7 @@ fn orders() -> TableFacts {
     facts(OID, name("public", "orders"), &columns(), vec![code, primary_key(&["id"])])
 }
 
-fn config(kind: FormatKind) -> EncodeConfig {
+pub(crate) fn config(kind: FormatKind) -> EncodeConfig {
     EncodeConfig {
         format: Format {
             kind,

@@ -7,4 +7,5 @@ mod formats_doc;
 mod objects;
 mod properties;
 mod reader;
+mod snapshot;
 mod stream;

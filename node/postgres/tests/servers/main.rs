@@ -6,5 +6,6 @@ mod filter;
 mod login;
 mod precheck;
 mod schema_changes;
+mod snapshot;
 mod streaming;
 mod support;
