@@ -189,7 +189,7 @@ fn delays(records: &[(Vec<u8>, i64)]) -> Result<Vec<f64>> {
 
 /// Returns the latencies of Debezium events, whose timestamps are in ISO 8601 format.
 #[allow(clippy::cast_precision_loss)]
-fn debezium_delays(records: &[(Vec<u8>, i64)]) -> Result<Vec<f64>> {
+pub(crate) fn debezium_delays(records: &[(Vec<u8>, i64)]) -> Result<Vec<f64>> {
     let delay = |(value, received): &(Vec<u8>, i64)| {
         let event: Value = serde_json::from_slice(value)?;
         let written = event.pointer("/after/created_at").and_then(Value::as_str);

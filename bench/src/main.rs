@@ -22,6 +22,7 @@ mod latency;
 mod peers;
 mod report;
 mod scale;
+mod snapshot;
 mod task;
 mod transaction;
 mod usage;
@@ -31,6 +32,8 @@ mod usage;
 enum Measurement {
     /// Backlog throughput in rows per second, compared with pg_recvlogical.
     CatchUp,
+    /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile (one round).
+    Snapshot,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
     Latency,
     /// Delivery gap when the owning node is killed, frozen or drained.
@@ -53,9 +56,12 @@ struct Arguments {
     /// Run only this measurement (repeatable)
     #[arg(long)]
     only: Vec<Measurement>,
-    /// Number of rows in the backlog
+    /// Number of rows in the backlog and in the snapshot
     #[arg(long, default_value_t = 2_000_000)]
     rows: u64,
+    /// Key types of the snapshot (repeatable)
+    #[arg(long, default_values = ["bigint", "uuid"])]
+    snapshot_key: Vec<snapshot::Key>,
     /// Number of rows in the large transaction
     #[arg(long, default_value_t = 10_000_000)]
     transaction_rows: u64,
@@ -66,7 +72,7 @@ struct Arguments {
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Compare with Debezium and MirrorMaker 2; runs only catch-up (all formats and delivery
-    /// modes), latency and copy
+    /// modes), snapshot, latency and copy
     #[arg(long)]
     peers: bool,
     /// Enable TLS on PostgreSQL, so that all replication clients use it
@@ -93,6 +99,9 @@ fn main() -> Result<()> {
         for results in copy::measure(size, rounds, arguments.peers)? {
             report::print(&results);
         }
+    }
+    for key in arguments.snapshot_key.iter().filter(|_| wanted(Measurement::Snapshot)) {
+        report::print(&snapshot::measure(&servers()?, *key, arguments.rows, arguments.peers)?);
     }
     if arguments.peers {
         if wanted(Measurement::CatchUp) {

@@ -32,7 +32,7 @@ pub(crate) struct Baseline {
 }
 
 /// Connector settings tuned for throughput (docs/performance.md).
-const TUNED: [(&str, &str); 8] = [
+pub(crate) const TUNED: [(&str, &str); 8] = [
     ("poll.interval.ms", "50"),
     ("publication.autocreate.mode", "disabled"),
     ("max.batch.size", "16384"),

@@ -57,7 +57,7 @@ pub(crate) fn pause(cluster: &Cluster, task: &Task) -> Result<()> {
     cluster.wait(&task.name(), "Paused", Duration::from_secs(30))
 }
 
-fn document(servers: &Servers, task: &Task) -> String {
+pub(crate) fn document(servers: &Servers, task: &Task) -> String {
     let postgres = servers.postgres.address();
     let Task { format, delivery } = task;
     let (name, topic) = (task.name(), task.topic());

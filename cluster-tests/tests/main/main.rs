@@ -58,6 +58,8 @@ mod secrets;
 mod size_limits;
 mod slot_reuse;
 mod smoke;
+mod snapshot_faults;
+mod snapshot_tables;
 mod source_failures;
 mod source_fixture;
 mod source_options;

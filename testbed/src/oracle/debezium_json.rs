@@ -25,7 +25,7 @@ pub fn change(record: &Record) -> Result<Option<DeliveredChange>> {
     let value: Value = serde_json::from_slice(value)?;
     let (schema, payload) = (&value["schema"], &value["payload"]);
     let operation = match payload["op"].as_str().context("no op")? {
-        "c" => Operation::Insert,
+        "c" | "r" => Operation::Insert,
         "u" => Operation::Update,
         "d" => Operation::Delete,
         "t" => Operation::Truncate,

@@ -158,7 +158,7 @@ fn delivered(mut record: Fields) -> Result<DeliveredChange> {
     let source_type = source.text("sourceType")?;
     ensure!(source_type == "PostgreSQL", "source type {source_type}");
     let operation = match record.text("operation")?.as_str() {
-        "INSERT" => Operation::Insert,
+        "INSERT" | "INIT" => Operation::Insert,
         "UPDATE" => Operation::Update,
         "DELETE" => Operation::Delete,
         "DDL" => Operation::Truncate,

@@ -14,6 +14,7 @@ pub mod debezium_json;
 pub mod dts_avro;
 pub mod expected;
 pub mod flat_json;
+pub mod fold;
 pub mod format;
 pub mod proof;
 mod test_decoding;

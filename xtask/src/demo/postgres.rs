@@ -1,14 +1,17 @@
-//! The PostgreSQL CDC demo, which replicates a transactional workload on three tables to one topic.
+//! The PostgreSQL CDC demo, which delivers existing rows and then a transactional workload on three
+//! tables to one topic.
 
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
 use tidewire_testbed::live::LatencyMonitor;
+use tidewire_testbed::oracle::dts_avro::DtsAvro;
 use tidewire_testbed::oracle::expected::keys;
+use tidewire_testbed::oracle::fold::Fold;
 use tidewire_testbed::oracle::{Format, OracleSlot, prove};
-use tidewire_testbed::reader::Reader;
+use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
 use tidewire_testbed::task::TaskDocument;
 use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
@@ -22,6 +25,9 @@ const TASK: &str = "orders";
 /// The topic of all three tables.
 const TOPIC: &str = "shop";
 const PARTITIONS: u32 = 4;
+/// The number of rows that exist before the task starts. The workload does not use their IDs.
+const EXISTING_ROWS: i64 = 500;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running servers, task and workload.
 pub(super) struct CdcDemo {
@@ -52,6 +58,7 @@ impl Demo for CdcDemo {
         let expected = screen::step("create tables, topic and task", || {
             let mut client = postgres.connect()?;
             workload::create_tables(&mut client)?;
+            workload::big_transaction(&mut client, -EXISTING_ROWS, EXISTING_ROWS)?;
             let expected = OracleSlot::create(&mut client, "demo_truth", &TABLES)?;
             kafka.create_topic(TOPIC, PARTITIONS, &[])?;
             let objects = TABLES.map(|table| (table, TOPIC));
@@ -63,8 +70,11 @@ impl Demo for CdcDemo {
                 format: "dts_avro",
                 partition: "by_primary_key",
             };
-            cluster.apply_and_start(&document.yaml())?;
+            cluster.apply_and_start(&(document.yaml() + "snapshot: {mode: initial}\n"))?;
             Ok(expected)
+        })?;
+        screen::step(&format!("deliver {EXISTING_ROWS} existing rows"), || {
+            cluster.wait(TASK, "caught-up", SNAPSHOT_TIMEOUT)
         })?;
         let live = LatencyMonitor::start(&kafka, &[TOPIC])?;
         let load = Some(Workload::start(postgres.address(), &WorkloadOptions::default())?);
@@ -108,7 +118,19 @@ impl Demo for CdcDemo {
         let mut client = self.postgres.connect()?;
         let changes = self.expected.take(&mut client)?;
         let keys = keys(&mut client, &TABLES)?;
-        let records = Reader::until_end(&self.kafka, &[TOPIC])?;
+        let avro = DtsAvro::new()?;
+        let decoder = avro.decoder()?;
+        let is_snapshot = |record: &Record| {
+            decoder.decode(record.value.as_deref().unwrap_or_default()).is_ok_and(|it| it.xid == 0)
+        };
+        let (existing, records): (Vec<_>, Vec<_>) =
+            Reader::all(&self.kafka, &[TOPIC])?.into_iter().partition(is_snapshot);
+        let (delivered, rows) = (existing.len(), Fold::of(Format::DtsAvro, &existing)?.rows.len());
+        ensure!(
+            [delivered, rows] == [usize::try_from(EXISTING_ROWS)?; 2],
+            "the snapshot delivered {rows} of {EXISTING_ROWS} rows in {delivered} records"
+        );
+        let records = records.into_iter().map(Ok);
         prove(&changes, &keys, Format::DtsAvro, PARTITIONS, records).map(ProofSummary::from)
     }
 

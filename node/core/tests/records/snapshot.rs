@@ -16,7 +16,8 @@ use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 
 use crate::encode::config;
 use crate::stream::{
-    Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key, text,
+    Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key,
+    text,
 };
 
 const TABLE: u32 = 7;
@@ -58,7 +59,8 @@ impl Task {
 
     fn with(table: TableFacts, key_columns: &[&str], change: impl FnOnce(&mut Options)) -> Self {
         let key_columns = key_columns.iter().map(|it| (*it).to_owned()).collect();
-        let range = ScanRange { relation: TABLE, order: 1, key: key_columns, upper: Some(key("9")) };
+        let range =
+            ScanRange { relation: TABLE, order: 1, key: key_columns, upper: Some(key("9")) };
         let scans = [(TABLE, Scan { range: range.clone(), ..Scan::default() })].into();
         let state = TablePositions { pending: [TABLE].into(), scans, ..TablePositions::default() };
         let mut options = options(&[("public", "t", "t")]);
@@ -114,19 +116,25 @@ impl Task {
     fn update(&mut self, xid: u32, old_id: Option<&str>, new: &str) {
         let old = old_id.map(|id| cells(&format!("{id} - -")));
         let old = old.as_deref().map(|old| (b'K', old));
-        self.commit(xid, |it| { it.update(TABLE, old, &cells(new)); });
+        self.commit(xid, |it| {
+            it.update(TABLE, old, &cells(new));
+        });
     }
 
     /// A chunk that sees the transactions before 10, and whose fence the stream has reached.
     fn chunk(&self, rows: &[&str]) -> Chunk {
         let mut chunk_rows = ChunkRows::default();
         for row in rows {
-            chunk_rows.push(row.split(' ').map(|it| Some(it.as_bytes())).collect::<Vec<_>>().into_iter());
+            chunk_rows
+                .push(row.split(' ').map(|it| Some(it.as_bytes())).collect::<Vec<_>>().into_iter());
             chunk_rows.push_location(b"(0,1)");
         }
         let cursor = rows.last().and_then(|row| row.split(' ').next()).map(key);
         Chunk {
-            shape: Arc::new(TableShape { facts: self.table.clone(), columns: self.table.columns.clone() }),
+            shape: Arc::new(TableShape {
+                facts: self.table.clone(),
+                columns: self.table.columns.clone(),
+            }),
             visibility: Visibility::parse("10:10:").expect("valid"),
             fence: Lsn(self.lsn),
             read_at_us: 5_000_000,
@@ -184,9 +192,13 @@ impl Task {
 fn changes_after_the_read_are_applied_to_its_rows() {
     let mut task = Task::new();
     task.update(10, None, "1 11 new");
-    task.commit(11, |it| { it.delete(TABLE, b'K', &cells("2 - -")); });
+    task.commit(11, |it| {
+        it.delete(TABLE, b'K', &cells("2 - -"));
+    });
     task.update(12, Some("3"), "8 3 c");
-    task.commit(13, |it| { it.insert(TABLE, &cells("2 22 again")); });
+    task.commit(13, |it| {
+        it.insert(TABLE, &cells("2 22 again"));
+    });
     task.send(task.chunk(&["1 1 a", "2 2 b", "3 3 c", "4 4 d"]));
     assert_eq!(task.emitted(), ["1 11 new", "4 4 d"]);
     assert_eq!((task.scan().cursor.clone(), task.scan().rows), (Some(key("4")), 4));
@@ -205,8 +217,12 @@ fn changes_are_selected_by_visibility_and_not_by_position() {
     let mut task = Task::new();
     // Transaction 5 was streamed first, but is still waiting for a synchronous standby.
     task.update(5, None, "1 11 a");
-    task.commit(6, |it| { it.delete(TABLE, b'K', &cells("2 - -")); });
-    task.commit(7, |it| { it.insert(TABLE, &cells("2 22 b")); });
+    task.commit(6, |it| {
+        it.delete(TABLE, b'K', &cells("2 - -"));
+    });
+    task.commit(7, |it| {
+        it.insert(TABLE, &cells("2 22 b"));
+    });
     let visibility = Visibility::parse("5:10:5").expect("valid");
     task.send(Chunk { visibility, ..task.chunk(&["1 1 a", "2 22 b"]) });
     assert_eq!(task.emitted(), ["1 11 a", "2 22 b"]);
@@ -219,7 +235,13 @@ fn chunk_waits_for_its_fence_and_for_the_end_of_the_transaction() {
     task.feed(&Stream::default().begin(150, 0, 8).update(TABLE, None, &cells("1 11 a")).bytes);
     task.feed(&Stream::default().keepalive(900, false).update(TABLE, None, &cells("1 12 a")).bytes);
     assert_eq!(task.emitted(), [""; 0]);
-    task.feed(&Stream::default().commit(150, 200).begin(250, 0, 10).update(TABLE, None, &cells("1 13 a")).bytes);
+    task.feed(
+        &Stream::default()
+            .commit(150, 200)
+            .begin(250, 0, 10)
+            .update(TABLE, None, &cells("1 13 a"))
+            .bytes,
+    );
     assert_eq!(task.emitted(), ["1 12 a"], "before the next transaction");
 }
 
@@ -263,7 +285,8 @@ fn after_the_scan_only_listed_keys_are_followed() {
 #[test]
 fn key_change_that_the_first_read_did_not_see_is_listed() {
     let table = Task::new().table;
-    let mut task = Task::with(table, &["id"], |it| Arc::make_mut(&mut it.table_positions).scans.clear());
+    let mut task =
+        Task::with(table, &["id"], |it| Arc::make_mut(&mut it.table_positions).scans.clear());
     task.update(10, Some("5"), "77 5 ~");
     task.send(Chunk { kind: ChunkKind::Bounds, ..task.chunk(&[]) });
     assert_eq!(task.reread_keys(), ["77"]);
@@ -282,9 +305,19 @@ fn every_batch_carries_the_cursor_of_its_last_row() {
 fn changes_that_cannot_be_applied_end_the_attempt_without_rows() {
     let large = "x".repeat(1 << 20);
     let cases: [(&str, &dyn Fn(&mut Task)); 4] = [
-        ("truncate", &|task| task.commit(10, |it| { it.truncate(&[TABLE]); })),
-        ("overflow", &|task| (10..27).for_each(|xid| task.update(xid, None, &format!("1 2 {large}")))),
-        ("no key", &|task| task.commit(10, |it| { it.delete(TABLE, b'K', &cells("- 1 -")); })),
+        ("truncate", &|task| {
+            task.commit(10, |it| {
+                it.truncate(&[TABLE]);
+            })
+        }),
+        ("overflow", &|task| {
+            (10..27).for_each(|xid| task.update(xid, None, &format!("1 2 {large}")))
+        }),
+        ("no key", &|task| {
+            task.commit(10, |it| {
+                it.delete(TABLE, b'K', &cells("- 1 -"));
+            })
+        }),
         ("new column", &|task| {
             task.describe(&[columns(), vec![described(false, "added", 25)]].concat());
             task.update(10, None, "1 1 a value");
@@ -318,15 +351,22 @@ fn new_order_or_too_many_keys_to_reread_start_the_table_over() {
     task.update(10, Some("5"), &format!("{} 5 ~", "1".repeat(70_000)));
     assert!(task.state.scans.is_empty() && task.state.pending.contains(&TABLE));
     let warnings = task.decoder.take_warnings();
-    assert!(warnings.len() == 2 && warnings.iter().all(|it| it.contains("starts over")), "{warnings:?}");
+    assert!(
+        warnings.len() == 2 && warnings.iter().all(|it| it.contains("starts over")),
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn delete_removes_one_of_two_identical_rows_without_a_key() {
     let table = facts(TABLE, name("public", "t"), &columns(), Vec::new());
     let mut task = Task::with(TableFacts { identity: 'f', ..table }, &[], |_| {});
-    task.commit(10, |it| { it.delete(TABLE, b'O', &cells("1 1 a")); });
-    task.commit(11, |it| { it.update(TABLE, Some((b'O', &cells("2 2 b"))), &cells("2 3 b")); });
+    task.commit(10, |it| {
+        it.delete(TABLE, b'O', &cells("1 1 a"));
+    });
+    task.commit(11, |it| {
+        it.update(TABLE, Some((b'O', &cells("2 2 b"))), &cells("2 3 b"));
+    });
     task.send(task.chunk(&["1 1 a", "1 1 a", "2 2 b"]));
     assert_eq!(task.emitted(), ["1 1 a"]);
 }

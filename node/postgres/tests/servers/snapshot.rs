@@ -48,7 +48,8 @@ impl Scanner {
     fn rows(&self, chunk: &Chunk) -> Vec<String> {
         let rule = ObjectRule { tables: vec![table("t")], topic: "t".into(), ..Default::default() };
         let options = Options::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO);
-        let mut decoder = Decoder::new(Options { charset: self.reader.charset().cloned(), ..options });
+        let mut decoder =
+            Decoder::new(Options { charset: self.reader.charset().cloned(), ..options });
         let mut batch = ChangeBatch::new();
         decoder.decode_chunk(chunk, &mut batch).expect("decodes");
         let value = |value| match value {
@@ -84,7 +85,8 @@ fn numbers(range: std::ops::RangeInclusive<u32>) -> Vec<String> {
     numbers
 }
 
-const FORTY: &str = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 40)";
+const FORTY: &str =
+    "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 40)";
 
 /// A session for statements that leave a transaction open.
 fn session(server: &Postgres, statements: &str) -> Session {
@@ -136,7 +138,11 @@ async fn every_kind_of_table_is_read_exactly_once(server: &Postgres) {
         ("CREATE TABLE t (a uuid PRIMARY KEY, b bool)", "md5(g::text)::uuid", "g % 2 = 0"),
         ("CREATE TABLE t (a text PRIMARY KEY, b inet)", r"g || E'''\\é;'", "'10.0.0.1'"),
         ("CREATE EXTENSION citext; CREATE TABLE t (a citext PRIMARY KEY, b char(3))", label, "'x'"),
-        ("CREATE EXTENSION citext; CREATE TABLE t (a int, b citext, PRIMARY KEY (a, b))", "g % 3", label),
+        (
+            "CREATE EXTENSION citext; CREATE TABLE t (a int, b citext, PRIMARY KEY (a, b))",
+            "g % 3",
+            label,
+        ),
         (
             "CREATE TABLE t (a int NOT NULL, b varchar(9) NOT NULL); \
              CREATE UNIQUE INDEX ON t (a DESC NULLS LAST, b COLLATE \"C\" text_pattern_ops)",
@@ -162,12 +168,15 @@ async fn every_kind_of_table_is_read_exactly_once(server: &Postgres) {
     ] {
         let fill = format!("INSERT INTO t SELECT {a}, {b} FROM generate_series(1, 40) g");
         let mut scanner = Scanner::new(server, &format!("{definition}; {fill}")).await;
-        let all = "SELECT string_agg(format('%s %s', a, b), E'\\n') FROM t WHERE b::text <> 'inherited'";
+        let all =
+            "SELECT string_agg(format('%s %s', a, b), E'\\n') FROM t WHERE b::text <> 'inherited'";
         let mut expected: Vec<_> = text(server, all).await.lines().map(str::to_owned).collect();
         expected.sort();
         assert_eq!((expected.len(), scanner.rest().await), (40, expected.clone()), "{definition}");
     }
-    for empty in ["CREATE TABLE t (a int PRIMARY KEY)", "CREATE TABLE t (a int) PARTITION BY LIST (a)"] {
+    for empty in
+        ["CREATE TABLE t (a int PRIMARY KEY)", "CREATE TABLE t (a int) PARTITION BY LIST (a)"]
+    {
         assert_eq!(Scanner::new(server, empty).await.rest().await, [""; 0]);
     }
 }
@@ -259,7 +268,8 @@ async fn fence_covers_asynchronous_commits(server: &Postgres) {
          CREATE TABLE mark AS SELECT pg_current_wal_insert_lsn() AS before_commit";
     sql(server, update).await;
     let chunk = scanner.next().await.expect("chunk");
-    let before_commit: Lsn = text(server, "SELECT before_commit::text FROM mark").await.parse().expect("LSN");
+    let before_commit: Lsn =
+        text(server, "SELECT before_commit::text FROM mark").await.parse().expect("LSN");
     assert_eq!(scanner.rows(&chunk)[0], "9");
     assert!(chunk.fence > before_commit);
 }
@@ -268,17 +278,27 @@ async fn unreadable_table_names_the_cause(server: &Postgres) {
     sql(server, "CREATE ROLE reader LOGIN PASSWORD 'secret'").await;
     let password = Some(SecretRef::Value("secret".into()));
     let role = PostgresSource { user: "reader".into(), password, ..spec(server) };
-    let mut scanner = Scanner::with(server, &Source::new(&role, "test").expect("source"), FORTY).await;
+    let mut scanner =
+        Scanner::with(server, &Source::new(&role, "test").expect("source"), FORTY).await;
     let fault = scanner.next().await.expect_err("no privilege");
-    assert_eq!((fault.kind, &*fault.remedy), (FaultKind::SourceDenied, "GRANT SELECT ON public.t TO reader;"));
+    assert_eq!(
+        (fault.kind, &*fault.remedy),
+        (FaultKind::SourceDenied, "GRANT SELECT ON public.t TO reader;")
+    );
     let policy = "GRANT SELECT ON t TO reader; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
          CREATE POLICY half ON t USING (id <= 20)";
     sql(server, policy).await;
-    assert_eq!(scanner.next().await.expect_err("hidden rows").remedy, "ALTER ROLE reader BYPASSRLS;");
+    assert_eq!(
+        scanner.next().await.expect_err("hidden rows").remedy,
+        "ALTER ROLE reader BYPASSRLS;"
+    );
     sql(server, "ALTER ROLE reader BYPASSRLS").await;
     let mut lock = session(server, "SET application_name = migration; BEGIN; LOCK TABLE t");
     let fault = scanner.next().await.expect_err("locked");
-    assert!(fault.message.contains("AccessExclusiveLock") && fault.message.contains("(migration)"), "{fault}");
+    assert!(
+        fault.message.contains("AccessExclusiveLock") && fault.message.contains("(migration)"),
+        "{fault}"
+    );
     lock.run("COMMIT");
     assert_eq!(scanner.rest().await, numbers(1..=40));
 }
@@ -312,7 +332,9 @@ async fn keys_in_other_encodings_work_as_cursors() {
     // 81 is not valid UTF-8, and has no Unicode equivalent in WIN1252.
     for (encoding, byte) in [("LATIN1", "e9"), ("WIN1252", "81"), ("SQL_ASCII", "81")] {
         let database = encoding.to_lowercase();
-        let create = format!("CREATE DATABASE {database} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0");
+        let create = format!(
+            "CREATE DATABASE {database} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0"
+        );
         sql(&server, &create).await;
         let oid = block_in_place(|| {
             let mut client = server.address().connect_to(&database).expect("connection");

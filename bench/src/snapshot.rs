@@ -1,0 +1,188 @@
+//! Measures an initial snapshot against `COPY` to /dev/null and against Debezium.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow};
+use postgres::Client;
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::reader::Reader;
+use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
+
+use crate::backlog::rate;
+use crate::report::{ResultTable, quantile, step};
+use crate::task::{self, Task};
+use crate::{Servers, latency, peers, usage};
+
+/// The interval between the commits to another table while a snapshot runs.
+const LIVE_INTERVAL: Duration = Duration::from_millis(5);
+/// How often the age of the source's transactions is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const TASK: Task = Task { format: "debezium_json", delivery: "exactly_once" };
+
+/// The type of a table's primary key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Key {
+    /// Ascending integers, so that key order is page order.
+    Bigint,
+    /// Random UUIDs.
+    Uuid,
+}
+
+/// The results of one reader.
+#[derive(Debug, Default)]
+struct Run {
+    rows_per_second: f64,
+    peak_mib: Option<f64>,
+    longest_transaction: Option<f64>,
+    live_p99_ms: Option<f64>,
+}
+
+/// Reads a table of `rows` rows with each reader once.
+pub(crate) fn measure(servers: &Servers, key: Key, rows: u64, peers: bool) -> Result<ResultTable> {
+    let mut sql = servers.postgres.connect()?;
+    step(&format!("writing {rows} rows with {key:?} keys"));
+    load(&mut sql, key, rows)?;
+    let mut lines = Vec::new();
+    let mut add = |reader: &str, run: Run| {
+        step(&format!("{reader}: {run:.1?}"));
+        let figure = |value: Option<f64>, digits| value.map(|it| format!("{it:.digits$}"));
+        let figures = [
+            figure(Some(run.rows_per_second), 0),
+            figure(run.peak_mib, 0),
+            figure(run.longest_transaction, 2),
+            figure(run.live_p99_ms, 0),
+        ];
+        lines.push(
+            [vec![reader.to_owned()], figures.map(Option::unwrap_or_default).to_vec()].concat(),
+        );
+    };
+    add("COPY to /dev/null", copy(&mut sql, rows)?);
+    add("tidewire", tidewire(servers, rows, false)?);
+    add("tidewire, with live changes", tidewire(servers, rows, true)?);
+    if peers {
+        add(peers::DEBEZIUM.title, debezium(servers, rows)?);
+    }
+    Ok(ResultTable {
+        title: format!(
+            "snapshot of {rows} rows of about 300 bytes with {key:?} keys, debezium_json"
+        ),
+        headers: vec!["reader", "rows/s", "peak RSS MiB", "longest transaction s", "live p99 ms"],
+        rows: lines,
+    })
+}
+
+/// Fills `orders`, and creates the table `live` like it.
+fn load(sql: &mut Client, key: Key, rows: u64) -> Result<()> {
+    let (key_type, id) = match key {
+        Key::Bigint => ("bigint", "i"),
+        Key::Uuid => ("uuid", "md5(i::text)::uuid"),
+    };
+    sql.batch_execute(&format!(
+        "{}; {};
+         INSERT INTO orders SELECT {id}, i % 1000, i % 1000 * 1.25, 'paid', repeat('n', 101),
+           ('{{\"sku\": \"' || repeat('s', 40) || '\", \"count\": ' || i % 100 || ', \"gift\": false, \
+           \"note\": \"' || repeat('p', 30) || '\"}}')::jsonb, clock_timestamp()
+         FROM generate_series(1, {rows}) AS i; ALTER TABLE orders ADD PRIMARY KEY (id)",
+        task::TABLE.replace("orders", "live"),
+        task::TABLE.replace("bigint PRIMARY KEY", key_type),
+    ))?;
+    sql.batch_execute("VACUUM ANALYZE orders")?;
+    Ok(sql.batch_execute("CHECKPOINT")?)
+}
+
+fn copy(sql: &mut Client, rows: u64) -> Result<Run> {
+    let started = Instant::now();
+    sql.batch_execute("COPY orders TO '/dev/null'")?;
+    Ok(Run { rows_per_second: rate(rows, started.elapsed()), ..Run::default() })
+}
+
+/// Times a task from the moment it is streaming until its last row is committed.
+fn tidewire(servers: &Servers, rows: u64, with_changes: bool) -> Result<Run> {
+    let (topic, live_topic) = (format!("orders-{with_changes}"), format!("live-{with_changes}"));
+    let cluster = Cluster::start(ClusterOptions::default())?;
+    for topic in [&topic, &live_topic] {
+        servers.kafka.create_topic(topic, 4, &[])?;
+    }
+    let live = with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
+    let objects = format!("{topic}\n  - tables: [public.live]\n    topic: {live_topic}");
+    let document = task::document(servers, &TASK).replace(&TASK.topic(), &objects);
+    let file = cluster.document("snapshot", &(document + "snapshot: {mode: initial}\n"))?;
+    cluster.cli_ok(&["task", "apply", "-f", &file.to_string_lossy(), "--start"])?;
+    let mut sql = servers.postgres.connect()?;
+    while crate::backlog::walsender(&mut sql, "tidewire%")?.is_none() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
+    let run = std::thread::scope(|scope| {
+        let age = scope.spawn(|| longest_transaction(&mut sql, stop));
+        let live = live.map(|reader| scope.spawn(move || live_p99(servers, reader, stop)));
+        let ended = task::wait_for_records(&servers.kafka, &topic, 0, rows);
+        stop.store(true, Ordering::Relaxed);
+        let panicked = |_| anyhow!("a measuring thread panicked");
+        Ok(Run {
+            rows_per_second: rate(rows, ended? - started),
+            peak_mib: Some(usage::peak_mib(cluster.owner(&TASK.name())?.pid)?),
+            longest_transaction: Some(age.join().map_err(panicked)??),
+            live_p99_ms: live.map(|it| it.join().map_err(panicked)?).transpose()?,
+        })
+    });
+    cluster.cli_ok(&["task", "delete", &TASK.name(), "--yes"])?;
+    run
+}
+
+/// Returns the greatest age, in seconds, of another client's transaction until `stop` is set.
+fn longest_transaction(sql: &mut Client, stop: &AtomicBool) -> Result<f64> {
+    let age = "SELECT coalesce(max(extract(epoch FROM clock_timestamp() - xact_start)), 0)::float8 \
+         FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+    let mut longest = 0_f64;
+    while !stop.load(Ordering::Relaxed) {
+        longest = longest.max(sql.query_one(age, &[])?.get(0));
+        std::thread::sleep(SAMPLE_INTERVAL);
+    }
+    Ok(longest)
+}
+
+/// Commits rows to `live` until `stop` is set, and returns the 99th percentile of their latency.
+fn live_p99(servers: &Servers, mut reader: Reader, stop: &AtomicBool) -> Result<f64> {
+    let mut sql = servers.postgres.connect()?;
+    let (mut written, mut records) = (0_i64, Vec::new());
+    while !stop.load(Ordering::Relaxed) {
+        sql.execute("INSERT INTO live (id) VALUES ($1)", &[&written])?;
+        written += 1;
+        std::thread::sleep(LIVE_INTERVAL);
+        while let Some(record) = reader.next_within(Duration::ZERO)? {
+            records
+                .push((record.value.context("a record has no value")?, record.received_at_micros));
+        }
+    }
+    Ok(quantile(&latency::debezium_delays(&records)?, 0.99))
+}
+
+/// Times the connector from its first record, so that the worker's startup does not count.
+fn debezium(servers: &Servers, rows: u64) -> Result<Run> {
+    let mut sql = servers.postgres.connect()?;
+    sql.batch_execute("CREATE PUBLICATION dbz FOR TABLE orders")?;
+    let topic = "dbz.public.orders";
+    servers.kafka.create_topic(topic, 4, &[])?;
+    let properties = [&peers::TUNED[..], &[("snapshot.mode", "initial")]].concat();
+    let (postgres, tables) = (servers.postgres.address(), &["public.orders"]);
+    let connector = DebeziumConnector { name: "dbz", postgres, tables, properties: &properties };
+    let mut connect = Connect::start(&servers.kafka, &[connector])?;
+    while task::committed(&servers.kafka, topic)? == 0 {
+        anyhow::ensure!(connect.is_running(), "Kafka Connect exited\n{}", connect.log());
+        std::thread::sleep(SAMPLE_INTERVAL);
+    }
+    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let age = scope.spawn(|| longest_transaction(&mut sql, stop));
+        let ended = task::wait_for_records(&servers.kafka, topic, 0, rows);
+        stop.store(true, Ordering::Relaxed);
+        Ok(Run {
+            rows_per_second: rate(rows, ended? - started),
+            peak_mib: Some(usage::peak_mib(connect.pid())?),
+            longest_transaction: Some(age.join().map_err(|_| anyhow!("the sampler panicked"))??),
+            live_p99_ms: None,
+        })
+    })
+}
