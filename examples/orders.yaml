@@ -1,4 +1,4 @@
-# The smallest task: one table to one existing topic.
+# A small task: the rows and changes of one table, to one existing topic.
 apiVersion: tidewire/v1
 kind: postgres_to_kafka
 name: orders
@@ -12,3 +12,4 @@ target:
 objects:
   - tables: [public.orders]
     topic: orders
+snapshot: {mode: initial}

@@ -16,6 +16,7 @@ objects:
     columns: {include: [id, country, created_at]}
     topic: shop.public.customers
 format: {type: debezium_json}
+snapshot: {mode: initial, rowsPerSecond: 50000}
 alerts:
   - name: lagging
     when: {delayAbove: 30s, for: 2m}

@@ -54,6 +54,8 @@ fn commands_of_the_page_show_the_first_row() {
     assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
 
     let sample = blocks("```text\n").replace("shop", &database.database);
-    let (_time_and_offset, change) = sample.split_once("  ").unwrap();
-    assert!(stdout.contains(change), "{stdout}");
+    for line in sample.lines() {
+        let (_time_and_offset, change) = line.split_once("  ").unwrap();
+        assert!(stdout.contains(change), "{stdout}");
+    }
 }
