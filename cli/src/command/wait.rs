@@ -53,9 +53,9 @@ pub(super) async fn until(
             Goal::Auto => true,
             Goal::Phase(phase) => task.phase == phase.as_str(),
             Goal::CaughtUp => {
-                catch_up.is_reached(client, &task, deadline).await && snapshots_done(&task)
+                catch_up.is_reached(client, &task, deadline).await && snapshots_done(&task, true)
             }
-            Goal::SnapshotsDone => snapshots_done(&task),
+            Goal::SnapshotsDone => snapshots_done(&task, false),
         };
         if reached {
             return Ok(task);

@@ -188,6 +188,7 @@ fn loading(poll: usize) -> pb::Task {
     let table = |oid, name: &str, state: wire::TableState| wire::TableReport {
         oid,
         name: name.into(),
+        published: true,
         state: state.into(),
         ..wire::TableReport::default()
     };

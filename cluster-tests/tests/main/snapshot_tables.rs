@@ -82,7 +82,9 @@ impl SourceFixture {
 
 #[test]
 fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
-    let schema = [create("orders", 3), create("orders_next", 5), create("before", 2)].concat();
+    let schema =
+        [create("orders", 3), create("orders_next", 5), create("before", 2), create("part", 2)]
+            .concat();
     let mut task = task("joining", postgres(), &schema, "{mode: initial}");
     task.start(&[]);
     task.assert_complete("orders");
@@ -96,12 +98,16 @@ fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
     task.sql(&format!("RESET ROLE; {} SET ROLE joining", create("orders_backup", 2)));
     task.sql("BEGIN; DROP TABLE orders; ALTER TABLE orders_next RENAME TO orders; COMMIT");
     task.sql("ALTER TABLE before RENAME TO after");
+    task.sql(
+        "RESET ROLE; CREATE TABLE root (LIKE part INCLUDING ALL) PARTITION BY LIST (id);
+         ALTER TABLE root ATTACH PARTITION part DEFAULT; SET ROLE joining",
+    );
     task.sql("INSERT INTO orders VALUES (6, 'live'); INSERT INTO migrated VALUES (4, 'live')");
 
     task.wait_for_table("half", &["waiting", "waits for transaction", "(migration)"]);
     task.wait_for_table("indexed", &["waiting", "ShareLock", "(migration)"]);
-    task.wait_for_table("orders_backup", &["waiting", "cannot publish it", "OWNER TO joining"]);
-    for table in ["migrated", "after", "orders"] {
+    task.wait_for_table("orders_backup", &["waiting", "cannot publish it", "OWNER TO"]);
+    for table in ["migrated", "after", "orders", "part"] {
         task.wait_for_table(table, &["streaming"]);
     }
     let status = task.status();
@@ -111,8 +117,10 @@ fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
 
     writer.batch_execute("INSERT INTO half VALUES (2, 'second'); COMMIT").unwrap();
     index_build.batch_execute("COMMIT").unwrap();
-    task.sql("RESET ROLE; ALTER TABLE orders_backup OWNER TO joining");
-    for table in ["orders_backup", "half", "indexed", "migrated", "after", "orders"] {
+    task.sql(
+        "RESET ROLE; ALTER TABLE orders_backup OWNER TO joining; ALTER TABLE root OWNER TO joining",
+    );
+    for table in ["root", "orders_backup", "half", "indexed", "migrated", "after", "orders"] {
         task.assert_complete(table);
     }
     assert_eq!(task.status()["health"], "healthy");
@@ -148,12 +156,12 @@ fn filters_apply_to_snapshot_rows_and_an_unreadable_table_waits() {
     let schema = [&create("guarded", 9), policy, keyless].concat();
     let mut task = task("filtered", postgres(), &schema, "{mode: initial}");
     task.edit("{table}'", "{table}'\n    where: id > 2\n    rename: {columns: {note: remark}}");
-    task.assert_precheck("snapshot", "fail", &["public.guarded", "ALTER ROLE filtered BYPASSRLS"]);
+    task.assert_precheck("snapshot", "fail", &["guarded", "BYPASSRLS"]);
     task.start(&["--override", "snapshot"]);
     task.wait_for_table("guarded", &["waiting", "BYPASSRLS"]);
     task.wait_for_table("keyless", &["streaming"]);
     task.sql("RESET ROLE; ALTER ROLE filtered BYPASSRLS");
-    task.assert_precheck("snapshot", "warn", &["public.keyless has no key"]);
+    task.assert_precheck("snapshot", "warn", &["keyless", "has no key"]);
     cluster().wait(task.name, "caught-up", TIMEOUT).unwrap();
     for table in ["guarded", "keyless"] {
         let query = format!("SELECT id, note AS remark FROM {table} WHERE id > 2");

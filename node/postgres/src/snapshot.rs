@@ -1,6 +1,6 @@
 //! Reads tables in chunks for snapshots (docs/concepts/snapshots.md).
 //!
-//! * `reader`: runs one short transaction per chunk.
+//! * `reader`, `transaction`: run one short transaction per chunk.
 //! * `plan`: reads the table definition that the queries depend on.
 //! * `key_range`, `page_range`: build the queries for tables with and without a key.
 //! * `activity`: finds the transactions and locks that a table has to wait for.
@@ -10,6 +10,7 @@ mod key_range;
 mod page_range;
 mod plan;
 mod reader;
+mod transaction;
 
 pub use activity::{
     Writer, end_predecessor_reads, estimate_rows, fence, has_rows, lock_faults, open_writers,

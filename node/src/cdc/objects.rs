@@ -160,9 +160,11 @@ impl SourceObjects {
     /// qualify.
     pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
         let mut listed = catalog::list(sql).await?;
-        listed.retain(|table| {
-            self.heartbeat.as_ref() != Some(&table.name) && !self.deferred.contains(table)
-        });
+        // A published table stays if it is attached to a table that has to wait.
+        let published = self.published();
+        let waits =
+            |it: &ListedTable| self.deferred.contains(it) && !published.contains_key(&it.oid);
+        listed.retain(|table| self.heartbeat.as_ref() != Some(&table.name) && !waits(table));
         let first = self.publications.first().filter(|_| !self.managed);
         if let Some(Publication { name, .. }) = first
             && let Some(observed) = publication::fetch(sql, name).await?

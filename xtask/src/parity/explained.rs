@@ -59,7 +59,7 @@ pub(super) const RULES: &[Rule] = &[
     },
     Rule {
         reason: "with `replace.null.with.default: false` at the converter `source.snapshot` is null; \
-                 ours is always `false`",
+                 ours is `false` for every change",
         matches: |d| {
             is_at_path(d, &["value.source.snapshot"]) && d.variant == "texts" && debezium_is_null(d)
         },

@@ -93,13 +93,16 @@ pub(crate) fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> 
     Ok(tables)
 }
 
-/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left.
-pub(crate) fn snapshots_done(task: &pb::Task) -> bool {
+/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that
+/// wait to be published count only if `with_unpublished` is set.
+pub(crate) fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
     task.phase == Phase::Synchronizing.as_str()
         && task.shards.iter().all(|shard| {
             shard.report.as_ref().is_some_and(|report| {
                 report.snapshot_request >= task.snapshot_request
-                    && report.tables.iter().all(|table| table.snapshot.is_none())
+                    && !report.tables.iter().any(|table| {
+                        table.snapshot.is_some() && (with_unpublished || table.published)
+                    })
             })
         })
 }

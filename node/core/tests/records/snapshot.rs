@@ -8,6 +8,7 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::{
     Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape, Visibility,
 };
@@ -17,7 +18,7 @@ use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 use crate::encode::config;
 use crate::stream::{
     Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key,
-    text,
+    rules, text,
 };
 
 const TABLE: u32 = 7;
@@ -303,8 +304,9 @@ fn every_batch_carries_the_cursor_of_its_last_row() {
 
 #[test]
 fn changes_that_cannot_be_applied_end_the_attempt_without_rows() {
+    type Change<'a> = &'a dyn Fn(&mut Task);
     let large = "x".repeat(1 << 20);
-    let cases: [(&str, &dyn Fn(&mut Task)); 4] = [
+    let cases: [(&str, Change<'_>); 4] = [
         ("truncate", &|task| {
             task.commit(10, |it| {
                 it.truncate(&[TABLE]);
@@ -407,4 +409,17 @@ fn identities_of_snapshot_rows_rise_between_those_of_transactions() {
     let identities = encode(FormatKind::DtsAvro, SnapshotMarker::Auto).records;
     let identities = identities.iter().map(|it| (it.identity.commit_lsn, it.identity.sequence));
     assert_eq!(identities.collect::<Vec<_>>(), [(Lsn(99), 41), (Lsn(99), 42)]);
+}
+
+#[test]
+fn excluded_column_is_not_delivered_under_a_new_name() {
+    let mut rules = rules(&[("public", "t", "t")]);
+    rules[0].columns.exclude = vec!["doc".to_owned()];
+    let mut decoder =
+        Decoder::new(Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO));
+    let (mut task, mut batch) = (Task::new(), ChangeBatch::new());
+    decoder.decode_chunk(&task.chunk(&["1 1 a"]), &mut batch).expect("decodes");
+    task.table.columns[2].name = "renamed".to_owned();
+    let error = decoder.decode_chunk(&task.chunk(&["2 2 b"]), &mut batch).expect_err("refused");
+    assert!(error.message.contains("doc appears to have been renamed"), "{error}");
 }

@@ -53,8 +53,10 @@ pub(super) struct ScanPlan {
     pub(super) next_relation: Option<u32>,
     /// The relation as `LOCK TABLE` names it.
     pub(super) target: String,
-    /// The `FROM` and `WHERE` clauses.
+    /// The `FROM` clause, and a `WHERE` clause to which conditions can be appended.
     pub(super) source: String,
+    /// The publication's row filter.
+    pub(super) row_filter: Option<String>,
     /// The select list.
     pub(super) columns: String,
     /// The scan's key, or nothing for `ctid` order.
@@ -143,11 +145,11 @@ impl ScanPlan {
             _ => quote::only(&version.name)?,
         };
         let list = columns.iter().map(|it| Ok(format!("t.{}", quote::identifier(&it.name)?)));
-        let filter = part.row_filter.as_deref().unwrap_or("true");
         Ok(Some(Self {
             relation,
             next_relation,
-            source: format!("FROM {target} t WHERE ({filter})"),
+            source: format!("FROM {target} t WHERE true"),
+            row_filter: part.row_filter,
             target,
             columns: list.collect::<Result<Vec<_>, Fault>>()?.join(", "),
             key,

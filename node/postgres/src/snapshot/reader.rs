@@ -1,23 +1,21 @@
-//! Reads the chunks of a table, each in one short transaction and one round trip.
-//!
-//! Rows arrive on a [`Wire`], because `tokio-postgres` offers text results only as validated UTF-8,
-//! and values must be exactly those that the replication stream would carry.
+//! Reads the chunks of a table one after another, adapting their size and following its definition.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use postgres_protocol::message::backend::{DataRowBody, Message};
 use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, Visibility};
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, ScanRange};
+use tidewire_node_core::cdc::precheck::read_remedy;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
+use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange};
 use tokio::time::timeout;
-use tokio_postgres::fallible_iterator::FallibleIterator;
 
-use super::activity::{lock_faults, parse_fence, unreadable};
+use super::activity::{lock_faults, unreadable};
 use super::key_range::KeyRange;
 use super::page_range::{self, PageRange};
 use super::plan::ScanPlan;
-use crate::fault::{ServerError, connection_error, protocol_error};
-use crate::wire::{Received, Wire};
+use super::transaction::{Failure, Query, Response, run};
+use crate::fault::connection_error;
+use crate::wire::Wire;
 use crate::{Source, Sql, catalog};
 
 /// Makes the planner follow the index or the pages even without statistics, and keeps the order of
@@ -37,6 +35,8 @@ const GROWTH_FACTOR: usize = 4;
 const SLOW_CHUNK: Duration = Duration::from_secs(1);
 /// How often a chunk is tried with a fresh definition before the table has to wait.
 const MAX_TRIES: usize = 3;
+/// The SQLSTATEs of a missing table, column, type, operator or schema.
+const UNDEFINED_OBJECT: [&str; 5] = ["42P01", "42703", "42704", "42883", "3F000"];
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
@@ -56,30 +56,6 @@ pub struct TableReader {
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
     scan: Option<Scan>,
     rows_per_chunk: usize,
-}
-
-/// The result of a chunk's transaction.
-struct Response {
-    visibility: Visibility,
-    fence: Lsn,
-    read_at_us: i64,
-    rows: ChunkRows,
-    /// Whether the server had more rows than the byte limit allows.
-    is_cut: bool,
-}
-
-/// Why a transaction returned no chunk.
-enum Failure {
-    /// The table's definition has changed.
-    Outdated,
-    Server(ServerError),
-    Other(Fault),
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        Self::Other(fault)
-    }
 }
 
 impl TableReader {
@@ -175,7 +151,7 @@ impl TableReader {
             tries += 1;
             let may_be_outdated = match &failure {
                 Failure::Outdated => true,
-                Failure::Server(error) => error.code.starts_with("42") || error.code == "3F000",
+                Failure::Server(error) => UNDEFINED_OBJECT.contains(&error.code.as_str()),
                 Failure::Other(_) => false,
             };
             if !may_be_outdated || tries == MAX_TRIES {
@@ -217,6 +193,7 @@ impl TableReader {
         let is_valid =
             |it: &Scan| (it.range.relation, it.range.order) == (plan.relation, plan.order);
         let limit = self.rows_per_chunk.min(limits.rows).max(1);
+        let plain = Query { text: "", has_filter: false, has_location: false, bytes: limits.bytes };
         let (mut scan, kind, response, is_exhausted);
         match self.scan.clone().filter(is_valid) {
             None => {
@@ -224,9 +201,10 @@ impl TableReader {
                     true => page_range::upper(plan.relation),
                     false => by_key.upper(),
                 };
-                let mut bounds = run(wire, plan, &query, (false, limits.bytes)).await?;
+                let mut bounds = run(wire, plan, Query { text: &query, ..plain }).await?;
                 let columns: Vec<_> = (0..plan.key.len().max(1)).collect();
-                let upper = std::mem::take(&mut bounds.rows).cursor(0, &columns);
+                let upper = bounds.last_key(&columns);
+                bounds.rows = ChunkRows::default();
                 let (relation, order, key) = (plan.relation, plan.order, plan.key_names.clone());
                 is_exhausted = upper.is_none();
                 scan = Scan { range: ScanRange { relation, order, key, upper }, ..Scan::default() };
@@ -237,8 +215,10 @@ impl TableReader {
                 let keys = &keys[..keys.len().min(limit).min(FIRST_ROWS)];
                 let unread = scan.range.upper.as_ref().filter(|_| !scan.scanned);
                 let unread = unread.map(|upper| (scan.cursor.as_ref(), upper));
-                let query = by_key.reread(&plan.columns, keys, unread);
-                response = run(wire, plan, &query, (false, limits.bytes)).await?;
+                let filter = plan.row_filter.as_deref().unwrap_or("true");
+                let query =
+                    format!("{} AND ({filter})", by_key.reread(&plan.columns, keys, unread));
+                response = run(wire, plan, Query { text: &query, ..plain }).await?;
                 // After a cut, the absence of a key means nothing.
                 let requested = if response.is_cut { Vec::new() } else { keys.to_vec() };
                 (kind, is_exhausted) = (ChunkKind::Reread(requested), scan.scanned);
@@ -254,9 +234,8 @@ impl TableReader {
             Some(next) => self.from_relation = next,
             None => scan.scanned = is_exhausted,
         }
-        let Response { visibility, fence, read_at_us, rows, is_cut } = response;
-        let (shape, range, scanned) =
-            (std::sync::Arc::clone(&plan.shape), scan.range.clone(), scan.scanned);
+        let Response { visibility, fence, read_at_us, rows, is_cut, .. } = response;
+        let (shape, range, scanned) = (Arc::clone(&plan.shape), scan.range.clone(), scan.scanned);
         self.scan = Some(scan);
         Ok((Chunk { shape, visibility, fence, read_at_us, range, kind, rows, scanned }, is_cut))
     }
@@ -273,20 +252,26 @@ impl TableReader {
         let range = (scan.cursor.as_ref(), scan.range.upper.as_ref().ok_or_else(invalid)?);
         let pages = plan.key.is_empty().then(|| PageRange::new(range, limit).ok_or_else(invalid));
         let pages = pages.transpose()?;
-        let query = match pages {
-            Some(pages) => pages.rows(&plan.columns, &plan.source, limit, self.sql.version_num()),
-            None => KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
-                .rows(&plan.columns, range, limit),
+        // The filter is a column rather than a condition, so that a query examines only `limit` rows.
+        let columns = match &plan.row_filter {
+            Some(filter) => format!("{}, ({filter}) IS TRUE", plan.columns),
+            None => plan.columns.clone(),
         };
+        let text = &match pages {
+            Some(pages) => pages.rows(&columns, &plan.source, limit, self.sql.version_num()),
+            None => KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
+                .rows(&columns, range, limit),
+        };
+        let (has_filter, has_location) = (plan.row_filter.is_some(), pages.is_some());
         let started = tokio::time::Instant::now();
-        let response = run(wire, plan, &query, (pages.is_some(), bytes)).await?;
-        let rows = &response.rows;
-        let is_complete = rows.len() < limit && !response.is_cut;
-        if let Some(last) = rows.len().checked_sub(1) {
-            scan.cursor = rows.cursor(last, &plan.key_indexes);
+        let response = run(wire, plan, Query { text, has_filter, has_location, bytes }).await?;
+        let examined = response.rows.examined();
+        let is_complete = examined < limit && !response.is_cut;
+        if examined > 0 {
+            scan.cursor = response.last_key(&plan.key_indexes);
             let most =
                 if started.elapsed() > SLOW_CHUNK { limit / 2 } else { limit * GROWTH_FACTOR };
-            self.rows_per_chunk = most.min(bytes / rows.size().div_ceil(rows.len()));
+            self.rows_per_chunk = most.min(bytes / response.bytes.div_ceil(examined));
         }
         if let Some(pages) = pages.filter(|_| is_complete) {
             scan.cursor = Some(pages.end());
@@ -316,77 +301,6 @@ impl TableReader {
         if error.code != INSUFFICIENT_PRIVILEGE || !facts.reachable {
             return fault;
         }
-        fault.remedy(tidewire_node_core::cdc::precheck::read_remedy(facts, role))
+        fault.remedy(read_remedy(facts, role))
     }
-}
-
-/// Runs `query` in a transaction of its own. With `has_location`, its last column is the `ctid`.
-///
-/// The lock precedes the snapshot, because a table that was rewritten after a snapshot appears empty
-/// to it. Stops receiving at twice the intended size, which leaves the connection unusable.
-async fn run(
-    wire: &mut Wire,
-    plan: &ScanPlan,
-    query: &str,
-    (has_location, bytes): (bool, usize),
-) -> Result<Response, Failure> {
-    let ScanPlan { target, is_current, .. } = plan;
-    wire.send_query(&format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {target} IN ACCESS SHARE MODE; \
-         SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
-           (extract(epoch FROM clock_timestamp()) * 1000000)::int8, ({is_current}) IS TRUE; \
-         {query}; COMMIT"
-    ))
-    .await?;
-    let mut response: Option<Response> = None;
-    let mut ranges = Vec::new();
-    loop {
-        let Received::Message(message) = wire.receive().await? else { continue };
-        match (message, &mut response) {
-            (Message::ErrorResponse(body), _) => {
-                return Err(Failure::Server(ServerError::from_response(&body)));
-            }
-            (Message::DataRow(row), None) => response = Some(begin_response(wire, &row)?),
-            (Message::DataRow(_), Some(response)) if response.rows.size() >= bytes * 2 => {
-                response.is_cut = true;
-                break;
-            }
-            (Message::DataRow(row), Some(Response { rows, .. })) => {
-                ranges.clear();
-                let pushed = row.ranges().for_each(|range| {
-                    ranges.push(range);
-                    Ok(())
-                });
-                pushed.map_err(|error| protocol_error(&wire.host, error))?;
-                let value =
-                    |range: &Option<std::ops::Range<usize>>| row.buffer().get(range.clone()?);
-                if let Some(location) = ranges.pop_if(|_| has_location) {
-                    rows.push_location(value(&location).unwrap_or_default());
-                }
-                rows.push(ranges.iter().map(value));
-            }
-            (Message::ReadyForQuery(_), _) => break,
-            _ => {}
-        }
-    }
-    Ok(response.ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
-}
-
-/// Parses the row that describes the transaction.
-fn begin_response(wire: &Wire, row: &DataRowBody) -> Result<Response, Failure> {
-    let columns = wire.columns(row)?;
-    let column = |index: usize| columns.get(index)?.as_deref();
-    if column(3) != Some("t") {
-        return Err(Failure::Outdated);
-    }
-    let parse = || {
-        Some(Response {
-            visibility: Visibility::parse(column(0)?)?,
-            fence: parse_fence(column(1)?)?,
-            read_at_us: column(2)?.parse().ok()?,
-            rows: ChunkRows::default(),
-            is_cut: false,
-        })
-    };
-    Ok(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
 }

@@ -283,14 +283,14 @@ async fn unreadable_table_names_the_cause(server: &Postgres) {
     let fault = scanner.next().await.expect_err("no privilege");
     assert_eq!(
         (fault.kind, &*fault.remedy),
-        (FaultKind::SourceDenied, "GRANT SELECT ON public.t TO reader;")
+        (FaultKind::SourceDenied, r#"GRANT SELECT ON "public"."t" TO "reader";"#)
     );
     let policy = "GRANT SELECT ON t TO reader; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
          CREATE POLICY half ON t USING (id <= 20)";
     sql(server, policy).await;
     assert_eq!(
         scanner.next().await.expect_err("hidden rows").remedy,
-        "ALTER ROLE reader BYPASSRLS;"
+        r#"ALTER ROLE "reader" BYPASSRLS;"#
     );
     sql(server, "ALTER ROLE reader BYPASSRLS").await;
     let mut lock = session(server, "SET application_name = migration; BEGIN; LOCK TABLE t");
@@ -304,7 +304,7 @@ async fn unreadable_table_names_the_cause(server: &Postgres) {
 }
 
 async fn earlier_owner_loses_its_lock(server: &Postgres) {
-    let scanner = Scanner::new(server, FORTY).await;
+    let scanner = Scanner::with(server, &source(server, 2), FORTY).await;
     let _readers = [0, 1, 2].map(|epoch| {
         let name = owner(epoch).application_name();
         session(server, &format!("SET application_name = '{name}'; BEGIN; SELECT FROM t"))
@@ -322,6 +322,8 @@ async fn only_published_rows_and_columns_are_read(server: &Postgres) {
     let table = "CREATE TABLE t (id int PRIMARY KEY, secret text, twice int GENERATED ALWAYS AS (id * 2) STORED); \
          INSERT INTO t SELECT g, 'x' FROM generate_series(1, 40) g; CREATE PUBLICATION p FOR TABLE t";
     let mut scanner = Scanner::new(server, &format!("{table} (id) WHERE (id > 30)")).await;
+    let first = scanner.begin().await;
+    assert_eq!((first.len(), first.rows.examined()), (0, SMALL.rows));
     assert_eq!(scanner.rest().await, numbers(31..=40));
     assert_eq!(Scanner::new(server, table).await.rest().await[0], "1 x");
 }

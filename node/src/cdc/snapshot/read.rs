@@ -9,7 +9,8 @@ use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{
     TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
 };
-use tidewire_shared::{Fault, Lsn, RowKey};
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TablePositions};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -20,13 +21,19 @@ use super::{
 const MAX_WAITING_CHUNKS: u64 = 2;
 /// How long a table waits for open transactions before tables that had an error get another turn.
 const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest wait of a table that keeps having errors.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How many attempts in a row may deliver nothing before the table waits.
+const MAX_FUTILE_ATTEMPTS: u32 = 10;
 
 struct ReadLoop<'a> {
     snapshots: &'a Snapshots,
     link: MergerLink,
     attempt: u64,
-    /// When each table that had an error is tried again.
-    retry_at: BTreeMap<u32, Instant>,
+    /// When each table that had an error is tried again, and how long it last waited.
+    retry_at: BTreeMap<u32, (Instant, Duration)>,
+    /// The number of attempts in a row that delivered nothing.
+    futile_attempts: u32,
     throttle: Throttle,
     started: Instant,
 }
@@ -38,6 +45,7 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         link,
         attempt: 0,
         retry_at: BTreeMap::new(),
+        futile_attempts: 0,
         throttle: Throttle::new(&snapshots.limits, 1),
         started: Instant::now(),
     };
@@ -48,8 +56,11 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
             continue;
         };
         if let Err(fault) = reads.read(&mut reader, table).await {
+            reader.take_if(|_| fault.kind == FaultKind::SourceUnreachable);
             snapshots.status.set_fault(table, Some(fault));
-            reads.retry_at.insert(table, Instant::now() + RETRY_INTERVAL);
+            let before = reads.retry_at.get(&table).map_or(Duration::ZERO, |(_, wait)| *wait);
+            let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
+            reads.retry_at.insert(table, (Instant::now() + wait, wait));
         }
     }
 }
@@ -60,29 +71,38 @@ impl ReadLoop<'_> {
         let (tables, now) = (self.link.view().tables, Instant::now());
         let pending = tables.pending.iter().filter(|it| !tables.joining.contains_key(it));
         let mut ready: Vec<_> = pending
-            .filter(|it| self.retry_at.get(it).is_none_or(|at| *at <= now))
+            .filter(|it| self.retry_at.get(it).is_none_or(|(at, _)| *at <= now))
             .copied()
             .collect();
         ready.sort_by_key(|it| (self.retry_at.get(it), !tables.scans.contains_key(it)));
         ready
     }
 
-    /// Runs one attempt. `cached` keeps the connections, unless it fails.
+    /// Runs one attempt. `cached` keeps the connections.
     async fn read(&mut self, cached: &mut Option<TableReader>, table: u32) -> Result<(), Fault> {
-        let mut reader = match cached.take() {
-            Some(reader) => reader,
-            None => self.connect().await?,
+        let reader = match cached.take().filter(|reader| !reader.sql().is_closed()) {
+            Some(reader) => cached.insert(reader),
+            None => cached.insert(self.connect().await?),
         };
         self.attempt += 1;
         self.link.send(ReaderEvent::Begin { attempt: self.attempt, table }).await?;
         while self.link.view().attempt != self.attempt {
             self.link.changed().await;
         }
-        reader.start(table, self.link.view().tables.scans.get(&table));
+        let before = self.link.view().tables;
+        reader.start(table, before.scans.get(&table));
         self.wait_for_writers(reader.sql(), table).await?;
-        self.send_chunks(&mut reader, table).await?;
-        *cached = Some(reader);
-        Ok(())
+        self.send_chunks(reader, table).await?;
+        let after = self.link.view().tables;
+        let rows = |state: &TablePositions| state.scans.get(&table).map_or(0, |scan| scan.rows);
+        let is_futile = after.pending.contains(&table) && rows(&after) <= rows(&before);
+        self.futile_attempts = if is_futile { self.futile_attempts + 1 } else { 0 };
+        match self.snapshots.status.table(table) {
+            Some(known) if self.futile_attempts >= MAX_FUTILE_ATTEMPTS => {
+                Err(unmergeable(&known.name))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn connect(&self) -> Result<TableReader, Fault> {
@@ -150,7 +170,7 @@ impl ReadLoop<'_> {
             self.throttle.spend(
                 self.started.elapsed(),
                 chunk.rows.size() as u64,
-                chunk.len() as u64,
+                chunk.rows.examined() as u64,
             );
             (sent, fence) = (sent + 1, chunk.fence);
             if !keys.is_empty() {
@@ -170,4 +190,12 @@ impl ReadLoop<'_> {
         let (default, (rows, bytes)) = (ChunkLimits::default(), self.throttle.batch_limits());
         ChunkLimits { rows: cap(default.rows, rows), bytes: cap(default.bytes, bytes) }
     }
+}
+
+fn unmergeable(table: &TableName) -> Fault {
+    let message = "concurrent changes keep invalidating the rows that its snapshot has read";
+    Fault::new(FaultKind::SourceBusy, format!("table {table}"), message).remedy(
+        "give the table and all its partitions the same replica identity, without generated \
+         columns, or pause its bulk updates, truncates and schema changes",
+    )
 }

@@ -44,6 +44,17 @@ impl DecodeError {
         }
     }
 
+    /// Reports a table that cannot be replicated as the task's `objects` specify.
+    pub(super) fn configuration(lsn: Lsn, table: &TableName, message: String) -> Self {
+        Self { kind: FaultKind::Configuration, ..Self::malformed(lsn, message) }
+            .with_table(table)
+            .remedy(
+                "edit objects so that the columns it names are published and compatible; if a \
+                 column has been renamed, use its old name with `--override column_types` until \
+                 the older rows are delivered",
+            )
+    }
+
     /// Reports a table that was created or renamed after the task resolved its topics. The task
     /// restarts and resolves them again without losing data.
     pub(super) fn new_topic(lsn: Lsn, table: &TableName, topic: &str) -> Self {

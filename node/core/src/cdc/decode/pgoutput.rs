@@ -6,6 +6,7 @@
 //! Source: PostgreSQL documentation, "Logical Replication Message Formats".
 
 use tidewire_shared::Lsn;
+use tidewire_shared::spec::TableName;
 
 /// The reason why a message is malformed.
 pub type Malformed = &'static str;
@@ -89,6 +90,11 @@ pub struct RelationMessage<'a> {
 }
 
 impl RelationMessage<'_> {
+    /// The table's qualified name.
+    pub(crate) fn table_name(&self) -> TableName {
+        TableName { schema: self.schema.to_owned(), table: self.name.to_owned() }
+    }
+
     /// The index of the column called `name`.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.columns.iter().position(|column| column.name == name)

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use tidewire_shared::Lsn;
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{FaultKind, Lsn};
 
 use super::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use super::rows::Images;
@@ -162,7 +162,7 @@ impl Relations {
 
     /// Whether processing `message` will require a catalog lookup.
     pub(super) fn needs_lookup(&self, message: &RelationMessage<'_>, tables: &TaskTables) -> bool {
-        let name = TableName { schema: message.schema.to_owned(), table: message.name.to_owned() };
+        let name = message.table_name();
         let included = matches!(tables.match_table(&name), Ok(TableMatch::Included(_)));
         included && self.heartbeat.as_ref() != Some(&name) && !self.facts.contains_key(&message.oid)
     }
@@ -176,20 +176,12 @@ impl Relations {
         (lsn, xid): (Lsn, u32),
         looked_up: bool,
     ) -> Result<bool, DecodeError> {
-        let name = TableName { schema: message.schema.to_owned(), table: message.name.to_owned() };
+        let name = message.table_name();
         if self.heartbeat.as_ref() == Some(&name) {
             self.put(message.oid, RelationEntry::Heartbeat);
             return Ok(true);
         }
-        let configuration = |reason: String| {
-            DecodeError { kind: FaultKind::Configuration, ..DecodeError::malformed(lsn, reason) }
-                .with_table(&name)
-                .remedy(
-                    "edit objects so that the columns it names are published and compatible; if \
-                     a column has been renamed, use its old name with `--override column_types` \
-                     until the older rows are delivered",
-                )
-        };
+        let configuration = |reason: String| DecodeError::configuration(lsn, &name, reason);
         let rule = match options
             .tables
             .match_table(&name)
@@ -209,14 +201,7 @@ impl Relations {
             return Ok(false);
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
-        if let Some((before, now)) = self.renamed_excluded_column(message, &rule) {
-            let reason = format!("excluded column {before} appears to have been renamed to {now}");
-            return Err(configuration(reason).remedy(format!(
-                "exclude {now} as well, with `--override column_types` because {before} no \
-                 longer exists; to replicate the column instead, remove \
-                 {before} from columns.exclude"
-            )));
-        }
+        self.check_exclusions(message, &rule, None, lsn)?;
         let table = facts.as_ref();
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
         let (history_is_older, resumed_over) = (options.catalog_lsn <= lsn, &options.resumed_over);
@@ -245,21 +230,25 @@ impl Relations {
     }
 
     /// Prepares a table for rows that were read together with its `facts`, after all transactions
-    /// before `xid`. Returns `None` if the task does not replicate it.
+    /// before `xid`. `earlier` is its previous description. Returns `None` if the task does not
+    /// replicate it.
     pub(super) fn describe_current(
         &mut self,
         message: &RelationMessage<'_>,
         facts: &TableFacts,
         tables: &TaskTables,
-        xid: u32,
-    ) -> Result<Option<IncludedTable>, String> {
-        let name = TableName { schema: message.schema.to_owned(), table: message.name.to_owned() };
+        earlier: Option<&IncludedTable>,
+        (lsn, xid): (Lsn, u32),
+    ) -> Result<Option<IncludedTable>, DecodeError> {
+        let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
+        self.check_exclusions(message, rule, earlier, lsn)?;
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
         let evidence =
             KeyEvidence { message, table, history: &[], history_is_older: true, resumed_over: &[] };
-        self.prepare(message, rule, table, evidence.keys(xid)).map(Some)
+        let prepared = self.prepare(message, rule, table, evidence.keys(xid));
+        prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }
 
     fn prepare(
@@ -313,30 +302,28 @@ impl Relations {
         self.record_keys.insert(relation.oid, key);
     }
 
-    /// Detects an excluded column that was renamed since the last Relation message and would now be
-    /// replicated. Columns keep their order, so a rename appears as a new name in the position of a
-    /// missing one. Returns the old and new names.
-    fn renamed_excluded_column<'m>(
+    /// Fails if an excluded column was renamed and would now be replicated. Compares with the table
+    /// in the stream and, if given, with `earlier`.
+    fn check_exclusions(
         &mut self,
-        message: &RelationMessage<'m>,
+        message: &RelationMessage<'_>,
         rule: &TableRule,
-    ) -> Option<(String, &'m str)> {
-        let Some(RelationEntry::IncludedTable(old)) = self.get(message.oid) else { return None };
-        let old = &old.selection.as_ref()?.sent;
-        let position = |name: &str| message.columns.iter().position(|column| column.name == name);
-        let is_new = |name: &str| !old.iter().any(|column| column.name == name);
-        rule.columns.exclude.iter().filter(|name| position(name).is_none()).find_map(|missing| {
-            let at = old.iter().position(|column| column.name == *missing)?;
-            let (before, after) = old.split_at(at);
-            let from = before.iter().rev().find_map(|column| position(&column.name));
-            let to = after.iter().find_map(|column| position(&column.name));
-            let existing = message
-                .columns
-                .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-            let now =
-                existing.iter().find(|it| is_new(it.name) && rule.includes_column(it.name))?;
-            Some((missing.clone(), now.name))
-        })
+        earlier: Option<&IncludedTable>,
+        lsn: Lsn,
+    ) -> Result<(), DecodeError> {
+        let streamed = match self.get(message.oid) {
+            Some(RelationEntry::IncludedTable(table)) => Some(&*table),
+            _ => None,
+        };
+        let mut known = streamed.into_iter().chain(earlier);
+        let renamed =
+            known.find_map(|table| table.selection.as_ref()?.renamed_exclusion(message, rule));
+        let Some((before, now)) = renamed else { return Ok(()) };
+        let reason = format!("excluded column {before} appears to have been renamed to {now}");
+        Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(
+            "exclude {now} as well, with `--override column_types` because {before} no longer \
+             exists; to replicate the column instead, remove {before} from columns.exclude"
+        )))
     }
 
     /// Stores a table's entry. An identical existing entry is kept, so that encoders can reuse its

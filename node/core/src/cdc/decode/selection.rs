@@ -4,11 +4,12 @@
 //! delete if only its old row matches.
 //! <https://www.postgresql.org/docs/current/logical-replication-row-filter.html>
 
+use super::pgoutput::RelationMessage;
 use super::rows::Images;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, OldRow, Operation, RowDefect};
 use crate::cdc::filter::{BoundCondition, Condition, FilterColumn};
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::schema::{RelationColumn, TableRule};
 
 /// The column selection and row filter of one table.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,6 +61,30 @@ impl Selection {
             return Ok(None);
         }
         Ok(Some(Self { sent, kept, filter, filter_columns, outside_identity }))
+    }
+
+    /// Detects an excluded column that has another name in `message`, and would now be replicated.
+    /// Columns keep their order, so a rename appears as a new name in the position of a missing one.
+    /// Returns the old and new names.
+    pub(super) fn renamed_exclusion<'a>(
+        &self,
+        message: &RelationMessage<'a>,
+        rule: &'a TableRule,
+    ) -> Option<(&'a str, &'a str)> {
+        let is_new = |name: &str| !self.sent.iter().any(|column| column.name == name);
+        let mut missing = rule.columns.exclude.iter().filter(|it| message.position(it).is_none());
+        missing.find_map(|missing| {
+            let at = self.sent.iter().position(|column| column.name == *missing)?;
+            let (before, after) = self.sent.split_at(at);
+            let from = before.iter().rev().find_map(|column| message.position(&column.name));
+            let to = after.iter().find_map(|column| message.position(&column.name));
+            let existing = message
+                .columns
+                .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
+            let now =
+                existing.iter().find(|it| is_new(it.name) && rule.includes_column(it.name))?;
+            Some((missing.as_str(), now.name))
+        })
     }
 
     /// Returns the defect of a row that has invalid UTF-8 in the given columns. Ignores columns

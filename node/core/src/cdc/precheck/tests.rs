@@ -217,6 +217,7 @@ fn valid_source_passes_all_checks() {
         "child_tables",
         "column_types",
         "large_objects",
+        "snapshot",
         "long_transactions",
         "slot_failover",
         "synchronous_standby",

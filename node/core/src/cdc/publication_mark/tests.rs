@@ -112,7 +112,7 @@ fn resume_acknowledges_only_the_reported_gap() {
     let gap = comparison.gap().expect("a gap");
     let fault = comparison.fault(&gap, (Lsn(1), Lsn(2)));
     assert!(fault.remedy.contains("between 0/1 and 0/2"), "{}", fault.remedy);
-    assert!(fault.remedy.ends_with("resuming accepts the gap"), "{}", fault.remedy);
+    assert!(fault.remedy.contains("resuming accepts the gap"), "{}", fault.remedy);
     let resumed = [fault.to_string()];
     assert!(comparison.is_acknowledged(&gap, &resumed));
     let later = snapshot(7, &[(1, "a", 111, 13), (2, "b", 101, 9)]);

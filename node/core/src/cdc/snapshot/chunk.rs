@@ -114,6 +114,8 @@ pub struct ChunkRows {
     ends: Vec<usize>,
     /// The `ctid` of each row, for a table without a key.
     locations: Vec<Vec<u8>>,
+    /// The number of further rows that the publication's row filter rejected.
+    pub skipped: usize,
 }
 
 impl ChunkRows {
@@ -132,6 +134,12 @@ impl ChunkRows {
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
+    }
+
+    /// Number of rows that the server read.
+    #[must_use]
+    pub fn examined(&self) -> usize {
+        self.len() + self.skipped
     }
 
     /// Whether there are no rows.

@@ -226,6 +226,7 @@ impl Merger {
                 }
             }
         }
+        scan.rows += chunk.rows.skipped as u64;
         scan.scanned = chunk.scanned;
         let (table, is_done) = (*table, scan.scanned && scan.reread.is_empty());
         if is_done {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{FaultKind, Lsn};
+use tidewire_shared::Lsn;
 
 use super::super::pgoutput::Rows;
 use super::super::relations::IncludedTable;
@@ -83,17 +83,22 @@ impl Decoder {
         shape: Arc<TableShape>,
         xid: u32,
     ) -> Result<SnapshotTable, DecodeError> {
-        if let Some(cached) = self.snapshot_table.take().filter(|it| Arc::ptr_eq(&it.0, &shape)) {
-            return Ok(cached);
-        }
+        let earlier = match self.snapshot_table.take() {
+            Some(cached) if Arc::ptr_eq(&cached.0, &shape) => return Ok(cached),
+            cached => cached.and_then(|it| it.1).filter(|it| it.relation.oid == shape.facts.oid),
+        };
         let mut message = shape.message();
         if let Some(name) = self.options.names.get(&message.oid) {
             (message.schema, message.name) = (&name.schema, &name.table);
         }
-        let included = self
-            .relations
-            .describe_current(&message, &shape.facts, &self.options.tables, xid)
-            .map_err(|reason| self.snapshot_error(&shape, reason))?;
+        let (tables, at) = (&self.options.tables, (self.lsn, xid));
+        let included = self.relations.describe_current(
+            &message,
+            &shape.facts,
+            tables,
+            earlier.as_ref(),
+            at,
+        )?;
         Ok((shape, included))
     }
 
@@ -110,15 +115,10 @@ impl Decoder {
         match rows::copy(Operation::Insert, Rows::new(tuple), table, charset, batch) {
             Ok(Some((operation, images))) => push(operation, images, table, open, batch),
             Ok(None) => batch.end.filtered += 1,
-            Err(error) => return Err(self.snapshot_error(shape, error.reason)),
+            Err(error) => {
+                return Err(DecodeError::configuration(self.lsn, &shape.facts.name, error.reason));
+            }
         }
         Ok(())
-    }
-
-    #[cold]
-    fn snapshot_error(&self, shape: &TableShape, reason: String) -> DecodeError {
-        DecodeError { kind: FaultKind::Configuration, ..DecodeError::malformed(self.lsn, reason) }
-            .with_table(&shape.facts.name)
-            .remedy("edit objects so that the columns it names are published and compatible")
     }
 }

@@ -1,0 +1,151 @@
+//! Runs the transaction of one chunk in a single round trip, and receives its rows.
+//!
+//! Rows arrive on a [`Wire`], because `tokio-postgres` offers text results only as validated UTF-8,
+//! and values must be exactly those that the replication stream would carry.
+
+use std::ops::Range;
+
+use postgres_protocol::message::backend::{DataRowBody, Message};
+use tidewire_node_core::cdc::snapshot::{ChunkRows, Visibility};
+use tidewire_shared::{Fault, Lsn, RowKey};
+use tokio_postgres::fallible_iterator::FallibleIterator;
+
+use super::activity::{parse_fence, unreadable};
+use super::plan::ScanPlan;
+use crate::fault::{ServerError, protocol_error};
+use crate::wire::{Received, Wire};
+
+/// A query for rows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Query<'a> {
+    pub(super) text: &'a str,
+    /// Whether the table's columns are followed by the result of the publication's row filter.
+    pub(super) has_filter: bool,
+    /// Whether the last column is the `ctid`.
+    pub(super) has_location: bool,
+    /// The intended size of the result. Receiving stops at twice that.
+    pub(super) bytes: usize,
+}
+
+/// The result of a transaction.
+#[derive(Default)]
+pub(super) struct Response {
+    pub(super) visibility: Visibility,
+    pub(super) fence: Lsn,
+    pub(super) read_at_us: i64,
+    pub(super) rows: ChunkRows,
+    /// The last row received, if the row filter rejected it.
+    last_skipped: Option<ChunkRows>,
+    /// The size of all rows received.
+    pub(super) bytes: usize,
+    /// Whether the server has more rows to send, which leaves the connection unusable.
+    pub(super) is_cut: bool,
+}
+
+/// Why a transaction returned no chunk.
+pub(super) enum Failure {
+    /// The table's definition has changed.
+    Outdated,
+    Server(ServerError),
+    Other(Fault),
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Self::Other(fault)
+    }
+}
+
+/// Runs `query` in a transaction of its own.
+///
+/// The lock precedes the snapshot, because a table that was rewritten after a snapshot appears empty
+/// to it.
+pub(super) async fn run(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    query: Query<'_>,
+) -> Result<Response, Failure> {
+    let (ScanPlan { target, is_current, .. }, text) = (plan, query.text);
+    wire.send_query(&format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {target} IN ACCESS SHARE MODE; \
+         SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
+           (extract(epoch FROM clock_timestamp()) * 1000000)::int8, ({is_current}) IS TRUE; \
+         {text}; COMMIT"
+    ))
+    .await?;
+    let mut response: Option<Response> = None;
+    let mut ranges = Vec::new();
+    loop {
+        let Received::Message(message) = wire.receive().await? else { continue };
+        match (message, &mut response) {
+            (Message::ErrorResponse(body), _) => {
+                return Err(Failure::Server(ServerError::from_response(&body)));
+            }
+            (Message::DataRow(row), None) => response = Some(Response::begin(wire, &row)?),
+            (Message::DataRow(_), Some(response)) if response.bytes >= query.bytes * 2 => {
+                response.is_cut = true;
+                break;
+            }
+            (Message::DataRow(row), Some(response)) => {
+                let pushed = response.push(&row, query, &mut ranges);
+                pushed.map_err(|error| protocol_error(&wire.host, error))?;
+            }
+            (Message::ReadyForQuery(_), _) => break,
+            _ => {}
+        }
+    }
+    Ok(response.ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+}
+
+impl Response {
+    /// Parses the row that describes the transaction.
+    fn begin(wire: &Wire, row: &DataRowBody) -> Result<Self, Failure> {
+        let columns = wire.columns(row)?;
+        let column = |index: usize| columns.get(index)?.as_deref();
+        if column(3) != Some("t") {
+            return Err(Failure::Outdated);
+        }
+        let parse = || {
+            Some(Self {
+                visibility: Visibility::parse(column(0)?)?,
+                fence: parse_fence(column(1)?)?,
+                read_at_us: column(2)?.parse().ok()?,
+                ..Self::default()
+            })
+        };
+        Ok(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+    }
+
+    /// Adds a row. `ranges` is a buffer for the locations of its values.
+    fn push(
+        &mut self,
+        row: &DataRowBody,
+        query: Query<'_>,
+        ranges: &mut Vec<Option<Range<usize>>>,
+    ) -> std::io::Result<()> {
+        ranges.clear();
+        let mut columns = row.ranges();
+        while let Some(range) = columns.next()? {
+            ranges.push(range);
+        }
+        let value = |range: &Option<Range<usize>>| row.buffer().get(range.clone()?);
+        let location = ranges.pop_if(|_| query.has_location);
+        let is_skipped =
+            ranges.pop_if(|_| query.has_filter).is_some_and(|it| value(&it) != Some(b"t"));
+        self.bytes += row.buffer().len();
+        self.rows.skipped += usize::from(is_skipped);
+        self.last_skipped = is_skipped.then(ChunkRows::default);
+        let rows = self.last_skipped.as_mut().unwrap_or(&mut self.rows);
+        rows.push(ranges.iter().map(value));
+        if let Some(location) = location {
+            rows.push_location(value(&location).unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// The values of the `key` columns of the last row received, or else its `ctid`.
+    pub(super) fn last_key(&self, key: &[usize]) -> Option<RowKey> {
+        let rows = self.last_skipped.as_ref().unwrap_or(&self.rows);
+        rows.cursor(rows.len().checked_sub(1)?, key)
+    }
+}
