@@ -246,7 +246,21 @@ fn degraded() -> pb::Task {
 #[test]
 fn text_shows_only_tables_that_are_not_simply_streaming() {
     let text = task_table(&TaskView::try_from(degraded()).expect("a task"), false);
-    expect_test::expect![[r#""#]].assert_eq(&text);
+    expect_test::expect![[r#"
+         NAME    PHASE          NODE    DELAY  RECORDS  RECORDS/S  HEALTH
+         orders  Synchronizing  node-2  12ms   9        5012       degraded
+
+        tables: 1 waiting, 1 snapshotting, 2 streaming (1 with an error, 1 incomplete)
+         TABLE             STATE         ROWS  DONE  LEFT
+         public.items      snapshotting  250   25%   1m2s
+         public.backup     waiting       -     -     -
+         public.Late Rows  streaming     -     -     -
+
+        error: table public.backup
+          why: belongs to another role
+          do:  change its owner
+
+        warning: table public.Late Rows: some existing rows were not delivered; run `tidewire task snapshot orders --table 'public.Late Rows'`"#]].assert_eq(&text);
     let streaming = with_tables(vec![table("public.orders", wire::TableState::Streaming)]);
     assert_eq!(
         task_table(&TaskView::try_from(streaming).expect("a task"), false).lines().count(),
