@@ -14,6 +14,7 @@
 //! * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
 //! * [`progress`]: durable and confirmed positions.
 //! * [`precheck`]: checks that run before a task starts.
+//! * [`verify`]: comparison of tables with their delivered records.
 
 pub mod avro_reader;
 pub mod batch;
@@ -33,3 +34,4 @@ pub mod reconnect;
 pub mod rewind;
 pub mod schema;
 pub mod snapshot;
+pub mod verify;

@@ -7,6 +7,7 @@ mod dropped;
 mod partitions;
 mod read_back;
 mod schema_changes;
+mod verify;
 
 use crate::reader::RecordReader;
 use crate::stream::{

@@ -2,6 +2,7 @@
 //! transaction and its sequence numbers.
 
 mod snapshot;
+mod verify;
 
 use std::collections::HashMap;
 

@@ -1,0 +1,15 @@
+//! Describes a scanned table for a verification, which needs its columns even if it has no rows.
+
+use std::sync::Arc;
+
+use super::Decoder;
+use crate::cdc::schema::Relation;
+
+impl Decoder {
+    /// Returns the table of the last [`Decoder::decode_chunk`], or `None` if the task excludes it.
+    #[must_use]
+    pub fn chunk_relation(&self) -> Option<&Arc<Relation>> {
+        let (_, table) = self.snapshot_table.as_ref()?;
+        table.as_ref().map(|table| &table.relation)
+    }
+}

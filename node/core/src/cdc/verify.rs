@@ -1,0 +1,19 @@
+//! Compares the tables of one topic with the records in that topic (docs/guides/verify.md).
+//!
+//! Source rows pass through the task's encoder, so both sides are compared as records. The *window*
+//! is the range of offsets that the task wrote while the tables were scanned. A row matches if it
+//! equals the state of its key at any point of the window, so concurrent writes are not differences.
+//!
+//! * `read` parses a record of any format.
+//! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.
+//! * `fold` replays the entries of one bucket at a time and counts the differences.
+//! * `report` decides what the counts prove.
+
+mod collect;
+mod fold;
+mod read;
+mod report;
+
+pub use collect::{BUCKETS, Collector, Entry, TopicRecord};
+pub use fold::Fold;
+pub use report::{Caveat, Mismatch, Tally, Verdict};

@@ -1,0 +1,322 @@
+//! Replays the entries of each key and compares the resulting row with the source row.
+//!
+//! Kafka orders records only within a partition. A key is therefore folded in each partition
+//! separately, and the partition with the latest source position holds its current row.
+//!
+//! The insert of a key change can lack columns, which it inherits from the old key. That key is
+//! usually in another bucket, so an extra pass over all buckets collects the old rows first.
+
+use std::collections::{BTreeMap, HashMap};
+
+use super::collect::{Cell, Collector, Effect, Entry, Event, NOT_CARRIED, NULL};
+use super::read::Position;
+use super::report::{Caveat, Mismatch, Tally};
+
+/// The approximate memory that a key, a partition or an old row takes, without cells and label.
+const OVERHEAD_BYTES: usize = 160;
+/// Limits the old rows of key changes. Beyond it, inherited columns count as unverified.
+const OLD_ROWS_BYTES_MAX: usize = 32 << 20;
+
+/// Compares one bucket at a time. In each pass, the caller adds every bucket's entries in the order
+/// in which they were collected.
+#[derive(Debug)]
+pub struct Fold {
+    collected: Collector,
+    /// Whether this pass only collects `old_rows`.
+    preparing: bool,
+    /// The rows that were deleted at the position of a partial insert.
+    old_rows: BTreeMap<Position, FoldedRow>,
+    old_rows_bytes: usize,
+    keyed: HashMap<u128, Keyed>,
+    keyless: HashMap<u128, Keyless>,
+    bucket_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct FoldedRow {
+    cells: Vec<Cell>,
+    /// The position of the insert that created the row.
+    inserted_at: Option<Position>,
+}
+
+/// `None` is a match. A mismatch comes with the index of the first column that causes it.
+type Outcome = Option<(Mismatch, Option<usize>)>;
+
+/// Orders the states of a key in different partitions. At one position, a row follows its absence,
+/// because the delete of a split update precedes the insert.
+type Version = (Position, bool);
+
+#[derive(Debug, Default)]
+struct Keyed {
+    table: usize,
+    label: String,
+    source: Option<Vec<Cell>>,
+    /// Several source rows have this key, because the format drops part of its value.
+    ambiguous: bool,
+    partitions: Vec<KeyInPartition>,
+    /// A record in the window left the key equal to the source.
+    matched: bool,
+}
+
+#[derive(Debug, Default)]
+struct KeyInPartition {
+    partition: u32,
+    row: Option<FoldedRow>,
+    position: Position,
+    /// The last update kept values of earlier records.
+    patched: bool,
+    /// The version at the start of the window and whether it matches, once the window is reached.
+    at_window_start: Option<(Version, bool)>,
+}
+
+/// Counts the copies of one row of a table without a key.
+#[derive(Debug, Default)]
+struct Keyless {
+    table: usize,
+    source: u64,
+    before_window: u64,
+    inserted_in_window: u64,
+    deleted_in_window: u64,
+    ever_deleted: bool,
+}
+
+impl Fold {
+    /// Starts the first pass.
+    #[must_use]
+    pub fn new(collected: Collector) -> Self {
+        Self {
+            preparing: !collected.partial_inserts.is_empty(),
+            collected,
+            old_rows: BTreeMap::new(),
+            old_rows_bytes: 0,
+            keyed: HashMap::new(),
+            keyless: HashMap::new(),
+            bucket_bytes: 0,
+        }
+    }
+
+    /// Returns the approximate memory that the current bucket takes, or 0 if it has at most one key
+    /// and therefore cannot be divided.
+    #[must_use]
+    pub fn bucket_bytes(&self) -> usize {
+        if self.keyed.len() + self.keyless.len() > 1 { self.bucket_bytes } else { 0 }
+    }
+
+    /// Adds the next entry of the current bucket.
+    pub fn add(&mut self, entry: Entry) {
+        let Entry { table: index, key, event, mut cells, label } = entry;
+        let Some(table) = self.collected.tables.get(index) else { return };
+        let truncated =
+            |it: Event| table.truncated_at.get(&it.partition).is_some_and(|at| it.offset < *at);
+        if event.is_some_and(truncated) {
+            return;
+        }
+        let row_bytes = OVERHEAD_BYTES + table.columns.len() * size_of::<Cell>();
+        if table.key.is_empty() {
+            let state = self.keyless.entry(key).or_insert_with(|| {
+                self.bucket_bytes += OVERHEAD_BYTES;
+                Keyless { table: index, ..Keyless::default() }
+            });
+            return state.add(event);
+        }
+        let state = self.keyed.entry(key).or_insert_with(|| {
+            self.bucket_bytes += row_bytes + label.len();
+            Keyed { table: index, label, ..Keyed::default() }
+        });
+        let Some(event) = event else {
+            state.ambiguous |= state.source.replace(cells).is_some();
+            return;
+        };
+        if event.effect == Effect::Insert
+            && !self.preparing
+            && let Some(old) = event.position.and_then(|position| self.old_rows.get(&position))
+        {
+            inherit(&mut cells, &old.cells);
+        }
+        let partitions = state.partitions.len();
+        let deleted = state.add(event, cells);
+        self.bucket_bytes += (state.partitions.len() - partitions) * row_bytes;
+        if let Some((position, row)) = event.position.zip(deleted) {
+            self.keep_old_row(position, row);
+        }
+    }
+
+    fn keep_old_row(&mut self, position: Position, row: FoldedRow) {
+        if self.preparing
+            && self.collected.partial_inserts.contains(position)
+            && self.old_rows_bytes < OLD_ROWS_BYTES_MAX
+        {
+            self.old_rows.entry(position).or_insert_with(|| {
+                self.old_rows_bytes += OVERHEAD_BYTES + size_of_val(row.cells.as_slice());
+                row
+            });
+        }
+    }
+
+    /// Forgets the current bucket, so that the caller can add it again in smaller parts.
+    pub fn discard_bucket(&mut self) {
+        (self.keyed, self.keyless, self.bucket_bytes) = Default::default();
+    }
+
+    /// Evaluates the keys of the current bucket.
+    pub fn finish_bucket(&mut self) {
+        for state in std::mem::take(&mut self.keyed).into_values() {
+            if self.preparing {
+                state.moved_across().for_each(|(at, row)| self.keep_old_row(at, row.clone()));
+            } else if let Some((mismatch, column)) = state.outcome() {
+                let table = &mut self.collected.tables[state.table];
+                table.tally.count(mismatch, 1, state.label);
+                table.tally.columns.extend(column.and_then(|at| table.columns.get(at)).cloned());
+            }
+        }
+        for state in self.keyless.values().filter(|_| !self.preparing) {
+            state.count(&mut self.collected.tables[state.table].tally);
+        }
+        self.discard_bucket();
+    }
+
+    /// Ends a pass. Returns the tallies by table index, or `None` if another pass is needed.
+    pub fn finish_pass(&mut self) -> Option<Vec<Tally>> {
+        if std::mem::take(&mut self.preparing) {
+            // In position order, each old row inherits from one that is already complete.
+            for (position, mut row) in std::mem::take(&mut self.old_rows) {
+                if let Some(earlier) = row.inserted_at.and_then(|at| self.old_rows.get(&at)) {
+                    inherit(&mut row.cells, &earlier.cells);
+                }
+                self.old_rows.insert(position, row);
+            }
+            return None;
+        }
+        let unreadable = self.collected.has_unreadable.then_some(Caveat::Unreadable);
+        let tallies = self.collected.tables.drain(..).map(|mut table| {
+            table.tally.caveats.extend(unreadable);
+            table.tally
+        });
+        Some(tallies.collect())
+    }
+}
+
+impl Keyed {
+    /// Applies a record. Returns the row that it deletes, if any.
+    fn add(&mut self, event: Event, mut cells: Vec<Cell>) -> Option<FoldedRow> {
+        let known = self.partitions.iter().position(|it| it.partition == event.partition);
+        let index = known.unwrap_or_else(|| {
+            self.partitions.reserve_exact(1);
+            self.partitions.push(KeyInPartition { partition: event.partition, ..<_>::default() });
+            self.partitions.len() - 1
+        });
+        let (state, source) = (&mut self.partitions[index], self.source.as_deref());
+        if event.in_window && state.at_window_start.is_none() {
+            state.at_window_start = Some((state.version(), state.compare(source).is_none()));
+        }
+        state.position = event.position.unwrap_or(state.position);
+        state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
+        let previous = state.row.take();
+        state.row = match (event.effect, &previous) {
+            (Effect::Delete, _) => None,
+            (Effect::Insert, _) => Some(FoldedRow { cells, inserted_at: event.position }),
+            (Effect::Update, None) => Some(FoldedRow { cells, inserted_at: None }),
+            (Effect::Update, Some(previous)) => {
+                inherit(&mut cells, &previous.cells);
+                Some(FoldedRow { cells, inserted_at: previous.inserted_at })
+            }
+        };
+        self.matched |= event.in_window && state.compare(source).is_none();
+        previous.filter(|_| event.effect == Effect::Delete)
+    }
+
+    /// Returns the rows whose delete is in another partition, with the position of that delete. An
+    /// update that changes the key is written only to the new key's partition under `keyChange:
+    /// keep`.
+    fn moved_across(&self) -> impl Iterator<Item = (Position, &FoldedRow)> {
+        self.partitions.iter().filter(|it| it.row.is_none()).filter_map(|delete| {
+            let earlier = self.partitions.iter().filter(|it| it.position < delete.position);
+            Some((delete.position, earlier.max_by_key(|it| it.version())?.row.as_ref()?))
+        })
+    }
+
+    fn outcome(&self) -> Outcome {
+        if self.ambiguous {
+            return Some((Mismatch::Unverified, None));
+        }
+        let source = self.source.as_deref();
+        let at_window_start = self.partitions.iter().map(|it| {
+            it.at_window_start.unwrap_or_else(|| (it.version(), it.compare(source).is_none()))
+        });
+        if self.matched || at_window_start.max().is_some_and(|(_, matches)| matches) {
+            return None;
+        }
+        let Some(latest) = self.partitions.iter().max_by_key(|it| it.version()) else {
+            return Some((Mismatch::Missing, None));
+        };
+        match latest.compare(source) {
+            // The kept value may have been updated while the row was in another partition.
+            Some((Mismatch::Different, column)) if latest.patched && self.has_copies() => {
+                Some((Mismatch::Unverified, column))
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn has_copies(&self) -> bool {
+        self.partitions.iter().filter(|it| it.row.is_some()).count() > 1
+    }
+}
+
+impl KeyInPartition {
+    fn version(&self) -> Version {
+        (self.position, self.row.is_some())
+    }
+
+    /// A column that no record has carried equals NULL, and is unknown for any other value.
+    fn compare(&self, source: Option<&[Cell]>) -> Outcome {
+        let (source, target) = match (source, &self.row) {
+            (None, None) => return None,
+            (Some(_), None) => return Some((Mismatch::Missing, None)),
+            (None, Some(_)) => return Some((Mismatch::Extra, None)),
+            (Some(source), Some(target)) => (source, &target.cells),
+        };
+        let mut outcome = None;
+        for (column, cells) in source.iter().zip(target).enumerate() {
+            match cells {
+                (source, target) if source == target => {}
+                (&NULL, &NOT_CARRIED) => {}
+                (&NOT_CARRIED, _) | (_, &NOT_CARRIED) => {
+                    outcome.get_or_insert((Mismatch::Unverified, Some(column)));
+                }
+                _ => return Some((Mismatch::Different, Some(column))),
+            }
+        }
+        outcome
+    }
+}
+
+impl Keyless {
+    fn add(&mut self, event: Option<Event>) {
+        match event.map(|event| (event.effect == Effect::Delete, event.in_window)) {
+            None => self.source += 1,
+            Some((false, false)) => self.before_window += 1,
+            Some((false, true)) => self.inserted_in_window += 1,
+            Some((true, false)) => self.before_window = self.before_window.saturating_sub(1),
+            Some((true, true)) => self.deleted_in_window += 1,
+        }
+        self.ever_deleted |= event.is_some_and(|event| event.effect == Effect::Delete);
+    }
+
+    /// Snapshots and replays repeat rows, so a surplus proves a difference only for a row that is
+    /// absent from the source and was never deleted.
+    fn count(&self, tally: &mut Tally) {
+        let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
+        let surplus = self.before_window.saturating_sub(self.deleted_in_window + self.source);
+        let is_extra = self.source == 0 && !self.ever_deleted;
+        let kind = if is_extra { Mismatch::Extra } else { Mismatch::Unverified };
+        tally.count(Mismatch::Missing, missing, String::new());
+        tally.count(kind, surplus, String::new());
+    }
+}
+
+fn inherit(cells: &mut [Cell], earlier: &[Cell]) {
+    for (cell, earlier) in cells.iter_mut().zip(earlier).filter(|(it, _)| **it == NOT_CARRIED) {
+        *cell = *earlier;
+    }
+}

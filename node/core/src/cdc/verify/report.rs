@@ -1,0 +1,158 @@
+//! The counts of a table's comparison, and what they prove.
+
+use std::collections::BTreeSet;
+
+/// The number of keys kept for each kind of mismatch.
+const SAMPLE_KEYS: u64 = 10;
+
+/// How a row fails to match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mismatch {
+    /// Only the table has the row.
+    Missing,
+    /// Only the topic has the row.
+    Extra,
+    /// A column has different values.
+    Different,
+    /// The records do not determine the row.
+    Unverified,
+}
+
+/// The result of a table's comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Every row matches.
+    Match,
+    /// The topic differs from the table.
+    Differs,
+    /// Neither could be shown.
+    Inconclusive,
+}
+
+/// A circumstance that limits what a comparison proves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Caveat {
+    /// The topic has records that are not in the task's format.
+    Unreadable,
+    /// Records of the table lack a column of its current key.
+    KeyNotCarried,
+    /// The window contains a truncate.
+    Truncated,
+    /// The topic does not begin at offset 0.
+    Retention,
+    /// Inserts, updates or deletes are not replicated.
+    OperationsFiltered,
+    /// Another table or task may write records under the same table name.
+    SharedTopic,
+    /// A transaction that wrote to the table stayed open, so the scan may be older than the window.
+    OpenWriter,
+    /// Records of a table without a key lack some of its columns.
+    KeylessAltered,
+    /// Some rows are unverified.
+    Unverified,
+}
+
+impl Caveat {
+    /// Returns the cause and the remedy.
+    #[must_use]
+    pub fn explain(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Unreadable => (
+                "the topic has records that are not in the task's format, or have a value over 16 MiB",
+                "use a topic that only this task writes to",
+            ),
+            Self::KeyNotCarried => (
+                "earlier records lack a column of the table's current key",
+                "take a snapshot of the table into a new topic",
+            ),
+            Self::Truncated => ("the table was truncated during the comparison", "verify again"),
+            Self::Retention => (
+                "retention has removed records from the topic",
+                "run `tidewire task snapshot <task>`, then verify before its records expire",
+            ),
+            Self::OperationsFiltered => (
+                "the task does not replicate all inserts, updates and deletes",
+                "add them to `operations` if the topic must equal the table",
+            ),
+            Self::SharedTopic => (
+                "another table or task may write rows of this name to the topic",
+                "give the table its own topic",
+            ),
+            Self::OpenWriter => (
+                "a transaction that wrote to the table was still open when the scan began",
+                "verify again after that transaction ends",
+            ),
+            Self::KeylessAltered => (
+                "the table has no key, and earlier records lack some of its columns",
+                "add a primary key and take a snapshot into a new topic",
+            ),
+            Self::Unverified => (
+                "the records do not determine some rows: a value was never delivered or cannot be \
+                 encoded, or a row without a key is repeated",
+                "run `tidewire task snapshot <task>` to deliver the missing values of a table with a key",
+            ),
+        }
+    }
+}
+
+/// The counts of one table.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Rows read from the table.
+    pub rows: u64,
+    /// See [`Mismatch::Missing`].
+    pub missing: u64,
+    /// See [`Mismatch::Extra`].
+    pub extra: u64,
+    /// See [`Mismatch::Different`].
+    pub different: u64,
+    /// See [`Mismatch::Unverified`].
+    pub unverified: u64,
+    /// The first column at fault in each different or unverified row.
+    pub columns: BTreeSet<String>,
+    /// Some keys of each kind, if keys were requested. They are row values.
+    pub keys: BTreeSet<(Mismatch, String)>,
+    /// The circumstances of the comparison.
+    pub caveats: BTreeSet<Caveat>,
+}
+
+impl Tally {
+    pub(super) fn count(&mut self, mismatch: Mismatch, rows: u64, key: String) {
+        let count = match mismatch {
+            Mismatch::Missing => &mut self.missing,
+            Mismatch::Extra => &mut self.extra,
+            Mismatch::Different => &mut self.different,
+            Mismatch::Unverified => &mut self.unverified,
+        };
+        *count += rows;
+        if *count <= SAMPLE_KEYS && !key.is_empty() {
+            self.keys.insert((mismatch, key));
+        }
+    }
+
+    /// Returns the verdict and, if it is inconclusive, the reasons. A caveat that can only cause
+    /// differences does not weaken a match.
+    #[must_use]
+    pub fn verdict(&self) -> (Verdict, Vec<Caveat>) {
+        let differences = self.missing + self.extra + self.different;
+        let applies = |caveat: &Caveat| match caveat {
+            Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
+            // Removing the oldest records cannot add a row or change a value.
+            Caveat::Retention => differences == self.missing && differences + self.unverified > 0,
+            _ => differences > 0,
+        };
+        let mut reasons: Vec<_> = self.caveats.iter().copied().filter(applies).collect();
+        if reasons.is_empty() && differences > 0 {
+            return (Verdict::Differs, reasons);
+        }
+        reasons.extend((self.unverified > 0).then_some(Caveat::Unverified));
+        (if reasons.is_empty() { Verdict::Match } else { Verdict::Inconclusive }, reasons)
+    }
+}
+
+impl std::fmt::Debug for Tally {
+    /// Omits the keys, which are row values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tally").field("verdict", &self.verdict()).finish_non_exhaustive()
+    }
+}
