@@ -19,6 +19,7 @@ pub(crate) mod task;
 pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod top;
+pub(crate) mod verify;
 
 use std::path::PathBuf;
 use std::time::Duration;

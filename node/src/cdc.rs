@@ -7,5 +7,6 @@ mod objects;
 pub(crate) mod pipeline;
 mod snapshot;
 pub(crate) mod startup;
+pub(crate) mod verify;
 mod wal;
 pub(crate) mod work_order;

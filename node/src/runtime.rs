@@ -15,4 +15,5 @@ pub(crate) mod sink;
 pub(crate) mod stage;
 pub(crate) mod startup;
 pub(crate) mod target;
+pub(crate) mod verification;
 pub(crate) mod work_order;

@@ -11,6 +11,7 @@ use tidewire_kafka::{Positions, Settings, positions};
 use tidewire_node_core::cdc::facts::SlotOwner;
 use tidewire_node_core::facts::OtherTask;
 use tidewire_proto::node::v1 as pb;
+use tidewire_proto::verify::v1::VerifyTaskResponse;
 use tidewire_shared::fault::for_task;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Delivery, TopicRule};
@@ -21,6 +22,7 @@ use crate::clock::now_ms;
 use crate::drill::DrillRoles;
 use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::target::blocking;
+use crate::runtime::verification;
 use crate::runtime::work_order::{first_shard, parse};
 use crate::task_log::TaskLog;
 use crate::{cdc, copy};
@@ -71,6 +73,9 @@ pub(crate) async fn run(
         Some(pb::work_order::Work::Tail(order)) => {
             tail::read(order).await.map(pb::work_done::Outcome::Tail)
         }
+        Some(pb::work_order::Work::Verify(order)) => {
+            verify(node, cluster, order).map(pb::work_done::Outcome::Verify)
+        }
         Some(pb::work_order::Work::Drill(order)) => {
             drills.run(cluster, order).await.map(pb::work_done::Outcome::Drill)
         }
@@ -95,9 +100,22 @@ fn task_of(work: &pb::work_order::Work) -> Option<TaskName> {
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
         Work::Tail(order) => &order.spec,
+        Work::Verify(order) => &order.start.as_ref()?.spec,
         Work::Test(_) | Work::Discover(_) | Work::Drill(_) => return None,
     };
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
+}
+
+fn verify(
+    node: &NodeName,
+    cluster: &ClusterId,
+    order: pb::Verify,
+) -> Result<VerifyTaskResponse, Fault> {
+    let response = match order.start {
+        Some(start) => cdc::verify::start(cluster, order.id, start)?,
+        None => verification::poll(&order)?,
+    };
+    Ok(VerifyTaskResponse { node: node.to_string(), ..response })
 }
 
 async fn precheck(

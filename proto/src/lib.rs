@@ -50,6 +50,8 @@ packages! {
     task,
     /// API tokens and join tokens.
     token,
+    /// Comparisons of a task's target with its source.
+    verify,
 }
 
 /// Descriptors of all services, for reflection.

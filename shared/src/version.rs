@@ -46,6 +46,8 @@ impl Feature {
     pub const ACTIVITY: Self = Self { version: 2, name: "replicating task totals and logs" };
     /// The work order that reads a task's delivered records.
     pub const TAIL: Self = Self { version: 2, name: "`tidewire task tail`" };
+    /// The work order that compares a task's target with its source.
+    pub const VERIFY: Self = Self { version: 2, name: "`tidewire task verify`" };
     /// The `snapshot` keys of a task, and the command that requests a snapshot.
     pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
     /// The `health` condition of an alert rule.

@@ -10,6 +10,7 @@ use super::apply::{TaskOptions, WaiveArgs};
 use super::goal::Goal;
 use super::rewind;
 use super::tail::TailArgs;
+use super::verify::VerifyArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
@@ -110,6 +111,12 @@ pub(crate) enum TaskCommand {
   tidewire task tail orders
   tidewire task tail orders --topic 'shop.*' -n 100 -f -o json")]
     Tail(TailArgs),
+    /// Compare a PostgreSQL task's topics with its tables; exits with 0 if they match, 1 if they
+    /// differ and 4 if that cannot be determined.
+    #[command(after_help = "Examples:
+  tidewire task verify orders
+  tidewire task verify orders --table public.orders --show-keys -o json")]
+    Verify(VerifyArgs),
     /// Show one task.
     #[command(after_help = "Example:
   tidewire task get orders -o json")]

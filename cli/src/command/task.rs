@@ -4,6 +4,7 @@ pub(super) mod change;
 mod logs;
 mod rewind;
 mod snapshot;
+mod verify;
 
 use std::path::Path;
 use std::time::Duration;
@@ -94,6 +95,7 @@ pub(super) async fn run(
         }
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
         TaskCommand::Tail(args) => tail::run(client, args, format).await,
+        TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { name, goal } => {

@@ -20,6 +20,7 @@ pub(crate) mod tail;
 pub(crate) mod task;
 pub(crate) mod token;
 pub(crate) mod top;
+pub(crate) mod verify;
 
 use std::io::{ErrorKind, Write};
 

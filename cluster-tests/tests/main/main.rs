@@ -71,6 +71,7 @@ mod task_status;
 mod task_tail;
 mod task_totals;
 mod task_updates;
+mod task_verify;
 mod tls_and_sasl;
 mod tls_migration;
 mod tokens;

@@ -6,12 +6,13 @@ use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
+use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 
 use super::context::ApiContext;
 use super::relay::leader_service;
 use super::{
     alert, audit, cluster, connection, document, inspect, lifecycle, rewind, secret, snapshot,
-    tail, task,
+    tail, task, verify,
 };
 
 /// The `AdminService` implementation.
@@ -74,5 +75,6 @@ leader_service! {
     }
     streaming {
         task_logs(pb::TaskLogsRequest) -> TaskLogsStream<pb::TaskLogLine> = lifecycle::logs;
+        verify_task(VerifyTaskRequest) -> VerifyTaskStream<VerifyTaskResponse> = verify::run;
     }
 }

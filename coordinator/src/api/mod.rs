@@ -29,6 +29,7 @@ mod table_lookup;
 mod tail;
 mod task;
 mod validate;
+mod verify;
 mod view;
 mod waive;
 

@@ -35,6 +35,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "DeleteChannel", "DrainNode", "ResumeNode",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
+        "VerifyTask",
     ]),
 
     (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),

@@ -23,6 +23,7 @@ mod observation;
 mod reconcile_loop;
 mod session;
 mod term;
+mod verify;
 mod work;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +38,7 @@ pub(crate) use neighbours::target_topic_rules;
 pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
 pub(crate) use term::Term;
+pub(crate) use verify::Verification;
 pub(crate) use work::WorkError;
 
 use crate::clock;

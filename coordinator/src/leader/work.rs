@@ -178,6 +178,7 @@ impl Leader {
                 | Outcome::WalWeighed(_)
                 | Outcome::SourceEnd(_)
                 | Outcome::Tail(_)
+                | Outcome::Verify(_)
                 | Outcome::Drill(_)
                 | Outcome::Rewind(_)),
                 Purpose::Call(call),
@@ -477,6 +478,7 @@ fn newest_feature(work: &Work) -> Option<Feature> {
         Work::RewindCopy(order) => (None, &order.spec),
         Work::ReadSourceEnd(order) => (Some(Feature::READ_SOURCE_END), &order.spec),
         Work::Tail(order) => (Some(Feature::TAIL), &order.spec),
+        Work::Verify(_) => return Some(Feature::VERIFY),
         Work::Drill(_) => return Some(Feature::DRILLS),
         Work::Test(order) | Work::Discover(order) => {
             return Connection::try_from(order.connection.clone()?).ok()?.newest_feature();

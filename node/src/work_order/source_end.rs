@@ -53,7 +53,8 @@ async fn wal_end(cluster: &ClusterId, task: &PostgresTask, shard: &ShardId) -> R
     })
 }
 
-async fn flushed_end(sql: &Sql) -> Result<Lsn, Fault> {
+/// Returns an LSN that follows every commit so far, and that the stream can reach.
+pub(crate) async fn flushed_end(sql: &Sql) -> Result<Lsn, Fault> {
     let (inserted, flush_timeout) = server::insert_position(sql).await?;
     let deadline = Instant::now() + flush_timeout;
     loop {

@@ -1,0 +1,16 @@
+//! Arguments of `tidewire task verify`.
+
+use clap::Args;
+use tidewire_shared::TaskName;
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// Task name.
+    pub(crate) name: TaskName,
+    /// A table of the task, as TABLE or SCHEMA.TABLE; can be repeated. Defaults to all tables.
+    #[arg(long = "table", value_name = "TABLE")]
+    pub(crate) tables: Vec<String>,
+    /// Show up to 10 keys each of missing, extra, different and unverified rows.
+    #[arg(long)]
+    pub(crate) show_keys: bool,
+}

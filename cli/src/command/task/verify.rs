@@ -1,0 +1,83 @@
+//! Implements `tidewire task verify`. A node compares for as long as this command listens.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressFinish};
+use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
+
+use crate::args::verify::VerifyArgs;
+use crate::client::{Admin, Client};
+use crate::failure::{Exit, Failure};
+use crate::output::verify::{Verdict, VerificationView};
+use crate::output::{Format, print, progress};
+
+/// How often progress is printed if stderr is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
+    let VerifyArgs { name, tables, show_keys } = args;
+    let object = format!("task {name}");
+    let request = VerifyTaskRequest { name: name.to_string(), tables, show_keys };
+    let comparisons = tokio::select! {
+        comparisons = Box::pin(compare(client, &object, request, format)) => comparisons,
+        () = tokio::time::sleep_until(client.deadline().into()), if client.timeout_is_explicit => {
+            let reason = "was not verified within the timeout";
+            Err(Failure::new(Exit::Unreachable, "timeout", &object, reason)
+                .remedy("raise or omit --timeout, or select fewer tables with --table"))
+        }
+    };
+    // Exit code 1 is reserved for a difference.
+    let comparisons = comparisons.map_err(|failure| match failure.exit {
+        Exit::Failed => Failure { exit: Exit::Refused, ..failure },
+        _ => failure,
+    })?;
+    let view = VerificationView::new(name.as_str(), comparisons);
+    print(format, &view, |wide| view.report(wide))?;
+    let (exit, code, remedy) = match view.result {
+        Verdict::Match => return Ok(()),
+        Verdict::Differs => (
+            Exit::Failed,
+            "differs",
+            format!(
+                "list keys with --show-keys; `tidewire task snapshot {name}` delivers missing and \
+                 different rows again"
+            ),
+        ),
+        Verdict::Inconclusive => {
+            (Exit::Refused, "inconclusive", "see the reasons in the report".to_owned())
+        }
+    };
+    Err(Failure::new(exit, code, object, view.summary()).remedy(remedy))
+}
+
+/// Shows the progress until the last comparison has arrived.
+async fn compare(
+    client: &Client,
+    object: &str,
+    request: VerifyTaskRequest,
+    format: Format,
+) -> Result<Vec<Comparison>, Failure> {
+    let mut updates = client.stream(object, request, Admin::verify_task).await?;
+    // indicatif draws only on a terminal.
+    let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    let (mut comparisons, mut printed_at) = (Vec::new(), Instant::now());
+    while let Some(update) =
+        updates.message().await.map_err(|status| Failure::from_status(&status, object))?
+    {
+        comparisons.extend(update.comparisons);
+        if update.done {
+            return Ok(comparisons);
+        }
+        let (done, total) = (comparisons.len(), update.total);
+        let line = format!("{done} of {total} tables done; {} is {}", update.node, update.activity);
+        if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {
+            progress(format, &line);
+            printed_at = Instant::now();
+        }
+        spinner.set_message(line);
+        spinner.tick();
+    }
+    let reason = "the coordinator ended the verification early";
+    Err(Failure::new(Exit::Unreachable, "unavailable", object, reason).remedy("verify again"))
+}

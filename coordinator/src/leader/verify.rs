@@ -1,0 +1,138 @@
+//! Drives a verification: starts it on a node, then polls that node and tells it how far the task
+//! has delivered. Results may contain keys, and pass through without being logged or stored.
+
+use std::time::Duration;
+
+use tidewire_coordinator_core::{ClusterState, Task, phase_of};
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::node::v1::{Neighbour, Verify, VerifyStart};
+use tidewire_proto::task::v1::ShardReport;
+use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
+use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId};
+
+use super::neighbours::WorkContext;
+use super::{Leader, WorkError};
+use crate::clock;
+
+/// A node answers at once, because it compares on another thread.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A verification that is running on a node. The node abandons it when the polls stop.
+#[derive(Debug)]
+pub(crate) struct Verification {
+    leader: Leader,
+    id: u64,
+    node: NodeName,
+    task: TaskId,
+    revision: u64,
+}
+
+impl Verification {
+    /// Returns the reported tables of a task, or an error if it cannot be verified right now.
+    pub(crate) fn tables(leader: &Leader, task: &Task) -> Result<Vec<TableReport>, WorkError> {
+        let name = task.name();
+        let wait = format!("run `tidewire task wait {name} --for caught-up`");
+        let (Phase::Synchronizing, Some(report)) = status(leader, task)? else {
+            let remedy = format!("start or resume the task, or {wait}");
+            return Err(refusal("needs a task that is Synchronizing", remedy));
+        };
+        if report.snapshot_request < leader.handle().state().last_snapshot_request(name) {
+            return Err(refusal("cannot start while a snapshot request is pending", wait));
+        }
+        let term = leader.lock();
+        let term = term.as_ref().ok_or(WorkError::NotLeader)?;
+        Ok(term.observed.tables(task, clock::mono_ms()).to_vec())
+    }
+
+    /// Starts to verify a task that has these `tables`.
+    pub(crate) async fn start(
+        leader: Leader,
+        task: &Task,
+        tables: &[TableReport],
+        request: VerifyTaskRequest,
+    ) -> Result<Self, WorkError> {
+        let pending = tables.iter().filter(|it| it.snapshot.is_some() || !it.published);
+        let start = VerifyStart {
+            spec: Some(leader.resolve_spec(task.spec())?),
+            task_id: task.id().to_string(),
+            request: Some(request),
+            pending_tables: pending.map(|table| table.oid).collect(),
+            other_topics: other_topics(&leader.handle().state(), task),
+        };
+        let id = rand::random();
+        let order = Verify { id, start: Some(start), ..Verify::default() };
+        let started = response(leader.run_work(Work::Verify(order))).await?;
+        let node = started.node.parse().map_err(|_| WorkError::ResponseLost)?;
+        Ok(Self { leader, id, node, task: task.id().clone(), revision: task.revision() })
+    }
+
+    /// Returns the node's progress, and the comparisons that finished since the last call.
+    pub(crate) async fn poll(&self) -> Result<VerifyTaskResponse, WorkError> {
+        let state = self.leader.handle().state();
+        let task = state.task(&self.task).filter(|task| task.revision() == self.revision);
+        let status = task.map(|task| status(&self.leader, task)).transpose()?;
+        let Some((Phase::Synchronizing | Phase::Initializing | Phase::Retrying, report)) = status
+        else {
+            let remedy = "verify again when the task is Synchronizing";
+            return Err(refusal("ended because the task stopped or was changed", remedy));
+        };
+        let delivered_lsn = report.as_ref().map_or(0, delivered_lsn);
+        self.send(Verify { delivered_lsn, ..Verify::default() }).await
+    }
+
+    /// Stops the verification without waiting for the node to notice that the polls have ended.
+    pub(crate) async fn cancel(self) {
+        drop(self.send(Verify { cancel: true, ..Verify::default() }).await);
+    }
+
+    async fn send(&self, order: Verify) -> Result<VerifyTaskResponse, WorkError> {
+        let work = Work::Verify(Verify { id: self.id, ..order });
+        match response(self.leader.run_work_on(&self.node, work)).await {
+            Err(WorkError::NoNode) => Err(WorkError::ResponseLost),
+            response => response,
+        }
+    }
+}
+
+async fn response(
+    work: impl Future<Output = Result<Outcome, WorkError>>,
+) -> Result<VerifyTaskResponse, WorkError> {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, work).await {
+        Ok(Ok(Outcome::Verify(response))) => Ok(response),
+        Ok(Err(error)) => Err(error),
+        Ok(Ok(_)) | Err(_) => Err(WorkError::ResponseLost),
+    }
+}
+
+/// Returns the task's phase and the latest report of its shard's owner.
+fn status(leader: &Leader, task: &Task) -> Result<(Phase, Option<ShardReport>), WorkError> {
+    let term = leader.lock();
+    let term = term.as_ref().ok_or(WorkError::NotLeader)?;
+    let report = task.shards().find_map(|(id, shard)| {
+        term.report(&shard.assignment()?.node, &id).filter(|it| it.epoch == shard.epoch().0)
+    });
+    Ok((phase_of(task, &term.observed), report.cloned()))
+}
+
+/// WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that is
+/// caught up has nothing left to deliver before `source_lsn`.
+fn delivered_lsn(report: &ShardReport) -> u64 {
+    report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
+}
+
+/// Returns the topics that other tasks write to in the task's target cluster.
+fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
+    let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
+    let may_share_cluster = |other: &Neighbour| {
+        let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
+        own.zip(other).is_none_or(|(own, other)| own == other)
+    };
+    let others = WorkContext::for_precheck(state, Some(task.id()), task.name()).neighbours;
+    others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
+}
+
+fn refusal(message: &str, remedy: impl Into<String>) -> WorkError {
+    let fault = Fault::new(FaultKind::Configuration, "verification", message).remedy(remedy);
+    WorkError::Failed(Box::new(fault))
+}

@@ -1,0 +1,301 @@
+//! Serves `task verify` for a PostgreSQL task, one topic at a time:
+//!
+//! 1. Wait until the task has delivered the current WAL, and start the window at the topic's end.
+//! 2. Wait for each table's open writers, because a commit is streamed before it is visible.
+//! 3. Scan the tables.
+//! 4. Wait until the task has delivered everything that the scans saw.
+//! 5. Read the topic up to its end, and compare.
+//!
+//! The comparison itself is in [`tidewire_node_core::cdc::verify`].
+
+mod scan;
+mod spill;
+mod target;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::schema::TableRule;
+use tidewire_node_core::cdc::verify::{Caveat, Collector, Fold, Mismatch, Tally, Verdict};
+use tidewire_postgres::snapshot::open_writers;
+use tidewire_postgres::{Source, Sql, Writable, slot};
+use tidewire_proto::node::v1::VerifyStart;
+use tidewire_proto::verify::v1 as pb;
+use tidewire_shared::fault::for_task;
+use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
+use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId};
+
+use super::objects::SourceObjects;
+use super::work_order::{SourceNames, parse_postgres, source};
+use crate::runtime::verification::{self, Verification};
+use crate::runtime::work_order::first_shard;
+use crate::work_order::source_end::flushed_end;
+use spill::Spill;
+use target::Window;
+
+const WAIT_INTERVAL: Duration = Duration::from_millis(50);
+const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The memory for the keys that are compared at one time.
+const FOLD_BYTES_MAX: usize = 32 << 20;
+
+/// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
+/// can try another.
+pub(crate) fn start(
+    cluster: &ClusterId,
+    id: u64,
+    mut order: VerifyStart,
+) -> Result<pb::VerifyTaskResponse, Fault> {
+    let (task, shard) = (parse_postgres(order.spec.take())?, first_shard(&order.task_id)?);
+    let source = source(cluster, &task, &shard)?;
+    let settings = Settings::new(&task.target, task.limits.record_bytes)?;
+    verification::start(id, async move |verification: &Verification| {
+        verification.progress("connecting".to_owned())?;
+        let Writable { source, mut sql } = primary(&source, &task, &shard).await?;
+        let mut objects = SourceObjects::new(&task, &shard);
+        objects.resolve(&mut sql).await?;
+        let request = order.request.take().unwrap_or_default();
+        let (task, sql) = (&task, Some(sql));
+        let mut run = Run { verification, task, order, request, source, sql, objects };
+        Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
+            FaultKind::TargetDenied => {
+                fault.remedy("grant the task's user Describe and Read on its target topics")
+            }
+            _ => fault.of_task(&task.name),
+        })
+    })
+}
+
+/// Returns the server that the task streams from. A former primary may accept writes too.
+async fn primary(source: &Source, task: &PostgresTask, shard: &ShardId) -> Result<Writable, Fault> {
+    let name = SourceNames::new(task, shard).slot;
+    for host in source.writable().await? {
+        if slot::fetch(&host.sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
+            return Ok(host);
+        }
+    }
+    Err(Fault::new(FaultKind::SourceBusy, format!("slot {name}"), "is not active on any primary")
+        .remedy("try again when the task is Synchronizing"))
+}
+
+/// A running verification.
+struct Run<'a> {
+    verification: &'a Verification,
+    task: &'a PostgresTask,
+    order: VerifyStart,
+    request: pb::VerifyTaskRequest,
+    source: Source,
+    /// Reopened if the server closes it while a topic is read.
+    sql: Option<Sql>,
+    objects: SourceObjects,
+}
+
+/// A table to compare.
+struct Table {
+    name: TableName,
+    oid: u32,
+    /// The table's index in the [`Collector`], once it is added.
+    index: Option<usize>,
+    caveats: Vec<Caveat>,
+    /// Why the table cannot be compared at all.
+    obstacle: Option<(String, String)>,
+}
+
+impl Run<'_> {
+    async fn compare_all(&mut self, settings: &Settings) -> Result<(), Fault> {
+        let by_topic = self.select()?;
+        self.verification.set_total(by_topic.values().map(Vec::len).sum());
+        let topics = Topics::new(settings)?;
+        for (topic, mut tables) in by_topic {
+            let mut tallies = Vec::new();
+            if tables.iter().any(|table| table.obstacle.is_none()) {
+                self.wait_for_delivery().await?;
+                let window = Window::open(settings, &topics, &topic)?;
+                tallies = self.compare(&topic, &window, &mut tables).await?;
+            }
+            for table in tables {
+                let tally = table.index.and_then(|index| tallies.get(index)).cloned();
+                self.verification.report(self.result(&topic, table, tally));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the requested tables by topic.
+    fn select(&self) -> Result<BTreeMap<String, Vec<Table>>, Fault> {
+        let (tables, requested) = (self.objects.tables(), &self.request.tables);
+        let known: HashSet<_> = tables.names().map(ToString::to_string).collect();
+        if let Some(name) = requested.iter().find(|name| !known.contains(*name)) {
+            let (object, message) = (format!("table {name}"), "was dropped or renamed");
+            return Err(Fault::new(FaultKind::Configuration, object, message)
+                .remedy("see `tidewire task get <task>` for the task's tables"));
+        }
+        let oids: HashMap<_, _> =
+            self.objects.published().into_iter().map(|(oid, name)| (name, oid)).collect();
+        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        for (name, rule) in tables.iter() {
+            if requested.is_empty() || requested.contains(&name.to_string()) {
+                let topic = &tables.topics()[usize::from(rule.topic)];
+                let table = self.table(name, rule, topic, oids.get(name).copied());
+                by_topic.entry(topic.clone()).or_default().push(table);
+            }
+        }
+        Ok(by_topic)
+    }
+
+    fn table(&self, name: &TableName, rule: &TableRule, topic: &str, oid: Option<u32>) -> Table {
+        let later = "verify again when `tidewire task get <task>` shows the table as streaming";
+        let obstacle = match oid {
+            None => Some(("the table is not published", later)),
+            Some(oid) if self.order.pending_tables.contains(&oid) => {
+                Some(("the table is waiting, or its snapshot has not finished", later))
+            }
+            // The decoder would also filter out every row of the scan.
+            Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
+            Some(_) => None,
+        };
+        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
+        let has_namesake = tables.any(|(other, its)| {
+            other != name && output_name(other, its) == output_name(name, rule)
+        });
+        let all_operations = rule.operations.update && rule.operations.delete;
+        let caveats = [
+            (has_namesake || self.has_other_task(topic)).then_some(Caveat::SharedTopic),
+            (!all_operations).then_some(Caveat::OperationsFiltered),
+        ];
+        Table {
+            name: name.clone(),
+            oid: oid.unwrap_or_default(),
+            index: None,
+            caveats: caveats.into_iter().flatten().collect(),
+            obstacle: obstacle.map(|(why, remedy)| (why.to_owned(), remedy.to_owned())),
+        }
+    }
+
+    fn has_other_task(&self, topic: &str) -> bool {
+        self.order.other_topics.iter().any(|other| NamePattern::Glob(other.clone()).matches(topic))
+    }
+
+    /// Compares the tables of one topic. Returns their tallies by [`Table::index`].
+    async fn compare(
+        &mut self,
+        topic: &str,
+        window: &Window<'_>,
+        tables: &mut [Table],
+    ) -> Result<Vec<Tally>, Fault> {
+        let all = self.objects.tables();
+        let in_topic = all.iter().filter(|(_, it)| all.topics()[usize::from(it.topic)] == topic);
+        let exclusive = in_topic.count() == 1 && !self.has_other_task(topic);
+        let mut collector =
+            Collector::new(self.task.format.kind, self.request.show_keys, exclusive);
+        let mut spill = Spill::new();
+        for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
+            if !self.wait_for_writers(table).await? {
+                table.caveats.push(Caveat::OpenWriter);
+            }
+            if let Err(fault) = self.scan(table, &mut collector, &mut spill).await {
+                use FaultKind::{Coordination, NodeState, SourceLogin, SourceUnreachable};
+                if matches!(fault.kind, Coordination | NodeState | SourceLogin | SourceUnreachable)
+                {
+                    return Err(fault);
+                }
+                table.obstacle = Some((fault.to_string(), fault.remedy));
+            }
+        }
+        if tables.iter().all(|table| table.obstacle.is_some()) {
+            return Ok(Vec::new());
+        }
+        self.wait_for_delivery().await?;
+        let mut entries = Vec::new();
+        let trimmed = window.read(self.verification, |record| {
+            collector.add_record(record, &mut entries);
+            entries.drain(..).try_for_each(|entry| spill.push(&entry))
+        })?;
+        for table in tables {
+            table.caveats.extend(trimmed.then_some(Caveat::Retention));
+        }
+        let mut fold = Fold::new(collector);
+        let progress =
+            |percent| self.verification.progress(format!("comparing topic {topic}: {percent}%"));
+        loop {
+            spill.pass(&mut fold, FOLD_BYTES_MAX, &progress)?;
+            if let Some(tallies) = fold.finish_pass() {
+                return Ok(tallies);
+            }
+        }
+    }
+
+    /// Waits until everything that has committed so far is durable at the target.
+    async fn wait_for_delivery(&mut self) -> Result<(), Fault> {
+        let end = flushed_end(self.source.reconnect(&mut self.sql).await?).await?;
+        while self.verification.delivered() < end {
+            self.verification.progress(format!("waiting for the task to reach {end}"))?;
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the transactions that have written to the table so far. Returns whether they ended.
+    async fn wait_for_writers(&mut self, table: &Table) -> Result<bool, Fault> {
+        let sql = self.source.reconnect(&mut self.sql).await?;
+        let (mut open, started) = (open_writers(sql, table.oid).await?, Instant::now());
+        while !open.is_empty() && started.elapsed() < WRITERS_TIMEOUT {
+            self.verification.progress(format!("waiting for writers of table {}", table.name))?;
+            tokio::time::sleep(WAIT_INTERVAL).await;
+            let now = open_writers(sql, table.oid).await?;
+            open.retain(|writer| now.iter().any(|it| it.xid == writer.xid));
+        }
+        Ok(open.is_empty())
+    }
+
+    fn result(&self, topic: &str, table: Table, tally: Option<Tally>) -> pb::Comparison {
+        let reason = |(message, remedy): (&str, &str)| pb::InconclusiveReason {
+            message: message.to_owned(),
+            remedy: for_task(remedy, &self.task.name),
+        };
+        let mut result = pb::Comparison {
+            source: table.name.to_string(),
+            topic: topic.to_owned(),
+            verdict: pb::Verdict::Inconclusive.into(),
+            reasons: table.obstacle.iter().map(|(why, remedy)| reason((why, remedy))).collect(),
+            ..pb::Comparison::default()
+        };
+        let Some(mut tally) = tally.filter(|_| table.obstacle.is_none()) else { return result };
+        tally.caveats.extend(table.caveats);
+        let (verdict, reasons) = tally.verdict();
+        result.set_verdict(match verdict {
+            Verdict::Match => pb::Verdict::Match,
+            Verdict::Differs => pb::Verdict::Differs,
+            Verdict::Inconclusive => pb::Verdict::Inconclusive,
+        });
+        let Tally { rows, missing, extra, different, unverified, columns, keys, .. } = tally;
+        pb::Comparison {
+            rows,
+            missing,
+            extra,
+            different,
+            unverified,
+            columns: columns.into_iter().collect(),
+            keys: keys.into_iter().map(mismatched_key).collect(),
+            reasons: reasons.into_iter().map(|caveat| reason(caveat.explain())).collect(),
+            ..result
+        }
+    }
+}
+
+/// Returns the schema and the table name that records use.
+fn output_name<'a>(name: &'a TableName, rule: &'a TableRule) -> [&'a String; 2] {
+    let rename = &rule.rename;
+    [rename.schema.as_ref().unwrap_or(&name.schema), rename.table.as_ref().unwrap_or(&name.table)]
+}
+
+fn mismatched_key((mismatch, key): (Mismatch, String)) -> pb::MismatchedKey {
+    let kind = match mismatch {
+        Mismatch::Missing => "missing",
+        Mismatch::Extra => "extra",
+        Mismatch::Different => "different",
+        Mismatch::Unverified => "unverified",
+    };
+    pb::MismatchedKey { kind: kind.to_owned(), key }
+}

@@ -1,0 +1,95 @@
+//! Reads a table for a verification and encodes its rows as the task would.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidewire_node_core::cdc::batch::ChangeBatch;
+use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
+use tidewire_node_core::cdc::schema::Relation;
+use tidewire_node_core::cdc::snapshot::ChunkLimits;
+use tidewire_node_core::cdc::verify::Collector;
+use tidewire_postgres::snapshot::TableReader;
+use tidewire_shared::spec::{PartitionPolicy, RecordKey, SnapshotMarker};
+use tidewire_shared::{Fault, FaultKind, Lsn};
+
+use super::spill::Spill;
+use super::{Run, Table, WAIT_INTERVAL};
+
+impl Run<'_> {
+    /// Adds a table and its rows to a comparison. Sets `table.index` as soon as the table is added.
+    pub(super) async fn scan(
+        &self,
+        table: &mut Table,
+        collector: &mut Collector,
+        spill: &mut Spill,
+    ) -> Result<(), Fault> {
+        let name = &table.name;
+        let altered = || {
+            let message = "was altered or dropped during the comparison";
+            Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+                .remedy("verify again")
+        };
+        let mut reader = TableReader::open(&self.source, &self.objects.names()).await?;
+        let options = Options::new(self.objects.tables().clone(), Lsn::ZERO);
+        let mut decoder = Decoder::new(Options { charset: reader.charset().cloned(), ..options });
+        let mut encoder = self.encoder()?;
+        let (mut batch, mut encoded) = (ChangeBatch::new(), EncodedBatch::new());
+        let (mut entries, mut rows, started) = (Vec::new(), 0, Instant::now());
+        let (mut layout, mut order) = (None::<Arc<Relation>>, None);
+
+        reader.start(table.oid, None);
+        while !reader.is_scanned() {
+            self.verification.progress(format!("reading table {name}: {rows} rows"))?;
+            let chunk = reader.next(ChunkLimits::default()).await?.ok_or_else(altered)?;
+            batch.clear();
+            decoder.decode_chunk(&chunk, &mut batch)?;
+            let relation = decoder.chunk_relation().ok_or_else(altered)?;
+            let first = layout.get_or_insert_with(|| Arc::clone(relation));
+            let previous = order.replace((chunk.range.relation, chunk.range.order));
+            let restarted = previous.is_some_and(|(oid, order)| {
+                oid == chunk.range.relation && order != chunk.range.order
+            });
+            if restarted || (&first.columns, &first.key) != (&relation.columns, &relation.key) {
+                return Err(altered());
+            }
+            let database = &self.task.source.database;
+            let index = *table.index.get_or_insert_with(|| collector.add_table(database, relation));
+            encoder.encode(&batch, 0, &mut encoded)?;
+            collector.add_rows(index, &encoded, &mut entries);
+            entries.drain(..).try_for_each(|entry| spill.push(&entry))?;
+            rows += chunk.len() as u64;
+            self.throttle(rows, started).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `snapshot.rowsPerSecond` permits the rows that were read.
+    async fn throttle(&self, rows: u64, started: Instant) -> Result<(), Fault> {
+        let Some(rate) = self.task.snapshot.rows_per_second else { return Ok(()) };
+        while started.elapsed() < Duration::from_millis(rows * 1_000 / rate.max(1)) {
+            self.verification.check()?;
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns an encoder that writes the task's column values, without what is not compared. A row
+    /// that cannot be encoded becomes a dead letter instead of an error.
+    fn encoder(&self) -> Result<Encoder, Fault> {
+        let mut format = self.task.format.clone();
+        (format.key, format.debezium.schemas) = (RecordKey::None, false);
+        Encoder::new(EncodeConfig {
+            format,
+            database: self.task.source.database.clone(),
+            server_version: String::new(),
+            partition: PartitionPolicy::AllToPartition0,
+            key_change: self.task.key_change,
+            partitions: vec![1; self.objects.tables().topics().len()],
+            record_bytes: u32::MAX.into(),
+            next_ordinal: 1,
+            dead_letters: Some(DeadLetterTopic { topic: 0, task: String::new() }),
+            snapshot_marker: SnapshotMarker::Insert,
+        })
+    }
+}

@@ -1,0 +1,149 @@
+//! Stores a comparison's entries in temporary files by key hash, and folds one file at a time.
+//!
+//! The files have no name, so they disappear with the process. Small buckets stay in memory.
+
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+
+use bincode::config::standard;
+use tempfile::SpooledTempFile;
+use tidewire_node_core::cdc::verify::{BUCKETS, Entry, Fold};
+use tidewire_shared::{Fault, FaultKind};
+
+const IN_MEMORY_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
+/// The number of entries between two checks for cancellation.
+const CHECK_ENTRIES: usize = 10_000;
+
+/// Receives the percentage done. An error ends the work.
+type Progress<'a> = &'a dyn Fn(usize) -> Result<(), Fault>;
+
+/// Entries, divided into buckets that keep their order.
+pub(super) struct Spill {
+    buckets: Vec<BufWriter<SpooledTempFile>>,
+    depth: u32,
+}
+
+impl Spill {
+    pub(super) fn new() -> Self {
+        let bucket =
+            |_| BufWriter::with_capacity(BUFFER_BYTES, tempfile::spooled_tempfile(IN_MEMORY_BYTES));
+        Self { buckets: (0..BUCKETS).map(bucket).collect(), depth: 0 }
+    }
+
+    pub(super) fn push(&mut self, entry: &Entry) -> Result<(), Fault> {
+        let bucket = &mut self.buckets[entry.bucket(self.depth)];
+        match bincode::encode_into_std_write(entry, bucket, standard()) {
+            Ok(_) => Ok(()),
+            Err(bincode::error::EncodeError::Io { inner, .. }) => Err(fault(inner)),
+            Err(error) => Err(fault(error)),
+        }
+    }
+
+    /// Makes one pass of `fold` over all buckets. A bucket that needs more than `bytes_max` of
+    /// memory is divided again.
+    pub(super) fn pass(
+        &mut self,
+        fold: &mut Fold,
+        bytes_max: usize,
+        progress: Progress<'_>,
+    ) -> Result<(), Fault> {
+        for (index, bucket) in self.buckets.iter_mut().enumerate() {
+            let check = || progress(index * 100 / BUCKETS);
+            let fits = read(bucket, &check, |entry| {
+                fold.add(entry);
+                Ok(fold.bucket_bytes() <= bytes_max)
+            })?;
+            if fits {
+                fold.finish_bucket();
+                continue;
+            }
+            fold.discard_bucket();
+            let mut parts = Self { depth: self.depth + 1, ..Self::new() };
+            read(bucket, &check, |entry| parts.push(&entry).map(|()| true))?;
+            parts.pass(fold, bytes_max, &|_| check())?;
+        }
+        Ok(())
+    }
+}
+
+/// Passes a bucket's entries to `accept`. Returns `false` as soon as `accept` does.
+fn read(
+    bucket: &mut BufWriter<SpooledTempFile>,
+    check: &dyn Fn() -> Result<(), Fault>,
+    mut accept: impl FnMut(Entry) -> Result<bool, Fault>,
+) -> Result<bool, Fault> {
+    bucket.flush().and_then(|()| bucket.rewind()).map_err(fault::<io::Error>)?;
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, bucket.get_mut());
+    let mut count = 0_usize;
+    while !reader.fill_buf().map_err(fault)?.is_empty() {
+        if count.is_multiple_of(CHECK_ENTRIES) {
+            check()?;
+        }
+        count += 1;
+        if !accept(bincode::decode_from_std_read(&mut reader, standard()).map_err(fault)?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn fault<E: std::fmt::Display>(error: E) -> Fault {
+    let object = format!("temporary files in {}", std::env::temp_dir().display());
+    Fault::new(FaultKind::NodeState, object, error)
+        .remedy("set the node's TMPDIR to a writable directory with enough free space")
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_node_core::cdc::schema::{ColumnDetail, Relation, RelationColumn};
+    use tidewire_node_core::cdc::verify::{Collector, TopicRecord};
+    use tidewire_shared::spec::{FormatKind, TableName};
+
+    use super::*;
+
+    fn relation() -> Relation {
+        let name = TableName { schema: "public".to_owned(), table: "t".to_owned() };
+        let id = RelationColumn {
+            name: "id".to_owned(),
+            out_name: "id".to_owned(),
+            type_oid: 23,
+            type_kind: 'b',
+            type_name: String::new(),
+            in_identity: true,
+            detail: ColumnDetail::default(),
+        };
+        Relation {
+            oid: 1,
+            name: name.clone(),
+            out_name: name,
+            out_database: None,
+            topic: 0,
+            identity: 'd',
+            columns: vec![id],
+            key: vec![0],
+            key_known: true,
+            key_proposal: None,
+            partition_columns: vec![0],
+            unique_keys: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn dividing_a_bucket_keeps_every_entry_in_order() {
+        let mut collector = Collector::new(FormatKind::ShareplexJson, false, true);
+        collector.add_table("shop", &relation());
+        let changes = (0..500).map(|id| ("ins", id)).chain((0..200).map(|id| ("del", id)));
+        let mut entries = Vec::new();
+        for (offset, (op, id)) in (0..).zip(changes) {
+            let meta = format!(r#"{{"op":"{op}","rowid":"0/1.1","table":"public.t"}}"#);
+            let value = format!(r#"{{"meta":{meta},"data":{{"id":"{id}"}}}}"#);
+            let value = Some(value.as_bytes());
+            let record = TopicRecord { partition: 0, offset, in_window: false, key: None, value };
+            collector.add_record(record, &mut entries);
+        }
+        let (mut spill, mut fold) = (Spill::new(), Fold::new(collector));
+        entries.iter().try_for_each(|entry| spill.push(entry)).unwrap();
+        spill.pass(&mut fold, 1, &|_| Ok(())).unwrap();
+        assert_eq!(fold.finish_pass().unwrap()[0].extra, 300);
+    }
+}

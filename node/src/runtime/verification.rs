@@ -1,0 +1,122 @@
+//! Runs verifications on their own threads, for as long as the leader keeps polling them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tidewire_proto::node::v1::Verify;
+use tidewire_proto::verify::v1::{Comparison, VerifyTaskResponse};
+use tidewire_shared::{Fault, FaultKind, Lsn};
+use tokio::sync::Semaphore;
+
+/// A verification that has not been polled for this long has lost its leader or its client.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Limits the memory, threads and files that verifications take from replication.
+static THREADS: Semaphore = Semaphore::const_new(2);
+static RUNNING: Mutex<BTreeMap<u64, Verification>> = Mutex::new(BTreeMap::new());
+
+/// The state that a verification's thread shares with the leader's polls.
+#[derive(Clone)]
+pub(crate) struct Verification(Arc<Mutex<State>>);
+
+struct State {
+    update: VerifyTaskResponse,
+    fault: Option<Fault>,
+    delivered: Lsn,
+    abandoned_at: Instant,
+}
+
+/// Starts `compare` on a new thread, because it blocks and computes for a long time.
+pub(crate) fn start(
+    id: u64,
+    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
+) -> Result<VerifyTaskResponse, Fault> {
+    let permit = THREADS.try_acquire().map_err(|_| {
+        Fault::new(FaultKind::TargetBusy, "verification", "the node is already running two")
+            .remedy("wait for another `tidewire task verify` command to finish")
+    })?;
+    let verification = Verification(Arc::new(Mutex::new(State {
+        update: VerifyTaskResponse::default(),
+        fault: None,
+        delivered: Lsn::ZERO,
+        abandoned_at: Instant::now() + POLL_TIMEOUT,
+    })));
+    let shared = verification.clone();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let result = runtime.map_err(internal).and_then(|it| it.block_on(compare(&shared)));
+        drop(permit);
+        let mut state = lock(&shared.0);
+        (state.update.done, state.fault) = (true, result.err());
+    };
+    std::thread::Builder::new().name("verify".to_owned()).spawn(run).map_err(internal)?;
+    let mut running = lock(&RUNNING);
+    running.retain(|_, other| other.check().is_ok());
+    running.insert(id, verification);
+    Ok(VerifyTaskResponse::default())
+}
+
+/// Answers the leader's poll or cancellation.
+pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
+    let mut running = lock(&RUNNING);
+    let verification = running.remove(&order.id).ok_or_else(abandoned)?;
+    let mut state = lock(&verification.0);
+    if order.cancel {
+        state.abandoned_at = Instant::now();
+        return Ok(VerifyTaskResponse::default());
+    }
+    (state.delivered, state.abandoned_at) =
+        (Lsn(order.delivered_lsn), Instant::now() + POLL_TIMEOUT);
+    if !state.update.done {
+        // The thread holds the only other reference until it ends.
+        if Arc::strong_count(&verification.0) == 1 {
+            return Err(internal("ended unexpectedly"));
+        }
+        running.insert(order.id, verification.clone());
+    }
+    let comparisons = std::mem::take(&mut state.update.comparisons);
+    let update = VerifyTaskResponse { comparisons, ..state.update.clone() };
+    state.fault.take().map_or(Ok(update), Err)
+}
+
+impl Verification {
+    /// Fails if the verification was cancelled or is no longer polled.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        if Instant::now() < lock(&self.0).abandoned_at { Ok(()) } else { Err(abandoned()) }
+    }
+
+    /// Publishes what the verification is doing, and fails like [`Self::check`].
+    pub(crate) fn progress(&self, activity: String) -> Result<(), Fault> {
+        lock(&self.0).update.activity = activity;
+        self.check()
+    }
+
+    /// Publishes the number of comparisons.
+    pub(crate) fn set_total(&self, total: usize) {
+        lock(&self.0).update.total = u32::try_from(total).unwrap_or(u32::MAX);
+    }
+
+    /// Publishes a result.
+    pub(crate) fn report(&self, comparison: Comparison) {
+        lock(&self.0).update.comparisons.push(comparison);
+    }
+
+    /// Returns the LSN before which everything is durable at the target, as of the last poll.
+    pub(crate) fn delivered(&self) -> Lsn {
+        lock(&self.0).delivered
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn abandoned() -> Fault {
+    Fault::new(FaultKind::Coordination, "verification", "is no longer running on the node")
+        .remedy("verify again")
+}
+
+fn internal(error: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultKind::Internal, "verification", error).remedy("see the node's log")
+}
