@@ -40,6 +40,8 @@ x-node: &node
     - --allow-file=/run/postgres-password
     - --allow-drills
   restart: unless-stopped
+  # `task verify` writes temporary files. The image declares this directory as a volume.
+  environment: {TMPDIR: /var/lib/tidewire}
   # On SIGTERM a node hands over its shards for up to 20 s.
   stop_grace_period: 45s
   depends_on:

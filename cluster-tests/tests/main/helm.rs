@@ -53,7 +53,8 @@ impl<'a> Pod<'a> {
         let (container, security) = (&self.spec["containers"][0], &self.spec["securityContext"]);
         for mount in items(&container["volumeMounts"]) {
             let (path, group) = (text(&mount["mountPath"]), &security["fsGroup"]);
-            let script = match items(&self.spec["volumes"]).find(|it| it["name"] == mount["name"]) {
+            let mut secrets = items(&self.spec["volumes"]).filter(|it| it["secret"].is_object());
+            let script = match secrets.find(|it| it["name"] == mount["name"]) {
                 Some(volume) => {
                     // The guide creates the Secret `tidewire-ROLE` from the directory `ROLE`.
                     let role =

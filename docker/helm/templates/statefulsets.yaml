@@ -69,6 +69,10 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if not $isCoordinator }}
+            # `task verify` writes temporary files.
+            - {name: TMPDIR, value: /var/lib/tidewire}
+            {{- end }}
             {{- range $values.env }}
             - {{ toJson . }}
             {{- end }}
@@ -99,9 +103,7 @@ spec:
             {{- if $values.filesSecret }}
             - {name: files, mountPath: /etc/tidewire/secrets, readOnly: true}
             {{- end }}
-            {{- if $isCoordinator }}
             - {name: data, mountPath: /var/lib/tidewire}
-            {{- end }}
       volumes:
         - name: config
           secret:
@@ -112,6 +114,9 @@ spec:
           secret:
             secretName: {{ quote . }}
             defaultMode: 288 # 0440
+        {{- end }}
+        {{- if not $isCoordinator }}
+        - {name: data, emptyDir: {}}
         {{- end }}
   {{- if $isCoordinator }}
   volumeClaimTemplates:
