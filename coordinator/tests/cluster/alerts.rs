@@ -104,13 +104,13 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
     let group = Group::start(1);
     group.settled(1).await;
     let receiver = Receiver::http().await;
-    let refused = group.apply_failing("c1", "wish-1").await.expect_err("no channel yet");
+    let refused = group.apply_failing("c1", "request-1").await.expect_err("no channel yet");
     assert_eq!(
         (refused.code(), detail_of(&refused).expect("detail").object.as_str()),
         (Code::NotFound, "channel ops")
     );
-    assert_eq!(group.apply_channel("c1", "wish-2", ops(&receiver)).await, "created");
-    group.apply_failing("c1", "wish-3").await.expect("applied");
+    assert_eq!(group.apply_channel("c1", "request-2", ops(&receiver)).await, "created");
+    group.apply_failing("c1", "request-3").await.expect("applied");
     let request = GetChannelRequest { name: "ops".to_owned() };
     let shown = group.client("c1").get_channel(request).await.expect("shown").into_inner();
     let shown = shown.channel.expect("a channel");
@@ -118,7 +118,7 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
     assert_eq!(shown.leads_to, format!("http://{}", receiver.address));
     let hidden = webhook("***", pb::Shape::Plain, Some("***"));
     assert_eq!(shown.channel.as_ref(), Some(&hidden));
-    assert_eq!(group.apply_channel("c1", "wish-4", hidden).await, "unchanged");
+    assert_eq!(group.apply_channel("c1", "request-4", hidden).await, "unchanged");
 
     let subject = Some(test_channel_request::Subject::Name("ops".to_owned()));
     let tested = group.client("c1").test_channel(TestChannelRequest { subject }).await;
@@ -126,7 +126,7 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
     assert_eq!((push.channel.as_str(), push.result.as_str()), ("ops", "delivered"));
     assert_is_signed(&receiver.last());
 
-    let delete = ChannelRequest { request_id: "wish-5".into(), name: "ops".into() };
+    let delete = ChannelRequest { request_id: "request-5".into(), name: "ops".into() };
     let refused = group.client("c1").delete_channel(delete).await.expect_err("in use");
     let detail = detail_of(&refused).expect("detail");
     let actual = (detail.code.as_str(), detail.message.as_str());
@@ -138,8 +138,8 @@ async fn alert_fires_and_resolves_once_across_leader_change() {
     let mut group = Group::start(3);
     let leader = group.settled(3).await;
     let receiver = Receiver::http().await;
-    group.apply_channel("c1", "wish-1", ops(&receiver)).await;
-    group.apply_failing("c2", "wish-2").await.expect("applied");
+    group.apply_channel("c1", "request-1", ops(&receiver)).await;
+    group.apply_failing("c2", "request-2").await.expect("applied");
     let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
     group.start_task("c1", "orders").await.expect("started");
     eventually("the task runs", async || {

@@ -87,12 +87,12 @@ async fn connection_is_applied_once_redacted_and_protected_while_in_use() {
         (Code::NotFound, "connection shop-db")
     );
     for name in group.names() {
-        let response = group.register(&name, "wish-1", shop_db("old")).await.expect("applied");
+        let response = group.register(&name, "request-1", shop_db("old")).await.expect("applied");
         assert_eq!(response.outcome, "created");
     }
-    let same = group.register("c2", "wish-2", shop_db("***")).await.expect("applied");
+    let same = group.register("c2", "request-2", shop_db("***")).await.expect("applied");
     assert_eq!(same.outcome, "unchanged");
-    let changed = group.register("c3", "wish-3", shop_db("new")).await.expect("applied");
+    let changed = group.register("c3", "request-3", shop_db("new")).await.expect("applied");
     assert_eq!(
         (changed.outcome.as_str(), changed.connection.expect("it").revision),
         ("changed", 2)
@@ -109,7 +109,7 @@ async fn connection_is_applied_once_redacted_and_protected_while_in_use() {
         let listed = group.client(&name).list_connections(request).await.expect("list");
         assert_eq!(listed.into_inner().connections.len(), 1);
     }
-    let refused = group.unregister("c1", "wish-4").await.expect_err("in use");
+    let refused = group.unregister("c1", "request-4").await.expect_err("in use");
     let detail = detail_of(&refused).expect("detail");
     assert_eq!(
         (detail.code.as_str(), detail.message.as_str()),
@@ -121,7 +121,7 @@ async fn connection_is_applied_once_redacted_and_protected_while_in_use() {
 async fn connection_test_and_discovery_run_on_a_node() {
     let group = Group::start(1);
     group.settled(1).await;
-    group.register("c1", "wish-1", shop_db("old")).await.expect("applied");
+    group.register("c1", "request-1", shop_db("old")).await.expect("applied");
     let test = |subject| TestConnectionRequest { subject: Some(subject) };
     let by_name = || test(test_connection_request::Subject::Name("shop-db".to_owned()));
     let alone = group.client("c1").test_connection(by_name()).await.expect_err("no node");
@@ -147,14 +147,14 @@ async fn connection_test_and_discovery_run_on_a_node() {
 async fn connection_change_restarts_shard_in_next_epoch() {
     let group = Group::start(1);
     group.settled(1).await;
-    group.register("c1", "wish-1", shop_db("old")).await.expect("applied");
+    group.register("c1", "request-1", shop_db("old")).await.expect("applied");
     let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
     group.apply_named("c1", "orders").await.expect("created");
     group.start_task("c1", "orders").await.expect("started");
     let epoch = || node.shards.lock().expect("lock").values().copied().max();
     eventually("the task runs", async || epoch().filter(|epoch| *epoch == 1)).await;
     assert_eq!(node.passwords(), ["old"], "the node gets the fields of the connection");
-    group.register("c1", "wish-2", shop_db("new")).await.expect("applied");
+    group.register("c1", "request-2", shop_db("new")).await.expect("applied");
     eventually("the task restarts", async || epoch().filter(|epoch| *epoch == 2)).await;
     assert_eq!(node.passwords(), ["old", "new"]);
 }

@@ -75,7 +75,7 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
     assert_eq!((refused.code(), detail.object.as_str()), (Code::NotFound, "secret shop"));
     assert!(detail.remedy.contains("tidewire secret set shop"), "{detail:?}");
     for name in group.names() {
-        let response = group.set_secret(&name, "wish-1", "hunter-one").await.expect("set");
+        let response = group.set_secret(&name, "request-1", "hunter-one").await.expect("set");
         assert_eq!(
             (response.outcome.as_str(), response.secret.expect("it").revision),
             ("created", 1)
@@ -88,7 +88,7 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
     let epoch = || node.shards.lock().expect("lock").values().copied().max();
     eventually("the task runs", async || epoch().filter(|epoch| *epoch == 1)).await;
     assert_eq!(
-        group.set_secret("c2", "wish-2", "hunter-two").await.expect("set").outcome,
+        group.set_secret("c2", "request-2", "hunter-two").await.expect("set").outcome,
         "changed"
     );
     eventually("the task restarts", async || epoch().filter(|epoch| *epoch == 2)).await;
@@ -97,7 +97,7 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
     let listed = group.client("c3").list_secrets(ListSecretsRequest {}).await.expect("a list");
     let [shop] = &listed.into_inner().secrets[..] else { panic!("one secret") };
     assert_eq!((shop.revision, &shop.tasks[..]), (2, &["orders".to_owned()][..]));
-    let request = SecretRequest { request_id: "wish-3".to_owned(), name: "shop".to_owned() };
+    let request = SecretRequest { request_id: "request-3".to_owned(), name: "shop".to_owned() };
     let refused = group.client("c1").delete_secret(request).await.expect_err("in use");
     let detail = detail_of(&refused).expect("detail");
     assert_eq!(
@@ -115,9 +115,9 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
 async fn wrong_key_fails_only_tasks_that_use_the_secret() {
     let mut group = Group::start(1);
     group.settled(1).await;
-    group.set_secret("c1", "wish-1", "hunter-one").await.expect("set");
+    group.set_secret("c1", "request-1", "hunter-one").await.expect("set");
     group.apply_with_secret("c1", "orders").await.expect("created");
-    group.apply("c1", "wish-2", "payments").await.expect("created");
+    group.apply("c1", "request-2", "payments").await.expect("created");
     group.stop("c1").await;
     let other = group.directory("c1").join("other.key");
     tidewire_coordinator::create_key_file(&other).expect("a key");
@@ -145,7 +145,7 @@ async fn wrong_key_fails_only_tasks_that_use_the_secret() {
     let refused = group.client("c1").precheck_task(request).await.expect_err("refused");
     assert!(refused.message().contains("secret shop"), "{refused:?}");
 
-    group.set_secret("c1", "wish-3", "hunter-two").await.expect("set with the new key");
+    group.set_secret("c1", "request-3", "hunter-two").await.expect("set with the new key");
     let again = tidewire_proto::admin::v1::TaskRequest {
         request_id: "again".to_owned(),
         name: "orders".to_owned(),
@@ -160,7 +160,7 @@ async fn wrong_key_fails_only_tasks_that_use_the_secret() {
 async fn started_task_waits_for_leader_with_correct_key() {
     let mut group = Group::start(1);
     group.settled(1).await;
-    group.set_secret("c1", "wish-1", "hunter-one").await.expect("set");
+    group.set_secret("c1", "request-1", "hunter-one").await.expect("set");
     group.apply_with_secret("c1", "orders").await.expect("created");
     let runs = async |node: &NodeClient| {
         let shards = &node.shards;
@@ -203,7 +203,7 @@ async fn set_secret_requires_a_key() {
     let config = group.config("c1");
     group.run(Config { secret_key_file: None, ..config });
     group.settled(1).await;
-    let refused = group.set_secret("c1", "wish-1", "hunter-one").await.expect_err("no key");
+    let refused = group.set_secret("c1", "request-1", "hunter-one").await.expect_err("no key");
     let detail = detail_of(&refused).expect("detail");
     assert_eq!((detail.code.as_str(), detail.object.as_str()), ("refused", "secret shop"));
     assert!(detail.remedy.contains("/dev/urandom"), "{detail:?}");
@@ -223,8 +223,9 @@ async fn webhook_url_can_be_a_stored_secret() {
     let document = test_channel_request::Subject::Channel(channel.clone());
     let refused = group.client("c1").test_channel(test(document)).await.expect_err("no secret");
     assert_eq!(refused.code(), Code::NotFound);
-    group.set_secret("c1", "wish-1", &url).await.expect("set");
-    let request = ApplyChannelRequest { request_id: "wish-2".to_owned(), channel: Some(channel) };
+    group.set_secret("c1", "request-1", &url).await.expect("set");
+    let request =
+        ApplyChannelRequest { request_id: "request-2".to_owned(), channel: Some(channel) };
     let applied = group.client("c1").apply_channel(request).await.expect("applied").into_inner();
     assert_eq!(applied.channel.expect("a channel").leads_to, "secret shop");
     let by_name = test(test_channel_request::Subject::Name("ops".to_owned()));

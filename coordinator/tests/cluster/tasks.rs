@@ -18,11 +18,11 @@ use crate::node_client::{NodeClient, open};
 async fn request_is_idempotent_across_coordinators() {
     let group = Group::start(3);
     group.settled(3).await;
-    let first = group.apply("c1", "wish-1", "orders").await.expect("applied");
+    let first = group.apply("c1", "request-1", "orders").await.expect("applied");
     assert!(first.created);
     let id = first.task.expect("task").id;
     for name in group.names() {
-        let again = group.apply(&name, "wish-1", "orders").await.expect("applied");
+        let again = group.apply(&name, "request-1", "orders").await.expect("applied");
         assert_eq!(again.task.expect("task").id, id);
         let same = group.apply(&name, &format!("other-{name}"), "orders").await.expect("applied");
         assert!(!same.created);
