@@ -3,7 +3,7 @@
 mod dead_letters;
 mod delivery;
 mod monitor;
-mod objects;
+pub(crate) mod objects;
 pub(crate) mod pipeline;
 mod snapshot;
 pub(crate) mod startup;

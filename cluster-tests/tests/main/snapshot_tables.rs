@@ -124,6 +124,12 @@ fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
         task.assert_complete(table);
     }
     assert_eq!(task.status()["health"], "healthy");
+
+    task.sql(&format!("SET ROLE joining; {}", create("undiscovered", 3)));
+    cluster().wait(task.name, "caught-up", TIMEOUT).unwrap();
+    let (topic, query) = ("joining.undiscovered", "TABLE undiscovered");
+    assert!(task.status()["tables"].to_string().contains("undiscovered"));
+    assert_folds_to(Format::CanalJson, topic, &mut task.client, query);
 }
 
 #[test]

@@ -174,6 +174,17 @@ impl SourceObjects {
         Ok(listed)
     }
 
+    /// Returns the OIDs of the tables that the task selects by a pattern right now.
+    pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<u32>, Fault> {
+        let listed = self.list(sql).await?;
+        let selected = objects::resolve(&self.rules, &self.database, &listed);
+        let mut names: BTreeSet<_> = selected.iter().map(|table| &table.name).collect();
+        for named in self.rules.iter().flat_map(|rule| &rule.tables) {
+            names.remove(named);
+        }
+        Ok(listed.iter().filter(|it| names.contains(&it.name)).map(|it| it.oid).collect())
+    }
+
     /// Finds tables that newly match a pattern, and named tables that did not exist at startup but
     /// do now.
     pub(crate) async fn find_new_tables(&self, sql: &mut Sql) -> Result<NewTables, Fault> {

@@ -12,9 +12,10 @@ use tidewire_node_core::copy::Layout;
 use tidewire_postgres::{Sql, Writable, server, slot};
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
-use tidewire_shared::spec::{KafkaTask, PostgresTask};
+use tidewire_shared::spec::{KafkaTask, PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, ShardId, TaskSpec};
 
+use crate::cdc::objects::SourceObjects;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::startup::source_settings;
 use crate::runtime::target::blocking;
@@ -28,26 +29,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn read(cluster: &ClusterId, order: ReadSourceEnd) -> Result<SourceEnd, Fault> {
     match parse(order.spec)? {
         TaskSpec::PostgresToKafka(task) => {
-            let lsn = wal_end(cluster, &task, &first_shard(&order.task_id)?).await?;
-            Ok(SourceEnd { lsn: lsn.0, partitions: Vec::new() })
+            postgres_end(cluster, &task, &first_shard(&order.task_id)?).await
         }
         TaskSpec::KafkaToKafka(task) => {
-            Ok(SourceEnd { lsn: 0, partitions: blocking(move || partition_ends(&task)).await? })
+            let partitions = blocking(move || partition_ends(&task)).await?;
+            Ok(SourceEnd { partitions, ..SourceEnd::default() })
         }
     }
 }
 
 /// Asks the server on which the slot is active. A former primary may accept writes too, and its
 /// positions are not comparable with those of the task.
-async fn wal_end(cluster: &ClusterId, task: &PostgresTask, shard: &ShardId) -> Result<Lsn, Fault> {
+async fn postgres_end(
+    cluster: &ClusterId,
+    task: &PostgresTask,
+    shard: &ShardId,
+) -> Result<SourceEnd, Fault> {
     let name = SourceNames::new(task, shard).slot;
-    let mut end = None;
-    for Writable { sql, .. } in source(cluster, task, shard)?.writable().await? {
+    let mut ends = Vec::new();
+    for Writable { mut sql, .. } in source(cluster, task, shard)?.writable().await? {
         if slot::fetch(&sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
-            end = end.max(Some(flushed_end(&sql).await?));
+            let lsn = flushed_end(&sql).await?.0;
+            let tables = match task.snapshot.mode {
+                SnapshotMode::Never => Vec::new(),
+                _ => SourceObjects::new(task, shard).matching_oids(&mut sql).await?,
+            };
+            ends.push(SourceEnd { lsn, tables, ..SourceEnd::default() });
         }
     }
-    end.ok_or_else(|| {
+    ends.into_iter().max_by_key(|end| end.lsn).ok_or_else(|| {
         Fault::new(FaultKind::SourceBusy, format!("slot {name}"), "is not active on any primary")
             .remedy("try again when the task is Synchronizing")
     })

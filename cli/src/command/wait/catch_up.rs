@@ -3,7 +3,7 @@
 //! A busy source always has records in flight, so the wait reads the end of the source once and then
 //! compares the durable positions with that fixed target.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use tidewire_proto::admin::v1 as pb;
@@ -73,6 +73,10 @@ impl CatchUp {
             Ok(end) if is_past(task, &end) => {
                 unavailable("it ends before the task's position".to_owned())
             }
+            // The end is read again, because the table may be dropped before it is discovered.
+            Ok(end) if has_undiscovered_table(task, &end) => {
+                unavailable("it has a table that the task has not discovered yet".to_owned())
+            }
             Ok(end) => Target::End(end),
             Err(error) => unavailable(error),
         });
@@ -138,6 +142,11 @@ fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
         || lags(task, end).iter().any(|lag| *lag < 0)
 }
 
+fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
+    let known: HashSet<_> = reports(task).flat_map(|it| &it.tables).map(|it| it.oid).collect();
+    end.tables.iter().any(|oid| !known.contains(oid))
+}
+
 #[cfg(test)]
 mod tests {
     use tidewire_proto::position::v1::PartitionEnd;
@@ -152,7 +161,7 @@ mod tests {
 
     #[test]
     fn wal_end_is_reached_only_by_a_report_that_covers_it() {
-        let end = SourceEnd { lsn: 100, partitions: Vec::new() };
+        let end = SourceEnd { lsn: 100, ..SourceEnd::default() };
         for (durable_lsn, source_lsn, caught_up, reached) in [
             (100, 500, false, true),
             (99, 500, false, false),
@@ -169,7 +178,8 @@ mod tests {
     #[test]
     fn every_partition_must_reach_its_end() {
         let at = |partition, offset| PartitionEnd { topic: "t".into(), partition, offset };
-        let end = SourceEnd { lsn: 0, partitions: vec![at(0, 10), at(1, 5), at(2, 0)] };
+        let partitions = vec![at(0, 10), at(1, 5), at(2, 0)];
+        let end = SourceEnd { partitions, ..SourceEnd::default() };
         let shard = |partition, durable| ShardReport {
             caught_up: true,
             partitions: vec![PartitionProgress {
