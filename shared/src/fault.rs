@@ -66,6 +66,9 @@ pub fn for_task(remedy: &str, task: &TaskName) -> String {
     remedy.replace("<task>", task.as_str())
 }
 
+/// Separates the repair in a remedy from a step that has to follow `tidewire task resume`.
+pub const AFTER_RESUME: &str = "; afterwards, ";
+
 /// Whether and for how long a failed operation is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryClass {

@@ -94,7 +94,12 @@ fn check_dropped_slot(name: &'static str) {
     task.pause();
     task.sql(&format!("SELECT pg_drop_replication_slot('{slot}')"));
     task.insert(6..=6);
-    task.assert_resume_fails(&[&slot, "does not exist any more", "--to now --yes"]);
+    task.assert_resume_fails(&[
+        &slot,
+        "does not exist any more",
+        "--to now --yes`; then `tidewire task resume",
+        "afterwards, `tidewire task snapshot",
+    ]);
     let missing_slot = cluster().cli(&["task", "rewind", name, "--to", "slot", "--yes"]).unwrap();
     assert!(
         missing_slot.code == 4 && missing_slot.stderr.contains("--to now --yes"),

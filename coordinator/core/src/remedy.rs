@@ -2,6 +2,7 @@
 //!
 //! A node describes only the repair, because it reports the same errors while it is still retrying.
 
+use tidewire_shared::fault::AFTER_RESUME;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::state::Task;
@@ -12,7 +13,9 @@ impl Task {
     pub fn explained_fault(&self) -> Option<Fault> {
         let fault = self.fault()?;
         let resume = format!("`tidewire task resume {}`", self.name());
-        let remedy = match fault.remedy.as_str() {
+        let repair_len = fault.remedy.find(AFTER_RESUME).unwrap_or(fault.remedy.len());
+        let (repair, later) = fault.remedy.split_at(repair_len);
+        let remedy = match repair {
             _ if self.is_rewound() => {
                 format!("the task was rewound after this error; run {resume}")
             }
@@ -21,6 +24,6 @@ impl Task {
             "" => resume,
             repair => format!("{}; then {resume}", repair.trim_end_matches(';')),
         };
-        Some(fault.clone().remedy(remedy))
+        Some(fault.clone().remedy(remedy + later))
     }
 }

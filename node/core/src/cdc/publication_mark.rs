@@ -11,7 +11,7 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
 
 use super::encode::partition::murmur2;
-use super::rewind::SNAPSHOT_REMEDY;
+use super::rewind::then_snapshot;
 
 /// Maximum number of tables named in an error. The rest are counted.
 const MAX_NAMED_TABLES: usize = 8;
@@ -134,9 +134,11 @@ impl Comparison<'_> {
     /// Builds the error for a gap between two LSNs.
     #[must_use]
     pub fn fault(&self, gap: &str, (from, to): (Lsn, Lsn)) -> Fault {
-        Fault::new(FaultKind::SourceState, object(self.publication), gap).remedy(format!(
-            "changes that were not published between {from} and {to} are missing from the \
-             target; resuming accepts the gap, so backfill them: {SNAPSHOT_REMEDY}"
+        Fault::new(FaultKind::SourceState, object(self.publication), gap).remedy(then_snapshot(
+            &format!(
+                "changes that were not published between {from} and {to} are missing from the \
+             target; resuming accepts the gap"
+            ),
         ))
     }
 

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_shared::fault::AFTER_RESUME;
 use tidewire_shared::{
     Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TablePositions, WalRewindTarget,
 };
@@ -26,12 +27,17 @@ pub fn rewind_remedy(target: WalRewindTarget) -> String {
 /// Returns the remedy for changes that can no longer be decoded.
 #[must_use]
 pub fn skip_remedy(target: WalRewindTarget) -> String {
-    format!("to continue without those changes, run {}; {SNAPSHOT_REMEDY}", rewind_remedy(target))
+    then_snapshot(&format!("to continue without those changes, run {}", rewind_remedy(target)))
 }
 
-/// How to repair the target after changes were lost.
-pub const SNAPSHOT_REMEDY: &str = "once an exactly_once task runs again, `tidewire task snapshot \
-    <task>` delivers the current rows, but it does not remove rows whose deletes were lost";
+/// Appends the step that repairs the target after changes were lost.
+#[must_use]
+pub fn then_snapshot(repair: &str) -> String {
+    format!(
+        "{repair}{AFTER_RESUME}`tidewire task snapshot <task>` delivers the current rows of an \
+         exactly_once task, but does not remove rows whose deletes were lost"
+    )
+}
 
 /// Checks that a shard can be rewound and returns its latest position record.
 ///

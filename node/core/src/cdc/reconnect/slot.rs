@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRew
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::rewind::{SNAPSHOT_REMEDY, rewind_remedy, skip_remedy};
+use crate::cdc::rewind::{rewind_remedy, skip_remedy, then_snapshot};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(
@@ -137,14 +137,13 @@ impl SlotProblem {
 fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> String {
     const LOST: &str = "undelivered changes cannot be recovered; to continue without them";
     if expected.managed {
-        return format!("{LOST}: {}; {SNAPSHOT_REMEDY}", rewind_remedy(WalRewindTarget::Now));
+        return then_snapshot(&format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now)));
     }
-    format!(
-        "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}; \
-         {SNAPSHOT_REMEDY}",
+    then_snapshot(&format!(
+        "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}",
         expected.name,
         rewind_remedy(WalRewindTarget::Slot)
-    )
+    ))
 }
 
 fn drop_statement(name: &str) -> String {
