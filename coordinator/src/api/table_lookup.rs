@@ -24,8 +24,16 @@ pub(super) fn find_published<'t>(
     let object = format!("table {text}");
     let mut found: Vec<_> = tables.iter().filter(|table| table.name == text).collect();
     if found.is_empty() {
-        let (schema, name) = parse_table_reference(text)
-            .map_err(|it| error::invalid(&object, &it.problem, &it.remedy))?;
+        let (schema, name) = parse_table_reference(text).map_err(|it| {
+            if text.contains([',', '*', '?']) && !text.contains('"') {
+                return error::invalid(
+                    &object,
+                    "is a list or a pattern",
+                    "repeat --table for each table",
+                );
+            }
+            error::invalid(&object, &it.problem, &it.remedy)
+        })?;
         let qualified = schema.map(|schema| format!("{schema}.{name}"));
         found.extend(tables.iter().filter(|table| match &qualified {
             Some(qualified) => table.name == *qualified,
@@ -127,6 +135,8 @@ mod tests {
             ("log", "invalid: add the schema: public.log, audit.log"),
             ("locked", "refused: retry when it is published"),
             ("shop.public.orders", "invalid: use TABLE or SCHEMA.TABLE"),
+            ("public.*", "invalid: repeat --table"),
+            ("public.log,public.orders", "invalid: repeat --table"),
             ("", "invalid: "),
             (&"x".repeat(10_000), "invalid: "),
         ] {

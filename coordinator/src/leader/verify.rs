@@ -33,9 +33,13 @@ impl Verification {
     pub(crate) fn tables(leader: &Leader, task: &Task) -> Result<Vec<TableReport>, WorkError> {
         let name = task.name();
         let wait = format!("run `tidewire task wait {name} --for caught-up`");
-        let (Phase::Synchronizing, Some(report)) = status(leader, task)? else {
-            let remedy = format!("start or resume the task, or {wait}");
-            return Err(refusal("needs a task that is Synchronizing", remedy));
+        let (phase, report) = status(leader, task)?;
+        let (Phase::Synchronizing, Some(report)) = (phase, report) else {
+            let message = format!("needs a task that is Synchronizing, but the task is {phase}");
+            return Err(refusal(
+                &message,
+                format!("start or resume the task if needed, then {wait}"),
+            ));
         };
         if report.snapshot_request < leader.handle().state().last_snapshot_request(name) {
             return Err(refusal("cannot start while a snapshot request is pending", wait));

@@ -40,8 +40,9 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
             Exit::Failed,
             "differs",
             format!(
-                "list keys with --show-keys; `tidewire task snapshot {name}` delivers missing and \
-                 different rows again"
+                "{}`tidewire task snapshot {name}` delivers missing and different rows again; \
+                 extra rows must be deleted by the consumer",
+                if show_keys { "" } else { "list keys with --show-keys; " }
             ),
         ),
         Verdict::Inconclusive => {
