@@ -191,3 +191,30 @@ fn table_published_during_a_write_loses_no_later_change_on_postgresql_12() {
     task.sql("INSERT INTO half VALUES (3, 'later')");
     assert_eq!(task.assert_complete("half").rows.len(), 3);
 }
+
+/// A commit that waits for a synchronous standby is streamed, but other transactions do not see it.
+#[test]
+#[ignore = "long"]
+fn snapshot_waits_for_a_commit_that_was_streamed_before_the_request() {
+    let settings = [("synchronous_standby_names", "absent"), ("synchronous_commit", "local")];
+    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let server =
+        Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() }).unwrap();
+    let mut task = task("invisible", &server, &create("stock", 3), "{mode: initial}");
+    task.start(&[]);
+    task.assert_complete("stock");
+
+    let update = "SET LOCAL synchronous_commit = on; UPDATE stock SET note = 'new' WHERE id = 1";
+    let mut writer = task.open_transaction(update);
+    let commit = std::thread::spawn(move || writer.batch_execute("COMMIT"));
+    until("the update is delivered", || task.status()["counters"]["update"] == 1);
+    assert_eq!(task.texts("SELECT note FROM stock WHERE id = 1"), ["row 1"]);
+
+    task.snapshot(&[]);
+    task.wait_for_table("stock", &["waits for transaction", "(migration)"]);
+    task.sql(
+        "RESET ROLE; SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+    );
+    commit.join().unwrap().unwrap();
+    task.assert_complete("stock");
+}
