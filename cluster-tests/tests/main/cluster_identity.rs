@@ -198,7 +198,8 @@ fn cli_and_nodes_report_endpoints_of_different_clusters() {
     }
     let nodes = |endpoint: &str| status_at(&cluster, endpoint)["nodes"].to_string();
     wait_for("the registration", || nodes(first).contains("majority"));
-    wait_for("the refusal to register", || log(&cluster, "tied").contains("no session"));
+    let refusal = "the connection to the coordinator failed";
+    wait_for("the refusal to register", || log(&cluster, "tied").contains(refusal));
     assert!(!nodes(first).contains("tied"));
     assert_eq!(nodes(&other), "[]");
 }
