@@ -1,9 +1,11 @@
 //! Compares topics with their tables by `task verify`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use serde_json::{Value, json};
 use tidewire_cluster_tests::{kafka, postgres};
+use tidewire_testbed::cluster::CliOutput;
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
@@ -13,9 +15,16 @@ use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster};
 const TOASTED: &str = "CREATE TABLE t (id int PRIMARY KEY, note text, body text); \
                        ALTER TABLE t ALTER body SET STORAGE EXTERNAL";
 
+/// Runs one `task verify` at a time, because the tests share nodes that refuse a third.
+fn run_verify(task: &str, flags: &[&str]) -> CliOutput {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    cluster().cli(&[&["task", "verify", task], flags].concat()).unwrap()
+}
+
 /// Returns the exit code and the report.
 fn verify(task: &str, flags: &[&str]) -> (i32, Value) {
-    let output = cluster().cli(&[&["task", "verify", task, "-o", "json"], flags].concat()).unwrap();
+    let output = run_verify(task, &[&["-o", "json"], flags].concat());
     let report = serde_json::from_str(&output.stdout);
     (output.code, report.unwrap_or_else(|_| panic!("no report: {}", output.stderr)))
 }
@@ -105,7 +114,7 @@ fn finds_only_planted_rows(name: &'static str, format: &str) -> Task {
 #[test]
 fn no_false_alarm_under_load_and_planted_rows_are_found() {
     let task = finds_only_planted_rows("verified", "debezium_json");
-    let output = cluster().cli(&["task", "verify", task.name]).unwrap();
+    let output = run_verify(task.name, &[]);
     assert!(
         output.stdout.contains("differs") && !output.stdout.contains("id="),
         "{}",
@@ -152,7 +161,7 @@ fn applies_the_rules_of_the_task_and_explains_impossible_comparisons() {
     assert_inconclusive(name, &[], "retention");
 
     let refused = |flags: &[&str], code: i32, message: &str| {
-        let output = cluster().cli(&[&["task", "verify", name], flags].concat()).unwrap();
+        let output = run_verify(name, flags);
         assert!(output.code == code && output.stderr.contains(message), "{}", output.stderr);
     };
     refused(&["--table", "absent"], 3, "table absent");
@@ -168,7 +177,7 @@ fn stops_when_the_client_disconnects() {
     writer.batch_execute("BEGIN; INSERT INTO t VALUES (0)").unwrap();
     // More commands than a node runs at once, each of which waits for the open transaction.
     for _ in 0..3 {
-        let output = cluster().cli(&["task", "verify", task.name, "--timeout", "3s"]).unwrap();
+        let output = run_verify(task.name, &["--timeout", "3s"]);
         assert!(output.code == 6 && output.stderr.contains("not verified"), "{}", output.stderr);
     }
     writer.batch_execute("COMMIT").unwrap();

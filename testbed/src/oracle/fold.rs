@@ -73,6 +73,10 @@ impl Fold {
             self.moved = self.rows.remove(&**id).unwrap_or_default();
             return Ok(());
         }
+        // A key change stays one update if the key does not select the partition.
+        if let Some(Datum::Text(old_id)) = change.before.as_ref().and_then(|it| column(it, "id")) {
+            self.moved = self.rows.remove(&**old_id).unwrap_or_default();
+        }
         let row =
             self.rows.entry(id.to_string()).or_insert_with(|| std::mem::take(&mut self.moved));
         for (name, value) in values(image) {
