@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::process::{self, Signal};
 use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
 use tidewire_tls::{Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
 
@@ -35,8 +36,12 @@ pub(crate) fn measure() -> Result<ResultTable> {
 
 fn measure_size(nodes: u32) -> Result<Vec<String>> {
     let shards = nodes * SHARDS_PER_NODE;
-    let options = ClusterOptions { coordinators: 3, nodes: 0, secure: true, ..Default::default() };
+    let options = ClusterOptions { coordinators: 3, nodes: 1, secure: true, ..Default::default() };
     let cluster = Cluster::start(options)?;
+    // `tidewire dev` needs a node, which must not receive the simulated tasks.
+    for node in cluster.nodes() {
+        process::signal(node.pid, Signal::TERM)?;
+    }
     let leader = cluster.leader()?;
     let address = cluster.flag(&leader.name, "--listen")?;
     let runtime = tokio::runtime::Runtime::new()?;
