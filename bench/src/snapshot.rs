@@ -58,8 +58,11 @@ pub(crate) fn measure(servers: &Servers, key: Key, rows: u64, peers: bool) -> Re
         );
     };
     add("COPY to /dev/null", copy(&mut sql, rows)?);
-    add("tidewire", tidewire(servers, rows, false)?);
-    add("tidewire, with live changes", tidewire(servers, rows, true)?);
+    // Otherwise the first reader would share the cores with the broker's JIT compiler.
+    step("warming up the broker");
+    tidewire(servers, rows, "warm-up", false)?;
+    add("tidewire", tidewire(servers, rows, "alone", false)?);
+    add("tidewire, with live changes", tidewire(servers, rows, "mixed", true)?);
     if peers {
         add(peers::DEBEZIUM.title, debezium(servers, rows)?);
     }
@@ -98,8 +101,8 @@ fn copy(sql: &mut Client, rows: u64) -> Result<Run> {
 }
 
 /// Times a task from the moment it is streaming until its last row is committed.
-fn tidewire(servers: &Servers, rows: u64, with_changes: bool) -> Result<Run> {
-    let (topic, live_topic) = (format!("orders-{with_changes}"), format!("live-{with_changes}"));
+fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Result<Run> {
+    let (topic, live_topic) = (format!("orders-{run}"), format!("live-{run}"));
     let cluster = Cluster::start(ClusterOptions::default())?;
     for topic in [&topic, &live_topic] {
         servers.kafka.create_topic(topic, 4, &[])?;
