@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidewire_proto::FILE_DESCRIPTOR_SET;
 use tidewire_proto::admin::v1::admin_service_server::AdminServiceServer;
+use tidewire_proto::caller::v1::caller_service_server::CallerServiceServer;
 use tidewire_proto::drill::v1::drill_service_server::DrillServiceServer;
 use tidewire_proto::enroll::v1::enrollment_service_server::EnrollmentServiceServer;
 use tidewire_proto::membership::v1::membership_service_server::MembershipServiceServer;
@@ -107,6 +108,7 @@ fn services(config: &Config, context: &ApiContext) -> Routes {
             api::admin::Service(context()),
             ADMIN_REQUEST_BYTES_MAX
         ))
+        .add_service(checked!(CallerServiceServer, api::caller::Service))
         .add_service(checked!(DrillServiceServer, api::drill::Service(context())))
         .add_service(checked!(
             EnrollmentServiceServer,

@@ -49,9 +49,7 @@ pub(crate) async fn run(
         Some(pb::work_order::Work::Test(work)) => connection::test(node, work)
             .await
             .map(|tested| pb::work_done::Outcome::Tested(tested.into())),
-        Some(pb::work_order::Work::Discover(work)) => connection::discover(work)
-            .await
-            .map(|found| pb::work_done::Outcome::Discovered(found.into())),
+        Some(pb::work_order::Work::Discover(work)) => connection::discover(work).await,
         Some(pb::work_order::Work::WeighWal(order)) => {
             cdc::work_order::wal::measure(node, cluster, order)
                 .await

@@ -26,6 +26,8 @@ packages! {
     admin,
     /// Alert channels and notification history.
     alert,
+    /// The identity and permissions of a client.
+    caller,
     /// Registered connections, with their test and discovery results.
     connection,
     /// Failover drills and their reports.

@@ -16,7 +16,8 @@ use crate::secret::SecretRef;
 use crate::spec::{Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls};
 
 pub use report::{
-    AccountPrivilege, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow, TopicRow, Verdict,
+    AccountPrivilege, ColumnRow, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow,
+    TopicRow, Verdict,
 };
 
 /// The text that replaces a redacted secret.

@@ -55,6 +55,8 @@ leader_service! {
             connection::test;
         Read discover_connection(pb::DiscoverConnectionRequest) -> pb::DiscoverConnectionResponse =
             connection::discover;
+        Read discover_columns(pb::DiscoverColumnsRequest) -> pb::DiscoverColumnsResponse =
+            connection::discover_columns;
         Write set_secret(pb::SetSecretRequest) -> pb::SetSecretResponse = secret::set;
         Write delete_secret(pb::SecretRequest) -> pb::DeleteSecretResponse = secret::delete;
         Read list_secrets(pb::ListSecretsRequest) -> pb::ListSecretsResponse = secret::list;

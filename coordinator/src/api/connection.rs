@@ -9,6 +9,7 @@ use tidewire_proto::node::v1::ConnectionWork;
 use tidewire_proto::node::v1::work_done::Outcome as Answer;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::connection::Endpoint;
+use tidewire_shared::spec::TableName;
 use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
 use tonic::Status;
 
@@ -93,20 +94,52 @@ pub(super) async fn discover(
     leader: Leader,
     request: pb::DiscoverConnectionRequest,
 ) -> Result<pb::DiscoverConnectionResponse, Status> {
-    let mut connection = find_connection(&leader, &request.name).await?;
+    let connection = with_database(&leader, &request.name, request.database).await?;
     let object = format!("connection {}", connection.name);
-    match &mut connection.endpoint {
-        _ if request.database.is_empty() => {}
-        Endpoint::Postgres(to) => to.database = Some(request.database),
-        Endpoint::Kafka(_) => {
-            let message = "a Kafka connection has no databases";
-            return Err(error::invalid(&object, message, "omit the database"));
-        }
-    }
     match run_on_node(&leader, connection, Work::Discover).await? {
         Answer::Discovered(found) => Ok(pb::DiscoverConnectionResponse { discovery: Some(found) }),
         _ => Err(unexpected_response(&object)),
     }
+}
+
+pub(super) async fn discover_columns(
+    leader: Leader,
+    request: pb::DiscoverColumnsRequest,
+) -> Result<pb::DiscoverColumnsResponse, Status> {
+    let mut table = request.table.ok_or_else(|| ConvertError::new("table", "is missing"))?;
+    if table.schema.is_empty() {
+        TableName::DEFAULT_SCHEMA.clone_into(&mut table.schema);
+    }
+    let connection = with_database(&leader, &request.name, request.database).await?;
+    let object = format!("connection {}", connection.name);
+    if let Endpoint::Kafka(_) = connection.endpoint {
+        let remedy = "name a PostgreSQL connection";
+        return Err(error::invalid(&object, "a Kafka connection has no tables", remedy));
+    }
+    let work = |work| Work::Discover(ConnectionWork { table: Some(table), ..work });
+    match run_on_node(&leader, connection, work).await? {
+        Answer::Columns(found) => Ok(pb::DiscoverColumnsResponse { columns: found.columns }),
+        _ => Err(unexpected_response(&object)),
+    }
+}
+
+/// Returns a registered connection, with `database` in place of its own unless that is empty.
+async fn with_database(
+    leader: &Leader,
+    name: &str,
+    database: String,
+) -> Result<Connection, Status> {
+    let mut connection = find_connection(leader, name).await?;
+    match &mut connection.endpoint {
+        _ if database.is_empty() => {}
+        Endpoint::Postgres(to) => to.database = Some(database),
+        Endpoint::Kafka(_) => {
+            let (object, message) =
+                (format!("connection {name}"), "a Kafka connection has no databases");
+            return Err(error::invalid(&object, message, "omit the database"));
+        }
+    }
+    Ok(connection)
 }
 
 async fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
@@ -119,14 +152,14 @@ async fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Stat
 async fn run_on_node(
     leader: &Leader,
     mut connection: Connection,
-    work: fn(ConnectionWork) -> Work,
+    work: impl FnOnce(ConnectionWork) -> Work,
 ) -> Result<Answer, Status> {
     let object = format!("connection {}", connection.name);
     let state = leader.handle().state();
     state.check_secrets_exist(connection.stored_secrets()).map_err(|it| error::rejected(&it))?;
     let filled = leader.vault().fill(&state, connection.secrets_mut());
     filled.map_err(|fault| work_failed(&object, WorkError::Failed(Box::new(fault))))?;
-    let order = work(ConnectionWork { connection: Some(connection.into()) });
+    let order = work(ConnectionWork { connection: Some(connection.into()), table: None });
     leader.run_work(order).await.map_err(|error| match error {
         // Use a status that clients do not retry, so that the operator sees the connection error
         // immediately.

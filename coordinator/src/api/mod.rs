@@ -6,6 +6,7 @@
 pub(crate) mod admin;
 mod alert;
 mod audit;
+pub(crate) mod caller;
 mod cluster;
 mod connection;
 mod context;

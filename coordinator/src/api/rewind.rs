@@ -132,6 +132,11 @@ fn should_stop(task: &Task) -> bool {
     task.desired() == Desired::Paused || task.failure().is_some() || precheck_failed
 }
 
+/// Returns whether the task's state allows a rewind.
+pub(super) fn is_possible(task: &Task) -> bool {
+    stopped_shards(task, "").is_ok()
+}
+
 /// Returns the task's shards if all are stopped and at least one may have a position. Checks epochs
 /// rather than checkpoints: a shard that stopped just after its first claim has a position that the
 /// Raft log does not record.

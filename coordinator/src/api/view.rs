@@ -1,13 +1,15 @@
 //! Builds the API views of tasks and nodes from the replicated state and the latest node reports.
 
 use tidewire_coordinator_core::{
-    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, node_state, phase_of,
+    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, allowed_actions,
+    node_state, phase_of, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId};
 
+use super::rewind;
 use crate::clock;
 use crate::leader::Term;
 
@@ -126,9 +128,24 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         lag: term.lag(task, now.mono_ms),
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
+        actions: actions(task, phase),
         shards,
         alerts: task_alerts(state, task, term),
     }
+}
+
+/// Returns what a user can do with a task in the reported `phase`.
+fn actions(task: &Task, phase: Phase) -> Vec<String> {
+    let settled = settled_phase(task);
+    let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
+    let others = [
+        ("modify", settled != Phase::Terminated),
+        ("snapshot", task.check_snapshot_request().is_ok()),
+        ("verify", phase == Phase::Synchronizing && task.spec().as_postgres().is_some()),
+        ("rewind", rewind::is_possible(task)),
+    ];
+    let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
+    lifecycle.chain(others).map(str::to_owned).collect()
 }
 
 /// Returns the API view of a deleted task's leftovers.

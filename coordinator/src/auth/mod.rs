@@ -19,4 +19,5 @@ mod verify;
 pub(crate) use caller::Caller;
 pub(crate) use initial_token::import_initial_token;
 pub(crate) use layer::{AuthLayer, is_enforced};
+pub(crate) use policy::permitted_methods;
 pub use secret::{generate_token, hash_token};

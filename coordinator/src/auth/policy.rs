@@ -25,6 +25,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "GetConnection", "ListConnections", "ListSecrets", "GetChannel", "ListAlerts",
         "AlertHistory", "ListNodes", "ClusterStatus",
     ]),
+    (VIEWER, "tidewire.caller.v1.CallerService", &["GetCaller"]),
     (VIEWER, "tidewire.drill.v1.DrillService", &["GetDrill", "ListDrills"]),
     (VIEWER, "grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
 
@@ -35,7 +36,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "DeleteChannel", "DrainNode", "ResumeNode",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
-        "VerifyTask",
+        "VerifyTask", "DiscoverColumns",
     ]),
 
     (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),
@@ -53,6 +54,17 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
     (COORDINATOR, "tidewire.recovery.v1.SealKeyService", &["ListSealKeys"]),
     (COORDINATOR, "tidewire.token.v1.TokenLookupService", &["LookupToken"]),
 ];
+
+/// Returns the client methods that a token with `role` may call. `None` stands for a caller without
+/// a token on a coordinator that accepts one.
+pub(crate) fn permitted_methods(role: Option<Role>) -> impl Iterator<Item = &'static str> {
+    let permits = move |required: Requirement| match role {
+        Some(role) => required.accepts_token(role),
+        None => required.accepts_token(Role::Admin) && !required.holds_in_every_mode(),
+    };
+    let rows = POLICY.iter().filter(move |(required, ..)| permits(*required));
+    rows.flat_map(|(.., methods)| methods.iter().copied())
+}
 
 /// What a caller must present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -175,6 +175,7 @@ impl Leader {
                 response @ (Outcome::Precheck(_)
                 | Outcome::Tested(_)
                 | Outcome::Discovered(_)
+                | Outcome::Columns(_)
                 | Outcome::WalWeighed(_)
                 | Outcome::SourceEnd(_)
                 | Outcome::Tail(_)

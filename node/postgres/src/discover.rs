@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidewire_node_core::cdc::precheck::{enable_logical_wal, grant_replication, identifier};
 use tidewire_shared::Fault;
 use tidewire_shared::connection::{
-    AccountPrivilege, DatabaseRow, Discovery, HostTest, TableRow, Verdict,
+    AccountPrivilege, ColumnRow, DatabaseRow, Discovery, HostTest, TableRow, Verdict,
 };
 use tokio::time::timeout;
 
@@ -114,6 +114,25 @@ pub async fn discover(source: &Source) -> Result<Discovery, Fault> {
     tables.truncate(LISTED_MAX);
     let database = source.login.database.clone();
     Ok(Discovery { databases, database, tables, topics: Vec::new(), truncated })
+}
+
+/// Lists the columns of a table in the order of their definition. A missing table has none.
+///
+/// # Errors
+/// Any error from connecting, or `SourceUnreachable` if the connection fails later.
+pub async fn columns(source: &Source, schema: &str, table: &str) -> Result<Vec<ColumnRow>, Fault> {
+    let statement = "\
+        SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), \
+          EXISTS (SELECT FROM pg_constraint k \
+                  WHERE k.conrelid = c.oid AND k.contype = 'p' AND a.attnum = ANY (k.conkey)) \
+        FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+        JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
+        WHERE n.nspname::text = $1 AND c.relname::text = $2 ORDER BY a.attnum";
+    let rows = source.connect().await?.all(statement, &[&schema, &table]).await?;
+    let column = |row: &tokio_postgres::Row| {
+        Ok(ColumnRow { name: row.value(0)?, data_type: row.value(1)?, key: row.value(2)? })
+    };
+    rows.iter().map(column).collect()
 }
 
 async fn databases(sql: &Sql) -> Result<Vec<DatabaseRow>, Fault> {

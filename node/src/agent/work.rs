@@ -162,7 +162,7 @@ mod tests {
         let name = "silent".parse().expect("a name");
         let connection = Connection { name, display_name: String::new(), endpoint };
         let connection = Some(connection.into());
-        let work = pb::work_order::Work::Test(pb::ConnectionWork { connection });
+        let work = pb::work_order::Work::Test(pb::ConnectionWork { connection, table: None });
         pb::WorkOrder { id: 1, work: Some(work) }
     }
 

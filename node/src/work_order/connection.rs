@@ -5,9 +5,9 @@ use std::time::Duration;
 use tidewire_postgres::Source;
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
+use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_shared::connection::{
-    AccountPrivilege, ConnectionTest, Discovery, Endpoint, HostTest, KafkaEndpoint,
-    PostgresEndpoint, Verdict,
+    AccountPrivilege, ConnectionTest, Endpoint, HostTest, KafkaEndpoint, PostgresEndpoint, Verdict,
 };
 use tidewire_shared::spec::PostgresSource;
 use tidewire_shared::{Connection, Fault, NodeName};
@@ -54,16 +54,24 @@ fn test_kafka(endpoint: &KafkaEndpoint) -> Result<(Vec<HostTest>, Vec<AccountPri
     Ok((hosts, privileges))
 }
 
-/// Lists databases and tables, or topics.
-pub(super) async fn discover(work: pb::ConnectionWork) -> Result<Discovery, Fault> {
-    match parse(work)?.endpoint {
-        Endpoint::Postgres(endpoint) => {
-            tidewire_postgres::discover::discover(&source(&endpoint)?).await
+/// Lists databases and tables, the columns of one table, or topics.
+pub(super) async fn discover(mut work: pb::ConnectionWork) -> Result<Outcome, Fault> {
+    let table = work.table.take();
+    let found = match (parse(work)?.endpoint, table) {
+        (Endpoint::Postgres(endpoint), Some(table)) => {
+            let source = source(&endpoint)?;
+            let found = tidewire_postgres::discover::columns(&source, &table.schema, &table.table);
+            let columns = found.await?.into_iter().map(Into::into).collect();
+            return Ok(Outcome::Columns(pb::DiscoveredColumns { columns }));
         }
-        Endpoint::Kafka(endpoint) => {
-            blocking(move || tidewire_kafka::discover::discover(&endpoint, REQUEST_TIMEOUT)).await
+        (Endpoint::Postgres(endpoint), None) => {
+            tidewire_postgres::discover::discover(&source(&endpoint)?).await?
         }
-    }
+        (Endpoint::Kafka(endpoint), _) => {
+            blocking(move || tidewire_kafka::discover::discover(&endpoint, REQUEST_TIMEOUT)).await?
+        }
+    };
+    Ok(Outcome::Discovered(found.into()))
 }
 
 fn source(endpoint: &PostgresEndpoint) -> Result<Source, Fault> {

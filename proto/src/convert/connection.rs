@@ -1,7 +1,8 @@
 //! Protobuf conversions for connection tests and discovery results.
 
 use tidewire_shared::connection::{
-    AccountPrivilege, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow, TopicRow, Verdict,
+    AccountPrivilege, ColumnRow, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow,
+    TopicRow, Verdict,
 };
 
 use super::{ConvertError, each, enumerated, optional, same_variants};
@@ -114,6 +115,12 @@ impl From<pb::Discovery> for Discovery {
             topics: found.topics.into_iter().map(Into::into).collect(),
             truncated: found.truncated,
         }
+    }
+}
+
+impl From<ColumnRow> for pb::ColumnRow {
+    fn from(ColumnRow { name, data_type, key }: ColumnRow) -> Self {
+        Self { name, r#type: data_type, key }
     }
 }
 

@@ -19,7 +19,8 @@ const NESTED_MESSAGE: i32 = 3;
 const MEMBER: i32 = 2;
 
 /// The packages whose first service is for clients. Their other services are for members.
-const PUBLIC_PACKAGES: [&str; 6] = ["admin", "token", "enroll", "membership", "recovery", "drill"];
+const PUBLIC_PACKAGES: [&str; 7] =
+    ["admin", "token", "caller", "enroll", "membership", "recovery", "drill"];
 
 /// The location of a declaration in its file.
 struct Location<'f>(&'f FileDescriptorProto, Vec<i32>);

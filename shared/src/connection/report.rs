@@ -97,6 +97,17 @@ pub struct DatabaseRow {
     pub may_connect: bool,
 }
 
+/// A column of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ColumnRow {
+    /// Column name.
+    pub name: String,
+    /// The data type, as in SQL.
+    pub data_type: String,
+    /// Whether the column is part of the primary key.
+    pub key: bool,
+}
+
 /// A table, or the root of a partitioned one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

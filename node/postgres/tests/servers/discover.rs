@@ -40,6 +40,11 @@ async fn discovery_reports_key_identity_size_and_access() {
         let names: Vec<_> = found.tables.iter().map(|table| table.name.as_str()).collect();
         let expected = ["T 1", "bare", "fleeting", "indexed", "keyed", "parts", "whole"];
         assert_eq!(names, expected, "{version}");
+        let columns = discover::columns(&source, "Odd", "T 1").await.expect("columns");
+        let columns: Vec<_> =
+            columns.iter().map(|it| (&*it.name, &*it.data_type, it.key)).collect();
+        assert_eq!(columns, [("A b", "integer", true)]);
+        assert_eq!(discover::columns(&source, "public", "T 1").await.expect("columns"), []);
         let keyed = table(&found.tables, "keyed");
         assert_eq!(keyed.key, ["a", "b"], "in key order");
         assert_eq!((keyed.rows, keyed.keyed, keyed.may_select), (Some(1000), true, true));
