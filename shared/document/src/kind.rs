@@ -14,7 +14,8 @@ use crate::cursor::Cursor;
 use crate::read::read;
 use crate::registry::{Registry, Steps};
 
-pub(crate) const API_VERSION: &str = "tidewire/v1";
+/// The value of a document's `apiVersion`.
+pub const API_VERSION: &str = "tidewire/v1";
 
 /// The values of a document's `kind`.
 pub const KINDS: [&str; 6] =

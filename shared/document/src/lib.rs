@@ -9,6 +9,7 @@
 
 mod cursor;
 mod explain;
+mod key;
 mod kind;
 mod node;
 mod problem;
@@ -28,10 +29,11 @@ use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 
 use cursor::{Cursor, Report};
 pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
-pub use kind::KINDS;
+pub use key::{Key, Variant};
+pub use kind::{API_VERSION, KINDS};
 use kind::{Family, read_document};
 pub use problem::{Problem, Problems};
-pub use rules::parse_table_reference;
+pub use rules::{parse_table_reference, quote_identifier};
 pub use schema::{schema, schema_of};
 pub use yaml::MAX_BYTES;
 

@@ -28,7 +28,7 @@ use crate::cursor::Cursor;
 use crate::registry::Registry;
 
 pub(crate) use copy::check_unwritable;
-pub use table_name::parse_table_reference;
+pub use table_name::{parse_table_reference, quote_identifier};
 
 /// A value with a short form.
 #[derive(Serialize, Deserialize, JsonSchema)]

@@ -13,11 +13,10 @@ use crate::registry::Registry;
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
 pub(super) fn register(types: &mut Registry) {
-    types.of::<Column>().parse(column).write(|name: String| quoted(&name));
-    types
-        .of::<TableName>()
-        .parse(table)
-        .write(|it: TableName| format!("{}.{}", quoted(&it.schema), quoted(&it.table)));
+    types.of::<Column>().parse(column).write(|name: String| quote_identifier(&name));
+    types.of::<TableName>().parse(table).write(|it: TableName| {
+        format!("{}.{}", quote_identifier(&it.schema), quote_identifier(&it.table))
+    });
     types
         .of::<TablePattern>()
         .parse(table_pattern)
@@ -85,7 +84,7 @@ pub(super) fn exact(pattern: &TablePattern) -> Option<TableName> {
 /// Formats a pattern in the syntax of [`table_pattern`].
 fn pattern(name: &NamePattern) -> String {
     match name {
-        NamePattern::Exact(name) => quoted(name),
+        NamePattern::Exact(name) => quote_identifier(name),
         NamePattern::Glob(glob) => glob.clone(),
     }
 }
@@ -109,8 +108,9 @@ fn column(text: &str) -> Result<String, Problem> {
     }
 }
 
-/// Quotes a name if necessary, so that [`column`] and [`table`] parse it unchanged.
-fn quoted(name: &str) -> String {
+/// Quotes the name of a schema, table or column if necessary, so that it is parsed unchanged.
+#[must_use]
+pub fn quote_identifier(name: &str) -> String {
     let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$';
     if first && name.bytes().all(plain) {
@@ -200,7 +200,7 @@ fn bare<'t>(
             )
         }
         Some(_) => {
-            let whole = whole.replacen(name, &quoted(name), 1);
+            let whole = whole.replacen(name, &quote_identifier(name), 1);
             invalid(
                 format!("`{name}` is not a valid unquoted name"),
                 format!("put it in quotes: '{whole}'"),
