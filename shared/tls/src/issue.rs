@@ -151,6 +151,21 @@ impl Authority {
         Ok(Issued { cert: self.certify(&key, identity, hosts, expires)?, key: key.serialize_pem() })
     }
 
+    /// Generates a key and certifies it for a web server on a loopback address. The certificate names
+    /// no role, so neither members nor clients accept it as a member's.
+    ///
+    /// # Errors
+    /// Fails if the system random number generator fails.
+    pub fn issue_for_loopback(&self, name: &str) -> Result<Issued, Fault> {
+        let key = KeyPair::generate().map_err(internal)?;
+        let mut params = self.leaf_params(name, SystemTime::now() + MEMBER_VALIDITY);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.subject_alt_names =
+            LOOPBACK_HOSTS.into_iter().map(alternative_name).collect::<Result<_, _>>()?;
+        let cert = params.signed_by(&key, &self.issuer).map_err(internal)?.pem() + &self.cert_pem();
+        Ok(Issued { cert, key: key.serialize_pem() })
+    }
+
     /// Certifies the key of a signing request for [`MEMBER_VALIDITY`], and returns the chain in PEM.
     ///
     /// # Errors
@@ -192,10 +207,7 @@ impl Authority {
         expires: SystemTime,
     ) -> Result<String, Fault> {
         let name = identity.name.clone().unwrap_or_else(|| identity.role.to_string());
-        let mut params = params(&name, expires.min(self.expires));
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let mut params = self.leaf_params(&name, expires);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.subject_alt_names = vec![SanType::URI(identity.uri().try_into().map_err(internal)?)];
         if identity.role == Role::Coordinator {
@@ -206,6 +218,14 @@ impl Authority {
             }
         }
         Ok(params.signed_by(key, &self.issuer).map_err(internal)?.pem() + &self.cert_pem())
+    }
+
+    fn leaf_params(&self, name: &str, expires: SystemTime) -> CertificateParams {
+        let mut params = params(name, expires.min(self.expires));
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params
     }
 }
 
