@@ -22,7 +22,7 @@ RUN apt-get update \
 COPY --from=build /out/tidewire /usr/local/bin/tidewire
 USER 10001:10001
 VOLUME /var/lib/tidewire
-# gRPC, then the metrics and health endpoints of a coordinator and of a node.
-EXPOSE 7400 7480 7481
+# gRPC, the metrics and health endpoints of a coordinator and of a node, and the console.
+EXPOSE 7400 7480 7481 7490
 ENTRYPOINT ["tidewire"]
 CMD ["--help"]

@@ -71,6 +71,7 @@ services:
       - node-1-config:/run/config/node-1
       - node-2-config:/run/config/node-2
       - node-3-config:/run/config/node-3
+      - console-config:/run/console
       - postgres-password:/run/postgres-password
       - grafana-password:/run/grafana-password
 
@@ -101,13 +102,27 @@ services:
     <<: *node
     volumes: ["node-3-config:/etc/tidewire:ro", "postgres-password:/run/postgres-password:ro"]
 
+  # Users sign in with their own tokens, so the console has only the CA certificate.
+  console:
+    <<: *tidewire
+    # Plain HTTP is acceptable only because the port is published on loopback.
+    command: [console, --listen=0.0.0.0:7490, --allow-http]
+    restart: unless-stopped
+    ports: ["127.0.0.1:7490:7490"]
+    environment: &client
+      TIDEWIRE_ENDPOINT: https://coordinator-1:7400,https://coordinator-2:7400,https://coordinator-3:7400
+      TIDEWIRE_CA: /etc/tidewire/ca.crt
+    volumes: ["console-config:/etc/tidewire:ro"]
+    healthcheck:
+      <<: *healthcheck
+      test: [CMD, curl, --fail, --silent, "http://127.0.0.1:7490/healthz"]
+
   # The CLI with the admin token: docker compose run --rm cli cluster status
   cli:
     <<: *tidewire
     profiles: [cli]
     environment:
-      TIDEWIRE_ENDPOINT: https://coordinator-1:7400,https://coordinator-2:7400,https://coordinator-3:7400
-      TIDEWIRE_CA: /etc/tidewire/ca.crt
+      <<: *client
       TIDEWIRE_TOKEN_FILE: /etc/tidewire/admin.token
     working_dir: /usr/local/share/compose
     volumes: ["admin-config:/etc/tidewire:ro", "./compose:/usr/local/share/compose:ro"]
@@ -173,6 +188,7 @@ services:
 volumes:
   init:
   admin-config:
+  console-config:
   coordinator-1-config:
   coordinator-1-data:
   coordinator-2-config:

@@ -14,6 +14,7 @@ mod backlog;
 mod bare_copy;
 mod catch_up;
 mod client_copy;
+mod console;
 mod copy;
 mod copy_interruption;
 mod idle;
@@ -48,6 +49,8 @@ enum Measurement {
     Idle,
     /// CPU and memory of the leader with 20 and with 200 simulated nodes.
     Scale,
+    /// Time until console pages are usable, with 1,000 tasks and 10,000 tables.
+    Console,
 }
 
 #[derive(Parser)]
@@ -132,6 +135,9 @@ fn main() -> Result<()> {
     }
     if wanted(Measurement::Scale) {
         report::print(&scale::measure()?);
+    }
+    if wanted(Measurement::Console) {
+        report::print(&console::measure(&servers()?, arguments.rounds)?);
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Measures the leader of a large secure cluster. The coordinators are real; the nodes are simulated.
 
-mod node;
+pub(crate) mod node;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ fn node_dialer(cluster: &Cluster) -> Result<Dialer> {
 }
 
 /// Creates and starts tasks. No process connects to the hosts that they name.
-fn start_tasks(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
+pub(crate) fn start_tasks(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
     let document = |number| {
         format!(
             "apiVersion: tidewire/v1

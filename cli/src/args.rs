@@ -4,13 +4,13 @@ pub(crate) mod alert;
 pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod connection;
+pub(crate) mod console;
 pub(crate) mod drill;
 pub(crate) mod goal;
 pub(crate) mod membership;
 pub(crate) mod profile;
 #[cfg(test)]
 mod reference;
-pub(crate) mod rewind;
 pub(crate) mod secret;
 pub(crate) mod server;
 pub(crate) mod setup;
@@ -89,6 +89,15 @@ pub(crate) enum Command {
   tidewire node --name node-1 --coordinators http://c1.example:7400,http://c2.example:7400
   tidewire node --config /etc/tidewire/node.yaml")]
     Node(server::NodeArgs),
+    /// Serve the web console.
+    ///
+    /// The console reaches the cluster through the client options, but never uses their token: on a
+    /// secure cluster, each user signs in with their own.
+    #[command(after_help = "Examples:
+  tidewire console
+  tidewire console --listen 0.0.0.0:7490 --host console.example.com --tls-cert tls.crt --tls-key tls.key \\
+      --endpoint c1.example:7400,c2.example:7400,c3.example:7400 --ca ca.crt")]
+    Console(console::ConsoleArgs),
     /// Run a local development cluster until interrupted.
     #[command(after_help = "Example:
   tidewire dev --coordinators 3 --nodes 2 --port 7400")]
@@ -163,7 +172,7 @@ pub(crate) enum Command {
 impl Command {
     /// Whether the command runs a server, which needs more verbose logging.
     pub(crate) fn is_server(&self) -> bool {
-        matches!(self, Self::Coordinator(_) | Self::Node(_) | Self::Dev(_))
+        matches!(self, Self::Coordinator(_) | Self::Node(_) | Self::Console(_) | Self::Dev(_))
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use tidewire_client::Failure;
 use tidewire_tls::issue::{Authority, Issued};
 use tidewire_tls::{TlsConfig, TlsMode};
 
-use crate::failure::Failure;
 use crate::private_file;
 
 pub(crate) const CA_CERT: &str = "ca.crt";

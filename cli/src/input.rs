@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use tidewire_client::Failure;
 use tidewire_document::{ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems};
 use tidewire_shared::{ByteSize, Channel, Connection, TaskSpec};
 
-use crate::failure::Failure;
 use crate::output::{Format, warn};
 
 const MAX_SIZE: ByteSize = ByteSize(MAX_BYTES as u64);

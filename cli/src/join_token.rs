@@ -4,8 +4,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use tidewire_client::Failure;
 
-use crate::failure::Failure;
 use crate::target::Token;
 
 pub(crate) const PREFIX: &str = "twjoin_";

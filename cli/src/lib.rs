@@ -3,15 +3,15 @@
 //! Each module imports only modules that follow it in this list:
 //!
 //! * [`command`] implements the command line, which [`args`] defines.
-//! * [`client`] calls the coordinators, and [`input`] reads files and documents.
+//! * [`connect`] creates the API client, and [`input`] reads files and documents.
 //! * [`output`] prints tables and JSON.
-//! * [`failure`] defines errors and exit codes.
+//!
+//! `tidewire-client` calls the coordinators, and defines errors and exit codes.
 
 mod args;
 mod cert_dir;
-mod client;
 mod command;
-mod failure;
+mod connect;
 mod input;
 mod join_token;
 mod logs;

@@ -5,7 +5,7 @@
 
 use std::io::Read;
 
-use crate::failure::Failure;
+use tidewire_client::Failure;
 
 /// Spawns a thread that exits this process when stdin closes.
 pub(crate) fn exit_with_parent() -> Result<(), Failure> {

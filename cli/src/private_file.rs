@@ -6,8 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::Path;
 
 use tempfile::NamedTempFile;
-
-use crate::failure::{Exit, Failure};
+use tidewire_client::{Exit, Failure};
 
 /// Creates a file and its missing parent directories. Fails if the file exists.
 pub(crate) fn create(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {

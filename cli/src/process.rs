@@ -1,10 +1,9 @@
 //! Sets up the async runtime, resource limits and the handlers for shutdown signals.
 
 use rustix::process::{Resource, Rlimit, setrlimit};
+use tidewire_client::Failure;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::failure::Failure;
 
 pub(crate) fn runtime(mut builder: Builder) -> Result<Runtime, Failure> {
     builder.enable_all().build().map_err(|error| exhausted("runtime", &error))

@@ -7,8 +7,8 @@ use figment::Figment;
 use figment::providers::{Format, Yaml};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidewire_client::Failure;
 
-use crate::failure::Failure;
 use crate::target::{Target, variable};
 use crate::{input, private_file};
 

@@ -5,8 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tidewire_client::Failure;
 
-use crate::failure::Failure;
 use crate::input;
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";

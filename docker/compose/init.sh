@@ -10,6 +10,7 @@ for volume in /run/config/*; do
     cp --update "$cluster/${volume##*/}"/* "$volume"
     chown -R 10001:10001 "$volume"
 done
+install --mode 644 "$cluster/admin/ca.crt" /run/console
 
 # These files are world-readable, because the images that mount them run as different users.
 for file in /run/postgres-password/password /run/grafana-password/password; do

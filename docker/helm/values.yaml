@@ -60,3 +60,18 @@ node:
   nodeSelector: {}
   tolerations: []
   topologySpreadConstraints: []
+
+# Without tlsSecret or allowHttp, the console has no Service and only `kubectl port-forward` reaches it.
+console:
+  enabled: true
+  # Secret of type kubernetes.io/tls with the console's HTTPS certificate.
+  tlsSecret: ""
+  # Serves plain HTTP, for an Ingress that terminates TLS.
+  allowHttp: false
+  # Host names under which users open the console.
+  hosts: []
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []

@@ -45,7 +45,7 @@ pub use position::{
 };
 pub use publication_mark::{CatalogRow, PublicationMark};
 pub use report::{Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport};
-pub use rewind::{CopyRewindTarget, RewindOffset, WalRewindTarget};
+pub use rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;
 pub use table_position::{RowKey, Scan, ScanRange, TablePositions};

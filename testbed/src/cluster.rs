@@ -67,6 +67,8 @@ pub struct Member {
 #[derive(Debug, Deserialize)]
 struct Announcement {
     endpoints: Vec<String>,
+    #[serde(default)]
+    console: String,
     coordinators: Vec<Member>,
     nodes: Vec<Member>,
     ca: Option<PathBuf>,
@@ -101,6 +103,8 @@ pub struct Cluster {
     launches: Vec<Launch>,
     /// The admin API's addresses.
     pub endpoints: Vec<String>,
+    /// The URL of the web console. Empty if release 0.1.0 started the cluster.
+    pub console: String,
     /// The CA certificate with which CLI calls verify a secure cluster.
     pub ca: Option<PathBuf>,
     /// The token of CLI calls. On a secure cluster, it starts as the admin token.
@@ -241,6 +245,7 @@ impl Cluster {
             restarted: Vec::new(),
             launches,
             endpoints: announced.endpoints,
+            console: announced.console,
             ca: announced.ca,
             token: announced.token,
             coordinators: announced.coordinators,

@@ -17,6 +17,7 @@ pub(crate) fn verify() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
+    check_web_assets()?;
     let clippy = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
     cargo::run("lints", &clippy, &[])
 }
@@ -52,7 +53,12 @@ pub(crate) enum TestScope {
 pub(crate) fn test(scope: TestScope) -> Result<()> {
     screen::step("fetch the test servers", fetch_servers)?;
     // The getting-started page uses psql, which the PostgreSQL archives do not include.
-    maven::install(&[("psql", "postgresql-client"), ("shellcheck", "shellcheck")])?;
+    maven::install(&[
+        ("psql", "postgresql-client"),
+        ("shellcheck", "shellcheck"),
+        ("npm", "npm"),
+        ("chromedriver", "chromium-driver"),
+    ])?;
     verify()?;
     if scope == TestScope::All {
         // Compiling during the cluster tests would cause timeouts.
@@ -140,4 +146,15 @@ fn check_shell_scripts() -> Result<()> {
     let scripts = matches.lines().filter_map(|line| Some(line.split_once(":1:")?.0));
     let mut shellcheck = tools::require("shellcheck", "apt install shellcheck")?;
     process::run(shellcheck.current_dir(root).args(scripts)).map(drop)
+}
+
+/// Runs ESLint on the scripts and style sheets, and the type checker on the console's script.
+fn check_web_assets() -> Result<()> {
+    let linters = cargo::repo_root().join("xtask/web");
+    for arguments in [&["ci", "--prefer-offline", "--no-audit", "--no-fund"][..], &["run", "check"]]
+    {
+        let mut npm = tools::require("npm", "apt install npm")?;
+        process::run(npm.current_dir(&linters).args(arguments))?;
+    }
+    Ok(())
 }

@@ -21,7 +21,7 @@ const RECORDS_PER_HEARTBEAT: u64 = 500;
 const PRECHECK_ITEMS: usize = 25;
 
 /// Runs until the leader closes a stream. `running` counts the shards of all simulated nodes.
-pub(super) async fn run(channel: Channel, name: String, running: Arc<AtomicU32>) -> Result<()> {
+pub(crate) async fn run(channel: Channel, name: String, running: Arc<AtomicU32>) -> Result<()> {
     let (sender, outgoing) = mpsc::channel(64);
     let send = |message| sender.send(pb::FromNode { message: Some(message) });
     let register = pb::Register {

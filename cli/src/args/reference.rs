@@ -6,9 +6,9 @@ use heck::ToSnakeCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tidewire_client::Exit;
 
 use super::Args;
-use crate::failure::Exit;
 
 #[test]
 fn cli_reference_is_current() {

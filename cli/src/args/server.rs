@@ -157,6 +157,9 @@ pub(crate) struct DevArgs {
     /// First port for metrics and health endpoints, one per process. 0 selects free ports.
     #[arg(long, value_name = "PORT", default_value_t = 0, env = "TIDEWIRE_DEV_HTTP_PORT")]
     pub(crate) http_port: u16,
+    /// Port of the web console. Defaults to 7490, or to a free port if that is in use.
+    #[arg(long, value_name = "PORT")]
+    pub(crate) console_port: Option<u16>,
     /// Require TLS and tokens. The directory keeps its CA and admin token, and stays secure.
     #[arg(long)]
     pub(crate) secure: bool,

@@ -8,7 +8,6 @@ use tidewire_shared::{NodeName, TaskName};
 
 use super::apply::{TaskOptions, WaiveArgs};
 use super::goal::Goal;
-use super::rewind;
 use super::tail::TailArgs;
 use super::verify::VerifyArgs;
 
@@ -226,7 +225,7 @@ pub(crate) struct RewindArgs {
     /// list of entries such as orders/0=120, orders=earliest, orders=latest or
     /// orders=2026-01-01T00:00:00Z, or `earliest` for all topics.
     #[arg(long, value_name = "POSITION")]
-    pub(crate) to: rewind::RewindTarget,
+    pub(crate) to: tidewire_shared::RewindTarget,
     /// Skip confirmation. Moving back delivers records twice; moving forward skips records
     /// permanently.
     #[arg(long)]

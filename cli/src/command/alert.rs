@@ -1,13 +1,12 @@
 //! Implements `tidewire alert`.
 
 use serde_json::json;
+use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_channel_request::Subject;
 use tidewire_shared::{Channel, ChannelName, TaskName};
 
 use crate::args::alert::{AlertCommand, ChannelTestArgs};
-use crate::client::{Admin, Client, request_id};
-use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::alert::{
     AlertsView, ChannelView, MessageView, PushView, alerts_table, channel_table, history_table,

@@ -6,14 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_document::{Resource, parse_all};
 use tidewire_proto::admin::v1 as pb;
 
 use super::task::change;
 use super::{alert, connection, wait};
 use crate::args::apply::{ApplyArgs, TaskOptions, WaiveArgs};
-use crate::client::{Admin, Client};
-use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::apply::{AppliedView, applied_table};
 use crate::output::{Format, print, progress, warn};

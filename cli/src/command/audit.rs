@@ -1,10 +1,9 @@
 //! Implements `tidewire audit`.
 
+use tidewire_client::{Admin, Client, Failure};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::AuditArgs;
-use crate::client::{Admin, Client};
-use crate::failure::Failure;
 use crate::output::audit::{EntryView, audit_table};
 use crate::output::{Format, print};
 

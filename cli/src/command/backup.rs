@@ -6,29 +6,24 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use tidewire_client::{Client, Failure, Recovery};
 use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget};
 use tidewire_coordinator::{BACKUP_MAGIC, create_key_file};
 use tidewire_proto::recovery::v1::BackupRequest;
-use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
-use tonic::transport::Channel;
 
 use super::server::settings;
 use crate::args::Common;
 use crate::args::backup::{BackupArgs, BackupCommand, RestoreArgs};
 use crate::cert_dir::CERT;
-use crate::client::Client;
-use crate::failure::Failure;
+use crate::connect;
 use crate::output::backup::{BackupView, RestoreView};
 use crate::output::{Format, print, progress, warn};
 use crate::{input, private_file};
 
-pub(super) type Recovery = RecoveryServiceClient<Channel>;
-crate::client::service!(Recovery);
-
 pub(super) async fn run(command: BackupCommand, common: &Common) -> Result<(), Failure> {
     match command {
         BackupCommand::Backup(args) => {
-            backup(&Client::connect(common)?, &args, common.output).await
+            backup(&connect::client(common)?, &args, common.output).await
         }
         BackupCommand::Restore(args) => restore(&args, common.output).await,
     }

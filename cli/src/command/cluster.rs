@@ -1,16 +1,16 @@
 //! Implements `tidewire cluster`.
 
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use super::{backup, membership, setup};
 use crate::args::{ClusterCommand, Common};
-use crate::client::{Admin, Client, request_id};
-use crate::failure::Failure;
+use crate::connect;
 use crate::output::cluster::{ClusterView, cluster_table};
 use crate::output::{Format, print};
 
 pub(super) async fn run(command: ClusterCommand, common: &Common) -> Result<(), Failure> {
-    let (client, format) = (|| Client::connect(common), common.output);
+    let (client, format) = (|| connect::client(common), common.output);
     match command {
         ClusterCommand::Setup(command) => setup::run(command, common).await,
         ClusterCommand::Status => show_status(&client()?, format).await,

@@ -2,11 +2,10 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
+use tidewire_client::{Client, Failure};
 use tidewire_shared::{Desired, TaskName};
 
 use super::wait;
-use crate::client::Client;
-use crate::failure::Failure;
 
 /// On a terminal, asks for confirmation before deleting a task whose desired state is running.
 ///

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_proto::convert::required;
@@ -10,8 +11,6 @@ use tidewire_shared::connection::{ConnectionTest, Discovery};
 use tidewire_shared::{Connection, ConnectionName};
 
 use crate::args::connection::{ConnectionCommand, TestArgs};
-use crate::client::{Admin, Client, request_id};
-use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::connection::{
     ConnectionView, DiscoveryView, TestView, connection_list, discovery_table, test_table,

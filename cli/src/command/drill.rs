@@ -2,15 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use tidewire_client::{Client, Drills, Exit, Failure, request_id};
 use tidewire_proto::drill::v1 as pb;
-use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
 use tidewire_shared::Period;
-use tonic::transport::Channel;
 
 use super::confirm;
 use crate::args::drill::{DrillCommand, RunArgs};
-use crate::client::{Client, request_id};
-use crate::failure::{Exit, Failure};
 use crate::output::drill::{DrillView, drill_table};
 use crate::output::{Format, print, progress};
 
@@ -19,9 +16,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for a killed leader to restart, if it was the only configured endpoint.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-
-type Drills = DrillServiceClient<Channel>;
-crate::client::service!(Drills);
 
 pub(super) async fn run(
     client: &Client,

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use clap::CommandFactory;
 use serde_json::json;
+use tidewire_client::Failure;
 
 use crate::args::Args;
-use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Writes one page per command into `dir`.

@@ -3,24 +3,18 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tidewire_client::{Client, Failure, Membership, request_id};
 use tidewire_proto::membership::v1 as pb;
-use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
 use tidewire_shared::NodeName;
-use tonic::transport::Channel;
 
 use super::cluster::view;
 use crate::args::membership::{AddMemberArgs, MembershipCommand};
-use crate::client::{Client, request_id};
-use crate::failure::Failure;
 use crate::output::cluster::{MemberView, member_table, quorum_summary};
 use crate::output::{Format, print, progress, warn};
 
 /// Default timeout of `add-member --wait`, which includes the time to start the coordinator.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-type Membership = MembershipServiceClient<Channel>;
-crate::client::service!(Membership);
 
 pub(super) async fn run(
     client: &Client,

@@ -7,6 +7,7 @@ mod backup;
 mod cluster;
 mod confirm;
 mod connection;
+mod console;
 mod dev;
 mod drill;
 mod man;
@@ -24,14 +25,14 @@ mod top;
 mod wait;
 
 use clap::CommandFactory;
+use tidewire_client::{Client, Failure};
 use tidewire_document::schema_of;
 use tokio::runtime::Builder;
 
 use crate::args::task::TaskCommand;
 use crate::args::token::TokenCommand;
 use crate::args::{Args, Command, Common, PositionsCommand};
-use crate::client::Client;
-use crate::failure::Failure;
+use crate::connect;
 use crate::output::{self, Format};
 use crate::process;
 
@@ -40,6 +41,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
     match command {
         Command::Coordinator(args) => server::coordinator(&args),
         Command::Node(args) => server::node(&args),
+        Command::Console(args) => console::run(args, common),
         Command::Dev(args) => block_on(dev::run(args)),
         Command::Apply(args) => with_client(apply::run, args, common),
         Command::Schema { kind } => schema(kind.as_deref(), format),
@@ -68,7 +70,7 @@ fn with_client<A>(
     args: A,
     common: &Common,
 ) -> Result<(), Failure> {
-    block_on(async { command(&Client::connect(common)?, args, common.output).await })
+    block_on(async { command(&connect::client(common)?, args, common.output).await })
 }
 
 /// Runs `command` to completion on a single-threaded runtime.

@@ -1,12 +1,11 @@
 //! Implements `tidewire nodes`.
 
 use serde_json::json;
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::NodeName;
 
 use crate::args::NodesCommand;
-use crate::client::{Admin, Client, request_id};
-use crate::failure::Failure;
 use crate::output::cluster::{NodeView, node_table};
 use crate::output::{Format, print};
 

@@ -1,6 +1,7 @@
 //! Implements `tidewire positions show`. Positions are read from the target; coordinators are used
 //! only to locate it.
 
+use tidewire_client::{CALL_TIMEOUT, Exit, Failure};
 use tidewire_kafka::Settings;
 use tidewire_kafka::positions::show;
 use tidewire_proto::convert::required;
@@ -11,8 +12,7 @@ use tidewire_shared::{Connection, Fault, FaultKind, TaskSpec};
 use super::connection;
 use super::wait::get;
 use crate::args::{Common, ShowArgs};
-use crate::client::{CALL_TIMEOUT, Client};
-use crate::failure::{Exit, Failure};
+use crate::connect;
 use crate::input;
 use crate::output::positions::{PositionView, position_table};
 use crate::output::print;
@@ -49,7 +49,7 @@ async fn target(
     args: &ShowArgs,
     common: &Common,
 ) -> Result<(Vec<String>, KafkaSecurity, Option<String>), Failure> {
-    let client = || Client::connect(common);
+    let client = || connect::client(common);
     let name = args.name.as_ref().map(ToString::to_string);
     let spec: TaskSpec = match (&args.file, &args.name) {
         (Some(file), _) => input::task(file, common.output)?,

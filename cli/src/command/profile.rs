@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::json;
+use tidewire_client::Failure;
 
 use crate::args::Common;
 use crate::args::profile::ProfileCommand;
-use crate::client::Client;
-use crate::failure::Failure;
+use crate::connect;
 use crate::output::profile::{ProfileView, profile_table};
 use crate::output::{Format, print};
 use crate::profile::{self, Profiles};
@@ -67,7 +67,7 @@ fn updated(
         return Err(Failure::invalid(format!("profile {name}"), "has no endpoint")
             .remedy("add --endpoint URL, or --from with the profile.yaml of `cluster init`"));
     }
-    Client::new(&target, None)?;
+    connect::to_target(&target, None)?;
     Ok(target)
 }
 

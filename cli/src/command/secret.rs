@@ -5,14 +5,12 @@ use std::path::Path;
 
 use console::Term;
 use serde_json::json;
+use tidewire_client::{Admin, Client, Failure, Recovery, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::recovery::v1::ResealSecretsRequest;
 use tidewire_shared::SecretName;
 
-use super::backup::Recovery;
 use crate::args::secret::SecretCommand;
-use crate::client::{Admin, Client, request_id};
-use crate::failure::Failure;
 use crate::input::read_text;
 use crate::output::secret::{SecretView, secret_list};
 use crate::output::{Format, print, progress};

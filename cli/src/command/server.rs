@@ -14,12 +14,12 @@ use figment::value::{Dict, Value};
 use heck::ToKebabCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidewire_client::Failure;
 use tidewire_node::NodeConfig;
 use tidewire_tls::TlsMode;
 use tokio::runtime::Builder;
 
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
-use crate::failure::Failure;
 use crate::process::{Signals, disable_core_dumps, runtime};
 use crate::{input, parent_watchdog};
 

@@ -7,30 +7,25 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use serde_json::json;
+use tidewire_client::{Client, Enrollment, Failure};
 use tidewire_proto::enroll::v1::CreateJoinTokenRequest;
-use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
 use tidewire_shared::Period;
 use tidewire_tls::issue::MemberCertificate;
 use tidewire_tls::{PeerIdentity, Role};
-use tonic::transport::Channel;
 
 use crate::args::Common;
 use crate::args::setup::{CertificateArgs, IssueArgs, SetupCommand};
 use crate::cert_dir::{self, CA_CERT, CERT};
-use crate::client::Client;
-use crate::failure::Failure;
+use crate::connect;
 use crate::output::{Format, print, progress};
 use crate::{input, join_token, private_file};
-
-pub(super) type Enrollment = EnrollmentServiceClient<Channel>;
-crate::client::service!(Enrollment);
 
 pub(super) async fn run(command: SetupCommand, common: &Common) -> Result<(), Failure> {
     let format = common.output;
     match command {
         SetupCommand::Init(args) => init::run(&args, format),
         SetupCommand::JoinToken { role, ttl } => {
-            create_join_token(&Client::connect(common)?, role, ttl, format).await
+            create_join_token(&connect::client(common)?, role, ttl, format).await
         }
         SetupCommand::IssueCert(args) => issue(args, format),
         SetupCommand::RenewCert { path, ca_dir, certificate } => {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use tidewire_client::{Admin, Client, Failure};
 use tidewire_proto::tail::v1::TailTaskRequest;
 
 use crate::args::tail::TailArgs;
-use crate::client::{Admin, Client};
-use crate::failure::Failure;
 use crate::output::{Format, note, tail, try_write, warn};
 
 /// Delay before asking for new records. Each request makes a node connect to the brokers.

@@ -9,6 +9,7 @@ mod verify;
 use std::path::Path;
 use std::time::Duration;
 
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_document::Explained;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
@@ -22,8 +23,6 @@ use crate::args::apply::TaskOptions;
 use crate::args::task::{
     PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskActionArgs, TaskCommand,
 };
-use crate::client::{Admin, Client, request_id};
-use crate::failure::Failure;
 use crate::input;
 use crate::output::history::{HistoryView, history_table};
 use crate::output::indicators::{IndicatorsView, indicators_table};

@@ -1,20 +1,14 @@
 //! Implements `tidewire token`.
 
 use serde_json::json;
+use tidewire_client::{Client, Failure, Tokens, request_id};
 use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_proto::token::v1 as pb;
-use tidewire_proto::token::v1::token_service_client::TokenServiceClient;
 use tidewire_shared::TokenName;
-use tonic::transport::Channel;
 
 use crate::args::token::TokenCommand;
-use crate::client::{Client, request_id, service};
-use crate::failure::Failure;
 use crate::output::token::{NewTokenView, TokenView, token_list};
 use crate::output::{Format, print, progress, warn};
-
-pub(super) type Tokens = TokenServiceClient<Channel>;
-service!(Tokens);
 
 pub(super) async fn run(
     client: &Client,

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use console::Term;
+use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::top::TopArgs;
-use crate::client::{Admin, Client};
-use crate::failure::{Exit, Failure};
 use crate::output::top::{Sort, TopView, frame};
 use crate::output::{Format, print, write};
 use crate::process::Signals;

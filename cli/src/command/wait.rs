@@ -6,6 +6,8 @@ mod progress;
 
 use std::time::{Duration, Instant};
 
+use tidewire_client::task::tables;
+use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
@@ -14,9 +16,7 @@ use tidewire_shared::{Desired, Fault, Phase, TableReport, TaskName};
 use self::catch_up::CatchUp;
 use self::progress::Progress;
 use crate::args::goal::Goal;
-use crate::client::{Admin, Client};
-use crate::failure::{Exit, Failure};
-use crate::output::task::tables::{snapshots_done, tables};
+use crate::output::task::tables::snapshots_done;
 use crate::output::{Format, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -27,9 +27,9 @@ use std::io::{ErrorKind, Write};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use serde::Serialize;
+use tidewire_client::Failure;
 
 use self::table::Table;
-use crate::failure::Failure;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -1,6 +1,7 @@
 //! JSON and table output for tasks.
 
 use serde::Serialize;
+use tidewire_client::task::{caught_up, delay_ms, reports, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
@@ -166,15 +167,6 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Whether all data that the source had at the last poll is durable at the target.
-pub(crate) fn caught_up(task: &pb::Task) -> bool {
-    let caught_up =
-        |shard: &pb::Shard| shard.report.as_ref().is_some_and(|report| report.caught_up);
-    task.phase == Phase::Synchronizing.as_str()
-        && !task.shards.is_empty()
-        && task.shards.iter().all(caught_up)
-}
-
 impl TryFrom<pb::Task> for TaskView {
     type Error = ConvertError;
 
@@ -194,7 +186,7 @@ impl TryFrom<pb::Task> for TaskView {
         });
         let modification = modification.transpose()?;
         let delivery = spec.as_ref().map(TaskSpec::delivery).unwrap_or_default();
-        let tables = tables::tables(&task)?.into_iter();
+        let tables = tidewire_client::task::tables(&task)?.into_iter();
         let tables = tables.map(|table| TableView::new(table, &task.name, delivery)).collect();
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
         Ok(Self {
@@ -233,32 +225,6 @@ impl TryFrom<pb::Task> for TaskView {
             tables: Some(tables),
         })
     }
-}
-
-fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
-    task.shards.iter().flat_map(|shard| &shard.report)
-}
-
-pub(super) fn delay_ms(task: &pb::Task) -> Option<u64> {
-    reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
-}
-
-/// While the task is not streaming, its reports are outdated, so the separate measurement wins.
-pub(super) fn wal_retained_bytes(task: &pb::Task) -> u64 {
-    match task.idle_wal_bytes {
-        0 => reports(task).map(|report| report.wal_retained_bytes).sum(),
-        bytes => bytes,
-    }
-}
-
-/// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.
-pub(crate) fn totals(task: &pb::Task) -> Counters {
-    let owners = || reports(task).filter_map(|report| report.counters).collect();
-    let mut sum = Counters::default();
-    for part in task.totals.map_or_else(owners, |totals| vec![totals]) {
-        sum += part.try_into().unwrap_or_default();
-    }
-    sum
 }
 
 impl From<Counters> for CountersView {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 use serde::Serialize;
+use tidewire_client::task::{delay_ms, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::ShardReport;
 
-use super::task::{delay_ms, totals, wal_retained_bytes};
 use super::{Table, duration, or_dash, size, time};
 
 /// Rows of the summary, the two table headers and the gaps before them.

@@ -107,12 +107,18 @@ fn services_form_a_secure_cluster_and_run_the_sample_task() {
     shop.batch_execute("INSERT INTO orders (note) VALUES ('from compose')").unwrap();
     cli.wait_for_record("from compose").unwrap();
 
+    let page = network["cli"].shell(
+        "curl --fail --location --cookie '' --header 'Host: localhost' --header 'Origin: http://localhost' \
+         --data-urlencode token@/etc/tidewire/admin.token http://console:7490/sign-in",
+    );
+    assert!(page.unwrap().contains("/tasks/orders"));
+
     let prometheus =
         fs::read_to_string(repository_path("docker/monitoring/prometheus.yml")).unwrap();
     let prometheus: Value = serde_saphyr::from_str(&prometheus).unwrap();
     let groups = items(&prometheus["scrape_configs"]).flat_map(|job| items(&job["static_configs"]));
     let targets: Vec<_> = groups.flat_map(|group| strings(&group["targets"])).collect();
-    assert_eq!(targets.len(), servers.len());
+    assert_eq!(targets.len(), servers.len() - 1, "only the console has no metrics");
     for target in targets {
         network["prometheus"]
             .shell(&format!("curl --fail http://{target}/metrics | grep ^tidewire_"))

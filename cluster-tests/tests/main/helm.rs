@@ -22,11 +22,11 @@ fn helm(arguments: &[&str], values: &str) -> Result<String> {
     ]))
 }
 
-fn stateful_sets(values: &str) -> Vec<Value> {
+fn objects(kind: &str, values: &str) -> Vec<Value> {
     helm(&["lint", "--strict"], values).unwrap();
     let manifests = helm(&["template", "tidewire"], values).unwrap();
     let objects = manifests.split("\n---\n").map(|it| serde_saphyr::from_str::<Value>(it).unwrap());
-    objects.filter(|object| object["kind"] == "StatefulSet").collect()
+    objects.filter(|object| object["kind"] == kind).collect()
 }
 
 fn text(value: &Value) -> &str {
@@ -40,6 +40,11 @@ struct Pod<'a> {
 }
 
 impl<'a> Pod<'a> {
+    fn of_deployment(deployment: &'a Value) -> Self {
+        let name = text(&deployment["metadata"]["name"]).to_owned();
+        Self { host: name.clone(), name, spec: &deployment["spec"]["template"]["spec"] }
+    }
+
     fn all_of(set: &'a Value) -> impl Iterator<Item = Self> {
         (0..set["spec"]["replicas"].as_u64().unwrap()).map(|ordinal| {
             let name = format!("{}-{ordinal}", text(&set["metadata"]["name"]));
@@ -61,8 +66,9 @@ impl<'a> Pod<'a> {
                         text(&volume["secret"]["secretName"]).strip_prefix("tidewire-").unwrap();
                     let mode = volume["secret"]["defaultMode"].as_u64().unwrap();
                     workstation.copy_to(&format!("tidewire-cluster/{role}"), host).unwrap();
+                    let keys = volume["secret"]["items"][0]["key"].as_str().unwrap_or("*");
                     format!(
-                        "install -D -g {group} -m {mode:o} -t {path}/..data {role}/*
+                        "install -D -g {group} -m {mode:o} -t {path}/..data {role}/{keys}
                          ln -sr {path}/..data/* {path}"
                     )
                 }
@@ -95,7 +101,8 @@ fn chart_deploys_this_version_by_default() {
 #[test]
 #[ignore = "long"]
 fn optional_values_reach_the_pods() {
-    let sets = stateful_sets(
+    let sets = objects(
+        "StatefulSet",
         "node.drainSeconds=100,node.filesSecret=passwords,node.extraArgs={--capacity=7},\
          podMonitor.enabled=true,coordinator.storage.className=fast",
     );
@@ -108,6 +115,13 @@ fn optional_values_reach_the_pods() {
     assert!(!arguments.contains(&"--allow-drills"));
     assert!(node["terminationGracePeriodSeconds"].as_u64() > Some(100));
 
+    let values = "console.tlsSecret=web,console.hosts={console.example.com}";
+    let console = objects("Deployment", values)[0]["spec"]["template"]["spec"].to_string();
+    for expected in ["--listen=0.0.0.0:7490", "--host=console.example.com", "--tls-key=", "HTTPS"] {
+        assert!(console.contains(expected), "{console}");
+    }
+    assert_eq!([values, "allowDrills=false"].map(|it| objects("Service", it).len()), [3, 2]);
+
     let error = helm(&["template"], "coordinator.antiAffinity=requierd").unwrap_err().to_string();
     assert!(error.contains("antiAffinity"), "{error}");
 }
@@ -115,10 +129,13 @@ fn optional_values_reach_the_pods() {
 #[test]
 #[ignore = "long"]
 fn pods_form_a_secure_cluster_and_pass_their_probes() {
-    let sets = stateful_sets("allowDrills=true");
+    let sets = objects("StatefulSet", "allowDrills=true");
     // Nodes first, so that only the last pod completes the cluster.
     let pods: Vec<_> = sets.iter().rev().flat_map(Pod::all_of).collect();
-    let names: Vec<_> = pods.iter().map(|pod| pod.host.as_str()).chain(["workstation"]).collect();
+    let deployments = objects("Deployment", "allowDrills=true");
+    let console = Pod::of_deployment(&deployments[0]);
+    let hosts = pods.iter().chain([&console]).map(|pod| pod.host.as_str());
+    let names: Vec<_> = hosts.chain(["workstation"]).collect();
     let network = Network::new(&names).unwrap();
     install_binary(&network).unwrap();
     let workstation = &network["workstation"];
@@ -142,4 +159,15 @@ fn pods_form_a_secure_cluster_and_pass_their_probes() {
     workstation.copy_to("tidewire-cluster", forwarded).unwrap();
     forwarded.shell(&guide_block(GUIDE, "Connect").unwrap()).unwrap();
     Cli(&|| forwarded.command("tidewire")).wait_for_secure_cluster(2).unwrap();
+
+    let host = &network[&console.host];
+    let _console = console.start(host, workstation);
+    let token = workstation.shell("cat tidewire-cluster/admin/admin.token").unwrap();
+    let sign_in = format!(
+        "curl --fail --location --cookie '' --header 'Origin: http://localhost:7490' \
+         --data 'next=/cluster&token={}' http://localhost:7490/sign-in",
+        token.trim()
+    );
+    assert!(retry(|| host.shell(&sign_in)).unwrap().contains("tidewire-node-1"));
+    assert!(workstation.shell("curl http://tidewire-console:7490/healthz").is_err());
 }

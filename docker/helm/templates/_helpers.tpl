@@ -1,4 +1,4 @@
-{{/* Unless noted, a helper takes a dict of the chart's context ("root") and "coordinator" or "node" ("role"). */}}
+{{/* Unless noted, a helper takes a dict of the chart's context ("root") and "coordinator", "node" or "console" ("role"). */}}
 
 {{- define "tidewire.name" -}}
 {{ .root.Release.Name }}-{{ .role }}
@@ -17,6 +17,13 @@ labels:
   {{- include "tidewire.selector" . | nindent 2 }}
   app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
   app.kubernetes.io/managed-by: {{ .root.Release.Service }}
+{{- end }}
+
+{{/* Takes the chart's context. */}}
+{{- define "tidewire.image" -}}
+{{- $repository := required "set image.repository to an image built from docker/Dockerfile" .Values.image.repository -}}
+image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{/* What follows a coordinator's pod name in its address. Takes the chart's context. */}}

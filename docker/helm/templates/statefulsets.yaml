@@ -47,9 +47,7 @@ spec:
           {{- end }}
       containers:
         - name: {{ $role }}
-          {{- $repository := required "set image.repository to an image built from docker/Dockerfile" $.Values.image.repository }}
-          image: "{{ $repository }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}"
-          imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          {{- include "tidewire.image" $ | nindent 10 }}
           args:
             - {{ $role }}
             - --config=/etc/tidewire/{{ $role }}/{{ $role }}.yaml

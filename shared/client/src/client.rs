@@ -3,133 +3,179 @@
 //! Retries reuse the request ID. The cluster applies each ID once, so a retry never repeats a
 //! change.
 
-mod connect;
 mod probe;
 #[cfg(test)]
 mod tests;
 
 use std::error::Error;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::cluster_id::{request_with, set_cluster};
-use tidewire_proto::convert::detail_of;
+use tidewire_proto::convert::{CALLER_METADATA, detail_of};
 use tidewire_tls::handshake_fault;
-use tokio::sync::OnceCell;
+use tokio::sync::Mutex;
 use tokio::time;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
-use crate::failure::{Exit, Failure};
+use crate::{Exit, Failure, Service};
 
 /// Delay before retrying after all coordinators have failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The error code of a coordinator that has reached its connection limit.
 const AT_CAPACITY: &str = "too_many_connections";
 /// Default of `--timeout` for most commands.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A generated gRPC client. Its methods select the RPC in [`Client::call`].
-pub(crate) trait Service {
-    fn on(channel: Channel) -> Self;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallKind {
+    Repeatable,
+    Once,
+    Stream,
 }
-
-/// Implements [`Service`] for a generated client.
-macro_rules! service {
-    ($client:ty) => {
-        impl $crate::client::Service for $client {
-            fn on(channel: tonic::transport::Channel) -> Self {
-                Self::new(channel)
-                    .max_decoding_message_size(tidewire_proto::transport::MESSAGE_BYTES_MAX)
-            }
-        }
-    };
-}
-pub(crate) use service;
-
-pub(crate) type Admin = AdminServiceClient<Channel>;
-service!(Admin);
 
 /// A client for the configured coordinator endpoints.
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub struct Client {
     /// Each endpoint with its channel.
     coordinators: Vec<(String, Channel)>,
-    /// Determined by the first call.
-    routing: Rc<OnceCell<probe::Routing>>,
+    /// Determined by the first call, and again after a call that no coordinator answered.
+    routing: Arc<Mutex<Option<probe::Routing>>>,
+    /// Whether to query the endpoints' cluster IDs, which a join token may not do.
+    checks_endpoints: bool,
     names: String,
     timeout: Duration,
     /// Whether the user chose `timeout`.
-    pub(crate) timeout_is_explicit: bool,
+    pub timeout_is_explicit: bool,
     /// The token and the caller's name, sent with every call.
     metadata: MetadataMap,
 }
 
 impl Client {
+    /// Creates a client whose calls time out after `timeout`, including retries. `channels` pairs each
+    /// endpoint with its channel. A cluster without tokens records `caller` in its audit log.
+    #[must_use]
+    pub fn new(channels: Vec<(String, Channel)>, caller: &str, timeout: Option<Duration>) -> Self {
+        let mut metadata = MetadataMap::new();
+        if let Ok(caller) = caller.parse() {
+            metadata.insert(CALLER_METADATA, caller);
+        }
+        let names: Vec<_> = channels.iter().map(|(url, _)| url.as_str()).collect();
+        Self {
+            names: names.join(", "),
+            coordinators: channels,
+            routing: Arc::default(),
+            checks_endpoints: true,
+            timeout: timeout.unwrap_or(CALL_TIMEOUT),
+            timeout_is_explicit: timeout.is_some(),
+            metadata,
+        }
+    }
+
+    /// Returns a client that sends `token` with every call.
+    ///
+    /// # Errors
+    /// If the token cannot be sent in a header.
+    pub fn with_token(&self, token: &str) -> Result<Self, Failure> {
+        let mut value = AsciiMetadataValue::try_from(format!("Bearer {token}")).map_err(|_| {
+            Failure::invalid("token", "contains control characters")
+                .remedy("copy the token as one line")
+        })?;
+        value.set_sensitive(true);
+        let mut client = Self { routing: Arc::default(), ..self.clone() };
+        client.metadata.insert("authorization", value);
+        Ok(client)
+    }
+
+    /// Whether every endpoint uses TLS.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.coordinators.iter().all(|(url, _)| url.starts_with("https://"))
+    }
+
     /// Returns the endpoints as `HOST:PORT`.
-    pub(crate) fn addresses(&self) -> Vec<&str> {
+    pub fn addresses(&self) -> Vec<&str> {
         self.coordinators.iter().filter_map(|(url, _)| url.rsplit("://").next()).collect()
     }
 
     /// Returns a client that times out after `default`, unless the user chose a timeout.
-    pub(crate) fn with_default_timeout(&self, default: Duration) -> Self {
-        let timeout = if self.timeout_is_explicit { self.timeout } else { default };
+    pub fn with_default_timeout(&self, default: Duration) -> Self {
+        self.with_timeout(if self.timeout_is_explicit { self.timeout } else { default })
+    }
+
+    /// Returns a client that times out after `timeout`.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
     /// Returns the deadline for a call that starts now.
-    pub(crate) fn deadline(&self) -> Instant {
+    pub fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
 
     /// Sends a request to the first coordinator that can serve it. `object` names the subject in
     /// errors.
-    pub(crate) async fn call<S: Service, M: Clone, R>(
+    pub async fn call<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        self.call_while(is_retryable, object, message, send).await
+        self.route(CallKind::Repeatable, object, message, send).await
     }
 
     /// Like [`Client::call`], for requests whose response differs when repeated. Retries only if
     /// the request certainly had no effect.
-    pub(crate) async fn call_once<S: Service, M: Clone, R>(
+    pub async fn call_once<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        self.call_while(had_no_effect, object, message, send).await
+        self.route(CallKind::Once, object, message, send).await
     }
 
     /// Like [`Client::call`], for a stream. The timeout applies only to opening it.
-    pub(crate) async fn stream<S: Service, M: Clone, R>(
+    pub async fn stream<S: Service, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let open = async |service: &mut S, mut request: Request<M>| {
-            request.metadata_mut().remove("grpc-timeout");
-            send(service, request).await
-        };
-        self.call(object, message, open).await
+        self.route(CallKind::Stream, object, message, send).await
     }
 
-    async fn call_while<S: Service, M: Clone, R>(
+    async fn route<S: Service, M: Clone, R>(
         &self,
-        should_retry: fn(&Status) -> bool,
+        kind: CallKind,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
         let deadline = time::Instant::now() + self.timeout;
+        let routing = self.routing().await?;
+        let result = self.try_endpoints(&routing, deadline, kind, object, message, send).await;
+        if result.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable) {
+            // The first endpoint may have frozen, and would time out every later call too.
+            *self.routing.lock().await = None;
+        }
+        result
+    }
+
+    async fn try_endpoints<S: Service, M: Clone, R>(
+        &self,
+        routing: &probe::Routing,
+        deadline: time::Instant,
+        kind: CallKind,
+        object: &str,
+        message: M,
+        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Failure> {
+        let should_retry = if kind == CallKind::Once { had_no_effect } else { is_retryable };
         let is_last_round = || time::Instant::now() + RETRY_INTERVAL >= deadline;
-        let routing = self.routing.get_or_try_init(|| self.check_endpoints()).await?;
         // The latest error that a coordinator explained.
         let mut explained = None;
         loop {
@@ -138,7 +184,9 @@ impl Client {
             for coordinator in &routing.channels {
                 let mut request = request_with(&self.metadata, message.clone());
                 set_cluster(&mut request, routing.cluster.as_ref());
-                request.set_timeout(deadline - time::Instant::now());
+                if kind != CallKind::Stream {
+                    request.set_timeout(deadline - time::Instant::now());
+                }
                 let mut service = S::on(coordinator.clone());
                 let called = Box::pin(send(&mut service, request));
                 let status = match time::timeout_at(deadline, called).await {
@@ -241,6 +289,6 @@ fn has_cause(status: &Status, is: fn(&(dyn Error + 'static)) -> bool) -> bool {
 }
 
 /// Generates a unique request ID.
-pub(crate) fn request_id() -> String {
+pub fn request_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }

@@ -1,4 +1,4 @@
-//! Command errors, reported as three lines of text or a JSON object, and their exit codes.
+//! The errors that users see, with their text and JSON forms and their exit codes.
 
 use std::fmt::Display;
 
@@ -9,9 +9,8 @@ use tidewire_shared::Fault;
 use tonic::{Code, Status};
 
 /// Exit codes. The doc comments appear in docs/reference/cli.md.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(test, derive(strum::EnumIter, strum::EnumMessage))]
-pub(crate) enum Exit {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumIter, strum::EnumMessage)]
+pub enum Exit {
     /// Failure, including an awaited task that is `Failed` and an undelivered test alert.
     Failed = 1,
     /// Invalid usage or document. Do not retry unchanged.
@@ -30,39 +29,37 @@ pub(crate) enum Exit {
     NotAllowed = 7,
 }
 
-/// The error that ends a command.
+/// The error that ends a command or a request to the console.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Failure {
+pub struct Failure {
+    /// The class of the error, and the exit code of a command.
     #[serde(skip)]
-    pub(crate) exit: Exit,
+    pub exit: Exit,
     /// Stable error code for scripts.
-    pub(crate) code: String,
+    pub code: String,
     /// The affected object, such as `task orders`.
-    pub(crate) object: String,
+    pub object: String,
     /// The cause, as a sentence fragment.
-    pub(crate) message: String,
+    pub message: String,
     /// How to fix the problem.
-    pub(crate) remedy: String,
+    pub remedy: String,
+    /// Further lines and problems.
     #[serde(skip)]
-    pub(crate) details: Box<Details>,
+    pub details: Box<Details>,
 }
 
 /// The parts of a [`Failure`] that most errors leave empty.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Details {
+pub struct Details {
     /// Lines printed before the error. Omitted from JSON output.
-    pub(crate) preamble: Vec<String>,
+    pub preamble: Vec<String>,
     /// All problems found in the input. The failure itself repeats the first.
     problems: Vec<Failure>,
 }
 
 impl Failure {
-    pub(crate) fn new(
-        exit: Exit,
-        code: &str,
-        object: impl Into<String>,
-        message: impl Display,
-    ) -> Self {
+    /// Creates an error without a remedy.
+    pub fn new(exit: Exit, code: &str, object: impl Into<String>, message: impl Display) -> Self {
         Self {
             exit,
             code: code.to_owned(),
@@ -73,28 +70,33 @@ impl Failure {
         }
     }
 
-    pub(crate) fn failed(object: impl Into<String>, message: impl Display) -> Self {
+    /// Creates an error for an operation that did not succeed.
+    pub fn failed(object: impl Into<String>, message: impl Display) -> Self {
         Self::new(Exit::Failed, "failed", object, message)
     }
 
-    pub(crate) fn invalid(object: impl Into<String>, message: impl Display) -> Self {
+    /// Creates an error for invalid input.
+    pub fn invalid(object: impl Into<String>, message: impl Display) -> Self {
         Self::new(Exit::Usage, "invalid", object, message)
     }
 
-    pub(crate) fn not_found(object: impl Into<String>, message: impl Display) -> Self {
+    /// Creates an error for a missing object.
+    pub fn not_found(object: impl Into<String>, message: impl Display) -> Self {
         Self::new(Exit::NotFound, "not_found", object, message)
     }
 
-    pub(crate) fn refused(object: impl Into<String>, message: impl Display) -> Self {
+    /// Creates an error for a request that the current state does not allow.
+    pub fn refused(object: impl Into<String>, message: impl Display) -> Self {
         Self::new(Exit::Refused, "refused", object, message)
     }
 
-    pub(crate) fn not_allowed(object: impl Into<String>, message: impl Display) -> Self {
+    /// Creates an error for missing or insufficient credentials.
+    pub fn not_allowed(object: impl Into<String>, message: impl Display) -> Self {
         Self::new(Exit::NotAllowed, "not_allowed", object, message)
     }
 
     /// Combines `failures` into one error, or returns `None` if there are none.
-    pub(crate) fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
+    pub fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
         let flatten =
             |it: Self| if it.details.problems.is_empty() { vec![it] } else { it.details.problems };
         let problems: Vec<_> = failures.into_iter().flat_map(flatten).collect();
@@ -103,13 +105,15 @@ impl Failure {
         Some(first)
     }
 
-    pub(crate) fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    /// Sets the remedy.
+    #[must_use]
+    pub fn remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = remedy.into();
         self
     }
 
     /// Converts a coordinator's gRPC error about `object`.
-    pub(crate) fn from_status(status: &Status, object: &str) -> Self {
+    pub fn from_status(status: &Status, object: &str) -> Self {
         if let Some(Fault { object, message, remedy, .. }) = tidewire_tls::handshake_fault(status) {
             return Self::new(Exit::NotAllowed, "tls_failed", object, message).remedy(remedy);
         }
@@ -131,7 +135,8 @@ impl Failure {
         Self::new(exit, &detail.code, object, detail.message).remedy(detail.remedy)
     }
 
-    pub(crate) fn json(&self) -> serde_json::Value {
+    /// Returns the JSON form.
+    pub fn json(&self) -> serde_json::Value {
         let mut error = json!(self);
         if !self.details.problems.is_empty() {
             error["problems"] = json!(self.details.problems);
@@ -139,7 +144,8 @@ impl Failure {
         json!({"error": error})
     }
 
-    pub(crate) fn lines(&self) -> String {
+    /// Returns the text form: three lines per problem.
+    pub fn lines(&self) -> String {
         let Details { preamble, problems } = &*self.details;
         if !problems.is_empty() {
             return problems.iter().map(Self::lines).collect::<Vec<_>>().join("\n");

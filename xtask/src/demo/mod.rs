@@ -125,14 +125,17 @@ fn run_demo<P: Demo>(arguments: &DemoArguments) -> Result<bool> {
     screen::step("let the task catch up", caught_up).with_context(|| error(&demo))?;
     let proof = screen::step("read everything back and compare", || demo.prove())?;
     let seconds = start.elapsed().as_secs();
-    let result = DemoResult { kind: P::KIND, load, killed, takeover, delay, proof, seconds };
+    let console = arguments.keep.then(|| demo.cluster().console.clone());
+    let result =
+        DemoResult { kind: P::KIND, load, killed, takeover, delay, proof, seconds, console };
     if arguments.json {
         screen::result(report::json(&result))?;
     } else {
         screen::result(report::text(&result))?;
     }
-    if arguments.keep {
+    if let Some(console) = &result.console {
         demo.keep()?;
+        screen::note(&format!("  open the console at {console}"));
     }
     Ok(result.proof.passed)
 }

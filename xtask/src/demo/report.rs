@@ -17,6 +17,8 @@ pub(crate) struct DemoResult {
     pub(crate) delay: Duration,
     pub(crate) proof: ProofSummary,
     pub(crate) seconds: u64,
+    /// The console's URL, if the cluster keeps running.
+    pub(crate) console: Option<String>,
 }
 
 /// A verification result in a form common to both task kinds.
@@ -80,6 +82,9 @@ pub(crate) fn json(demo: &DemoResult) -> Value {
     result["takeoverMs"] = json!(demo.takeover.as_millis());
     result["delayMs"] = json!(demo.delay.as_millis());
     result["seconds"] = json!(demo.seconds);
+    if let Some(console) = &demo.console {
+        result["console"] = json!(console);
+    }
     result
 }
 

@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
+use tidewire_client::Failure;
 
 use super::plan::Member;
-use crate::failure::Failure;
 
 /// A coordinator or node process, which may have exited.
 #[derive(Serialize)]

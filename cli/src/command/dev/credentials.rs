@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tidewire_client::Failure;
 use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
-use tidewire_tls::{PeerIdentity, Role};
+use tidewire_tls::{HttpsAcceptor, PeerIdentity, Role};
 
 use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY};
-use crate::failure::Failure;
 use crate::private_file;
 use crate::target::Token;
 
@@ -40,6 +40,14 @@ impl Credentials {
         let (token, authority) =
             (Token::from_file(&token_file)?, cert_dir::load_authority(&admin)?);
         Ok(Some(Self { ca, token, token_file, authority }))
+    }
+
+    /// Issues the console's HTTPS certificate into `dir`.
+    pub(super) fn for_console(&self, dir: &Path) -> Result<HttpsAcceptor, Failure> {
+        let issued = self.authority.issue_for_loopback("console")?;
+        cert_dir::store_member(dir, &self.authority.cert_pem(), &issued)?;
+        let tls = cert_dir::tls_config(dir);
+        Ok(HttpsAcceptor::load(&tls.cert, &tls.key)?)
     }
 
     /// Issues a new certificate into `dir`, and returns the flags with which the member uses it.

@@ -1,4 +1,4 @@
-//! Implements `tidewire dev`, which runs a local cluster as child processes.
+//! Implements `tidewire dev`, which runs a local cluster as child processes, and its console.
 
 mod child;
 mod credentials;
@@ -8,16 +8,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tidewire_client::{Exit, Failure};
+use tidewire_console::{Console, Settings};
 use tidewire_shared::drill::KILLED_EXIT_STATUS;
 
 use self::child::Child;
 use self::credentials::Credentials;
 use self::plan::Plan;
 use super::cluster::status;
+use super::console;
+use crate::args::console::DEFAULT_ADDRESS;
 use crate::args::server::DevArgs;
 use crate::cert_dir::{ADMIN_DIR, ADMIN_TOKEN};
-use crate::client::Client;
-use crate::failure::{Exit, Failure};
+use crate::connect;
 use crate::output::{note, print_json, write};
 use crate::process::Signals;
 use crate::target::Target;
@@ -37,6 +40,7 @@ const COORDINATOR_RESTART_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Serialize)]
 struct ReadyReport<'a> {
     endpoints: &'a [String],
+    console: &'a str,
     dir: &'a Path,
     coordinators: &'a [Child],
     nodes: &'a [Child],
@@ -76,14 +80,35 @@ async fn supervise(
         up = wait_until_up(plan, children) => up?,
         () = signals.recv() => return Ok(()),
     }
-    announce(plan, children, args.json)?;
+    let console = bind_console(plan, args.console_port).await?;
+    announce(plan, children, &console.url(), args.json)?;
+    let mut console = Box::pin(console.serve());
     let mut poll = tokio::time::interval(Duration::from_millis(200));
     loop {
         tokio::select! {
+            never = &mut console => never,
             _ = poll.tick() => handle_exits(plan, children)?,
             () = signals.recv() => return Ok(()),
         }
     }
+}
+
+/// Binds the console. The members have their ports by now, so the default cannot take one of them.
+async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure> {
+    let credentials = plan.credentials.as_ref();
+    let ca = credentials.map(|it| it.ca.clone());
+    let target = Target { endpoints: plan.endpoints.clone(), ca, ..Target::default() };
+    let bind = async |listen: String| {
+        let tls =
+            credentials.map(|it| it.for_console(&plan.dir.join("tls/console"))).transpose()?;
+        console::bind(Settings { listen, tls, ..Settings::default() }, &target).await
+    };
+    if port.is_none()
+        && let Ok(console) = bind(DEFAULT_ADDRESS.to_owned()).await
+    {
+        return Ok(console);
+    }
+    bind(format!("127.0.0.1:{}", port.unwrap_or(0))).await
 }
 
 /// Reports the children that exited since the last poll, and restarts those that a drill killed.
@@ -144,7 +169,7 @@ async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
         let (ca, token) =
             plan.credentials.as_ref().map(|it| (it.ca.clone(), it.token.clone())).unzip();
         let target = Target { endpoints: vec![endpoint.clone()], ca, token, ..Target::default() };
-        let client = Client::new(&target, Some(STATUS_TIMEOUT))?;
+        let client = connect::to_target(&target, Some(STATUS_TIMEOUT))?;
         let status = status(&client).await?;
         if status.leader.is_empty() {
             return Ok(Some(format!("{endpoint} reports no leader")));
@@ -163,12 +188,19 @@ async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
     Ok(None)
 }
 
-fn announce(plan: &Plan, children: &[Child], json: bool) -> Result<(), Failure> {
+fn announce(plan: &Plan, children: &[Child], console: &str, json: bool) -> Result<(), Failure> {
     let (coordinators, nodes) = children.split_at(plan.coordinators.len().min(children.len()));
     let credentials = plan.credentials.as_ref();
     if json {
         let Plan { endpoints, dir, .. } = plan;
-        return print_json(&ReadyReport { endpoints, dir, coordinators, nodes, credentials });
+        return print_json(&ReadyReport {
+            endpoints,
+            console,
+            dir,
+            coordinators,
+            nodes,
+            credentials,
+        });
     }
     let list = |of: &[Child]| {
         let line = |it: &Child| format!("{} (pid {})  {}/metrics", it.name, it.pid, it.http);
@@ -180,6 +212,7 @@ fn announce(plan: &Plan, children: &[Child], json: bool) -> Result<(), Failure> 
     });
     write(&format!(
         "the cluster is up
+  console       {console}
   coordinators  {}
   nodes         {}
   data and logs {}

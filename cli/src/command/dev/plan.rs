@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tidewire_client::Failure;
 use tidewire_tls::Role;
 
 use super::credentials::Credentials;
 use crate::args::server::DevArgs;
 use crate::cert_dir::SECRET_KEY;
-use crate::failure::Failure;
 use crate::private_file;
 
 /// The cluster layout. Saved in `DIR/dev.json` so that a killed child can be restarted manually.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
+use tidewire_client::{Enrollment, Exit, Failure};
 use tidewire_coordinator::Config;
 use tidewire_node::NodeConfig;
 use tidewire_proto::enroll::v1::{EnrollRequest, EnrollResponse};
@@ -10,10 +11,8 @@ use tidewire_tls::issue::{Issued, MemberCertificate, SigningRequest};
 use tidewire_tls::{Role, TlsConfig};
 
 use crate::cert_dir::{self, CA_KEY, CERT, SECRET_KEY};
-use crate::client::Client;
 use crate::command::block_on;
-use crate::command::setup::Enrollment;
-use crate::failure::{Exit, Failure};
+use crate::connect;
 use crate::join_token::{self, JoinToken};
 use crate::private_file;
 use crate::target::Token;
@@ -129,7 +128,7 @@ impl Applicant<'_> {
         token: &JoinToken,
         signing_request: String,
     ) -> Result<EnrollResponse, Failure> {
-        let client = Client::for_enrollment(self.coordinators, token)?;
+        let client = connect::for_enrollment(self.coordinators, token)?;
         let (role, name, host) = (self.role.to_string(), self.name.into(), self.host.into());
         let request = EnrollRequest { role, name, signing_request, host };
         let deadline = Instant::now() + ENROLL_TIMEOUT;

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidewire_client::Failure;
 use tidewire_coordinator::{create_key_file, generate_token, hash_token};
 use tidewire_tls::issue::{Authority, Issued};
 use tidewire_tls::{PeerIdentity, Role};
 
 use crate::args::setup::{CoordinatorAddress, InitArgs};
 use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY, CERT, KEY, SECRET_KEY};
-use crate::failure::Failure;
 use crate::output::{Format, print, warn};
 use crate::target::Target;
 use crate::{input, private_file, profile};

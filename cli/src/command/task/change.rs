@@ -1,13 +1,12 @@
 //! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
 
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
 use tonic::{Request, Response, Status};
 
 use crate::args::apply::{TaskOptions, WaiveArgs};
-use crate::client::{Admin, Client, request_id};
 use crate::command::wait;
-use crate::failure::Failure;
 use crate::output::{Format, progress};
 
 /// Calls an RPC that takes only the name of a task.

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tidewire_client::{Admin, Client, Failure};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::task::LogArgs;
-use crate::client::{Admin, Client};
-use crate::failure::Failure;
 use crate::output::history::{LogView, log_line};
 use crate::output::{Format, json_line, try_write};
 

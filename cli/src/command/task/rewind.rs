@@ -1,13 +1,11 @@
 //! Implements `tidewire task rewind`.
 
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::Phase;
+use tidewire_shared::{Phase, RewindTarget};
 
-use crate::args::rewind::RewindTarget;
 use crate::args::task::RewindArgs;
-use crate::client::{Admin, Client, request_id};
 use crate::command::confirm;
-use crate::failure::Failure;
 use crate::output::note;
 
 /// Moves an inactive task to another position. Requires confirmation, because records are

@@ -1,12 +1,11 @@
 //! Implements `tidewire task snapshot`.
 
+use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::goal::Goal;
 use crate::args::task::SnapshotArgs;
-use crate::client::{Admin, Client, request_id};
 use crate::command::wait;
-use crate::failure::Failure;
 use crate::output::{Format, progress};
 
 /// Requests or cancels snapshots, and returns the task.

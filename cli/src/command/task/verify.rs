@@ -4,11 +4,10 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
+use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
 
 use crate::args::verify::VerifyArgs;
-use crate::client::{Admin, Client};
-use crate::failure::{Exit, Failure};
 use crate::output::verify::{Verdict, VerificationView};
 use crate::output::{Format, print, progress};
 

@@ -6,14 +6,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use tidewire_client::task::caught_up;
+use tidewire_client::{Admin, Client};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::Phase;
 use tonic::Response;
-
-use crate::client::{Admin, Client};
-use crate::output::task::caught_up;
 
 /// Each attempt to read the end opens a connection to the source.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

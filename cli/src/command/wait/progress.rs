@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use tidewire_client::task::totals;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{FaultKind, TableReport, TableState};
 
 use crate::output::task::tables::describe_progress;
-use crate::output::task::totals;
 use crate::output::{Format, progress, warn};
 
 /// Time between progress lines if stderr is not a terminal.

@@ -2,11 +2,10 @@
 
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, each};
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Fault, Phase, SnapshotProgress, TableReport, TableState};
 
-use super::{fault_lines, reports};
+use super::fault_lines;
 use crate::output::{Table, duration, or_dash};
 
 /// Number of tables in text output. JSON output has all.
@@ -83,14 +82,6 @@ fn shell_word(text: &str) -> String {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
-}
-
-/// Returns the tables in a task's shard reports, sorted by name.
-pub(crate) fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
-    let wire = reports(task).flat_map(|report| &report.tables).cloned().collect();
-    let mut tables: Vec<TableReport> = each("task.tables", wire)?;
-    tables.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(tables)
 }
 
 /// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that

@@ -1,6 +1,5 @@
 //! Queries all endpoints concurrently, to compare their cluster IDs and to detect a lost quorum.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify_with, request_with};
@@ -16,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::Client;
-use crate::failure::{Exit, Failure};
+use crate::{Exit, Failure};
 
 /// An endpoint that does not report its cluster ID within this time is tried last.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ const QUORUM_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Where a client sends its calls.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Routing {
     /// Sent with each call, because an endpoint that missed the comparison may be in another cluster.
     pub(super) cluster: Option<ClusterId>,
@@ -36,16 +35,24 @@ pub(super) struct Routing {
 
 impl Client {
     /// Tries the endpoints in the given order, for a token that may not query cluster IDs.
-    pub(super) fn without_endpoint_check(self) -> Self {
-        let channels = self.coordinators.iter().map(|(_, channel)| channel.clone()).collect();
-        Self { routing: Rc::new(Routing { cluster: None, channels }.into()), ..self }
+    #[must_use]
+    pub fn without_endpoint_check(self) -> Self {
+        Self { checks_endpoints: false, ..self }
+    }
+
+    pub(super) async fn routing(&self) -> Result<Routing, Failure> {
+        let mut known = self.routing.lock().await;
+        match &*known {
+            Some(routing) => Ok(routing.clone()),
+            None => Ok(known.insert(self.check_endpoints().await?).clone()),
+        }
     }
 
     /// Compares the cluster IDs of the endpoints, and fails if they differ.
-    pub(super) async fn check_endpoints(&self) -> Result<Routing, Failure> {
+    async fn check_endpoints(&self) -> Result<Routing, Failure> {
         let mut endpoints = self.coordinators.clone();
         let mut clusters = EndpointClusters::default();
-        if endpoints.len() > 1 {
+        if self.checks_endpoints && endpoints.len() > 1 {
             let limit = IDENTIFY_TIMEOUT.min(self.timeout / 2);
             let probes = endpoints.iter().cloned().map(|(endpoint, channel)| {
                 let metadata = self.metadata.clone();
@@ -67,7 +74,7 @@ impl Client {
 
     /// Resolves once no endpoint can reach a quorum, with an error that names who is down.
     /// Stays pending during an election and while the cluster is forming.
-    pub(crate) async fn quorum_lost(&self) -> Failure {
+    pub async fn quorum_lost(&self) -> Failure {
         loop {
             sleep(QUORUM_INTERVAL).await;
             if let Err(failure) = self.check_quorum().await {

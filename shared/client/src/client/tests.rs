@@ -6,12 +6,13 @@ use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::status;
 
 use super::*;
-use crate::target::Target;
+use crate::Admin;
 
 /// Fails the first attempt with "no leader", and the second with `late` once the deadline passes.
 async fn cut_short(late: Option<Status>) -> Failure {
-    let endpoints = ["a.invalid:1", "b.invalid:1", "c.invalid:1"].map(str::to_owned).to_vec();
-    let client = Client::new(&Target { endpoints, ..Target::default() }, None).unwrap();
+    let channel = |url: &'static str| (url.to_owned(), Channel::from_static(url).connect_lazy());
+    let endpoints = ["http://a.invalid:1", "http://b.invalid:1", "http://c.invalid:1"];
+    let client = Client::new(endpoints.map(channel).to_vec(), "test", None);
     let attempts = Cell::new(0);
     let send = async |_: &mut Admin, _: Request<()>| -> Result<Response<()>, Status> {
         if attempts.replace(attempts.get() + 1) == 0 {

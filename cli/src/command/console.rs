@@ -1,0 +1,40 @@
+//! Implements `tidewire console`.
+
+use tidewire_client::Failure;
+use tidewire_console::{Console, Settings};
+use tidewire_tls::HttpsAcceptor;
+use tokio::runtime::Builder;
+
+use crate::args::Common;
+use crate::args::console::ConsoleArgs;
+use crate::process::{Signals, disable_core_dumps, runtime};
+use crate::target::Target;
+use crate::{connect, profile};
+
+pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
+    disable_core_dumps();
+    let ConsoleArgs { listen, host: hosts, tls_cert, tls_key, allow_http } = args;
+    let target = profile::resolve(&common.target, common.profile.as_deref())?;
+    let tls = tls_cert.zip(tls_key).map(|(cert, key)| HttpsAcceptor::load(&cert, &key));
+    let settings = Settings { listen, hosts, tls: tls.transpose()?, allow_http };
+    runtime(Builder::new_multi_thread())?.block_on(async {
+        let mut signals = Signals::listen()?;
+        let console = bind(settings, &target).await?;
+        tracing::info!("serving the console at {}", console.url());
+        if target.ca.is_none() {
+            tracing::warn!("without --ca there is no sign-in: every visitor is an administrator");
+        }
+        tokio::select! {
+            never = console.serve() => never,
+            () = signals.recv() => Ok(()),
+        }
+    })
+}
+
+/// Binds a console for `target`. It gets none of the target's credentials, which every visitor would
+/// share.
+pub(super) async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
+    let (endpoints, ca) = (target.endpoints.clone(), target.ca.clone());
+    let anonymous = Target { endpoints, ca, ..Target::default() };
+    Console::bind(settings, connect::without_token(&anonymous, "console", None)?).await
+}

@@ -1,0 +1,160 @@
+//! Tests who may use the console of a secure cluster, and for what.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use tidewire_browser::Browser;
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::process::{self, Process};
+use tidewire_testbed::servers::free_port;
+
+use crate::console_wizard::{ODD_TEXT, inspect};
+use crate::task_fixture::TIMEOUT;
+
+/// One request for each way to change something, or to make a node contact a server.
+const CHANGES: [(&str, &str); 14] = [
+    ("/new", "kind=kafka_to_kafka"),
+    ("/tasks/mirror/start", ""),
+    ("/tasks/mirror/modify", ""),
+    ("/tasks/mirror/precheck", ""),
+    ("/tasks/mirror/terminate", "confirm=mirror"),
+    ("/tasks/mirror/delete", "confirm=mirror"),
+    ("/nodes/node-1/drain", "confirm=yes"),
+    ("/drills", "fault=kill-node&confirm=yes"),
+    ("/connections", "test=local"),
+    ("/connections/local/delete", "confirm=yes"),
+    ("/connections/new/kafka_connection", "name=other&brokers=127.0.0.1:1"),
+    ("/secrets", "name=planted&value=x"),
+    ("/alerts/rule", "task=mirror&delete=true"),
+    ("/tokens", "name=planted&role=admin"),
+];
+
+fn start() -> Result<Cluster> {
+    let cluster = Cluster::start(ClusterOptions {
+        coordinators: 1,
+        nodes: 1,
+        secure: true,
+        ..Default::default()
+    })?;
+    let documents = [
+        json!({"apiVersion": "tidewire/v1", "kind": "kafka_connection", "name": "local",
+            "displayName": ODD_TEXT, "brokers": format!("127.0.0.1:{}", free_port()?)}),
+        json!({"apiVersion": "tidewire/v1", "kind": "kafka_to_kafka", "name": "mirror", "displayName": ODD_TEXT,
+            "source": {"connection": "local"}, "target": {"connection": "local"},
+            "topics": [{"match": ["a"], "rename": "b"}]}),
+    ];
+    let file = cluster.document("all", &documents.map(|it| it.to_string()).join("\n---\n"))?;
+    cluster.cli_ok(&["apply", "-f", file.to_str().unwrap()])?;
+    Ok(cluster)
+}
+
+/// Returns the response with its headers. curl verifies the console's certificate.
+fn curl(cluster: &Cluster, path: &str, arguments: &[&str]) -> Result<String> {
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["--silent", "--show-error", "--include", "--noproxy", "*", "--cacert"]);
+    process::run(
+        curl.arg(cluster.ca.as_ref().unwrap())
+            .args(arguments)
+            .arg(format!("{}{path}", cluster.console)),
+    )
+}
+
+fn state(cluster: &Cluster) -> Result<[Value; 3]> {
+    let nodes = cluster.json(&["nodes", "list"])?;
+    Ok([cluster.task("mirror")?, cluster.json(&["secret", "list"])?, nodes[0]["state"].clone()])
+}
+
+fn sign_in(browser: &Browser, token: &str) -> Result<()> {
+    browser.fill("API token", token)?;
+    browser.click("Sign in")
+}
+
+#[test]
+fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
+    let (cluster, browser) = (&start()?, &Browser::start()?);
+    browser.open(&format!("{}/tokens", cluster.console))?;
+    sign_in(browser, "wrong")?;
+    browser.wait_for("main .callout", "token")?;
+    inspect(browser, "sign-in")?;
+    sign_in(browser, &format!(" {} ", cluster.token.as_ref().unwrap()))?;
+    browser.fill("Name", "guest")?;
+    browser.click("Create")?;
+    let viewer = browser.text("#new-token")?;
+    inspect(browser, "tokens")?;
+    assert_eq!(browser.run("return document.cookie", &[])?, "");
+    browser.click("Connections")?;
+    browser.wait_for("#connections", ODD_TEXT)?;
+    inspect(browser, "connections")?;
+    browser.click("Sign out")?;
+
+    sign_in(browser, &viewer)?;
+    assert!(
+        !browser.offers("New task")?
+            && !browser.offers("Tokens")?
+            && !browser.offers("Audit log")?
+    );
+    inspect(browser, "tasks-viewer")?;
+    browser.click(ODD_TEXT)?;
+    assert!(!browser.offers("Start")? && !browser.offers("Modify")? && !browser.offers("More")?);
+    let before = state(cluster)?;
+    let post = "return (await fetch(arguments[0], {method: 'POST', body: new URLSearchParams(arguments[1])})).status";
+    for (path, form) in CHANGES {
+        assert_eq!(browser.run(post, &[path, form])?, 403, "{path}");
+    }
+    assert_eq!(state(cluster)?, before);
+
+    cluster.cli_ok(&["token", "revoke", "guest"])?;
+    browser.wait_for("h1", "Sign in")
+}
+
+#[test]
+fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
+    let cluster = &start()?;
+    let (own, token) = (format!("Origin: {}", cluster.console), cluster.token.as_ref().unwrap());
+    let signed_in = curl(cluster, "/sign-in", &["-H", &own, "-d", &format!("token={token}")])?;
+    let cookie = signed_in.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
+    for attribute in ["HttpOnly", "SameSite=Lax", "Secure"] {
+        assert!(cookie.contains(attribute), "{cookie}");
+    }
+    assert!(!signed_in.contains(token.as_str()) && signed_in.contains("default-src 'none'"));
+    let cookie = cookie.split(';').next().unwrap();
+
+    let before = state(cluster)?;
+    for (path, form) in CHANGES {
+        for header in ["Origin: https://other.example", "Sec-Fetch-Site: same-site", "Accept: */*"]
+        {
+            let response = curl(cluster, path, &["-b", cookie, "-H", header, "-d", form])?;
+            assert!(response.starts_with("HTTP/1.1 403"), "{path} with {header}: {response}");
+        }
+        // A link sends the cookie, so it must change nothing.
+        curl(cluster, &format!("{path}?{form}"), &["-b", cookie])?;
+        let anonymous = curl(cluster, path, &["-H", &own, "-d", form])?;
+        assert!(anonymous.contains("location: /sign-in"), "{path}: {anonymous}");
+    }
+    assert_eq!(state(cluster)?, before);
+    assert!(
+        curl(cluster, "/", &["-b", cookie, "-H", "Host: other.example"])?.contains("--host NAME")
+    );
+
+    curl(cluster, "/secrets", &["-b", cookie, "-H", &own, "-d", "name=own&value=x"])?;
+    assert_eq!(cluster.json(&["secret", "list"])?[0]["name"], "own");
+    curl(cluster, "/sign-out", &["-b", cookie, "-H", &own, "-d", ""])?;
+    assert!(curl(cluster, "/", &["-b", cookie])?.contains("location: /sign-in"));
+    Ok(())
+}
+
+#[test]
+fn standalone_console_lends_no_token_and_exposes_no_plaintext() -> Result<()> {
+    let cluster = start()?;
+    let exposed = cluster.cli(&["console", "--listen", "0.0.0.0:0"])?;
+    assert!(exposed.code == 2 && exposed.stderr.contains("--allow-http"), "{exposed:?}");
+
+    // The command has the admin token in its environment.
+    let address = format!("127.0.0.1:{}", free_port()?);
+    let log = cluster.folder().join("console.log");
+    let mut console =
+        Process::spawn("console", cluster.command().args(["console", "--listen", &address]), &log)?;
+    console.wait_ready(TIMEOUT, || std::net::TcpStream::connect(&address).is_ok())?;
+    let page = ureq::get(format!("http://{address}/")).call()?.into_body().read_to_string()?;
+    assert!(page.contains("<h1>Sign in") && !page.contains("mirror"), "{page}");
+    Ok(())
+}

@@ -1,0 +1,327 @@
+// Updates the console's server-rendered pages in place. Templates opt in with `data-` attributes:
+//
+//   data-live           The element is refreshed by fetching the page again.
+//   data-retry          The page reloads once it can be fetched.
+//   data-filter         The form's fields become the query string as the user types.
+//   data-autosave       Edits inside the element are posted with `go=save`.
+//   data-busy           The text to show while the button's request runs.
+//   data-press-on-load  The button is pressed when the page has loaded.
+//   data-clear          The field is emptied after its form has succeeded.
+//   data-variant        The `select` decides on the text input and the help beside it.
+//   data-only-with      The element is shown while the named field has one of `data-values`.
+//   data-copy           The button copies the nearest `data-text` element.
+"use strict";
+
+const POLL_INTERVAL_MS = 2000;
+/** Data that could not be refreshed for this long is marked as stale. */
+const STALE_TIMEOUT_MS = 4000;
+const TYPING_TIMEOUT_MS = 250;
+const BUSY_TIMEOUT_MS = 300;
+const UNREACHABLE = "The console does not answer.";
+
+/** Counts the user's actions, so that a response from before the latest one is dropped. */
+let generation = 0;
+let isSubmitting = false;
+/** Posts are sent one at a time, in order. */
+let posts = Promise.resolve();
+let typingTimer = 0;
+let staleTimer = 0;
+let refreshedAt = new Date();
+
+/**
+ * @param {string} selector
+ * @param {ParentNode} root
+ * @returns {HTMLElement[]}
+ */
+function all(selector, root = document) {
+  return [...root.querySelectorAll(selector)].filter((it) => it instanceof HTMLElement);
+}
+
+/**
+ * @param {string} id An element that the layout always has.
+ * @param {Document} page
+ * @returns {HTMLElement}
+ */
+function part(id, page = document) {
+  const element = page.getElementById(id);
+  if (!element) throw new Error(`the page has no #${id}`);
+  return element;
+}
+
+/** @param {Node} node */
+function keyOf(node) {
+  return `${node.nodeName}#${node instanceof Element ? (node.getAttribute("id") ?? "") : ""}`;
+}
+
+/**
+ * Changes `current` to equal `next`. Elements are reused, so focus, scrolling and typed text survive.
+ * @param {Node} current
+ * @param {Node} next
+ */
+function morph(current, next) {
+  if (!(current instanceof Element && next instanceof Element)) {
+    if (current.nodeValue !== next.nodeValue) current.nodeValue = next.nodeValue;
+    return;
+  }
+  for (const name of current.getAttributeNames()) {
+    if (name !== "open" && !next.hasAttribute(name)) current.removeAttribute(name);
+  }
+  for (const { name, value } of next.attributes) {
+    const isUsersChoice = name === "open" && !next.querySelector("[aria-invalid]");
+    if (!isUsersChoice && current.getAttribute(name) !== value) current.setAttribute(name, value);
+  }
+  /** @type {Map<string, ChildNode[]>} */
+  const reusable = new Map();
+  for (const child of current.childNodes) {
+    const key = keyOf(child);
+    if (!reusable.get(key)?.push(child)) reusable.set(key, [child]);
+  }
+  const children = [...next.childNodes].map((child) => {
+    const match = reusable.get(keyOf(child))?.shift();
+    if (match) morph(match, child);
+    return match ?? child;
+  });
+  [...reusable.values()].flat().forEach((unused) => unused.remove());
+  // Only misplaced nodes are moved, because moving an element resets its focus and scrolling.
+  let cursor = current.firstChild;
+  for (const child of children) {
+    if (child !== cursor && child.contains(document.activeElement)) cursor = child;
+    if (child === cursor) cursor = child.nextSibling;
+    else current.insertBefore(child, cursor);
+  }
+}
+
+/**
+ * Converts the times in a page to the browser's time zone.
+ * @param {Document} page
+ */
+function localize(page) {
+  for (const time of all("time", page)) {
+    const at = new Date(time.getAttribute("datetime") ?? "");
+    time.title = time.textContent ?? "";
+    // Swedish writes dates as ISO 8601 does.
+    time.textContent = at.toLocaleString("sv");
+  }
+}
+
+/**
+ * @param {string | URL} url
+ * @param {RequestInit} options
+ */
+async function load(url, options = {}) {
+  const response = await fetch(url, options);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  localize(page);
+  return { response, page, isElsewhere: new URL(response.url).pathname !== location.pathname };
+}
+
+/** @param {string} reason */
+function markStale(reason) {
+  const time = refreshedAt.toLocaleTimeString("sv");
+  part("stale").textContent = `Stale data: last updated at ${time}. ${reason}`;
+  part("stale").hidden = false;
+  document.body.classList.add("stale");
+}
+
+function markCurrent() {
+  refreshedAt = new Date();
+  part("stale").hidden = true;
+  document.body.classList.remove("stale");
+  clearTimeout(staleTimer);
+  staleTimer = setTimeout(() => {
+    if (all("[data-live]").length > 0) markStale("Waiting for the cluster.");
+  }, STALE_TIMEOUT_MS);
+}
+
+async function refresh() {
+  const [regions, retries, started] = [all("[data-live]"), all("[data-retry]").length > 0, generation];
+  if (document.hidden || (regions.length === 0 && !retries)) return;
+  try {
+    const { response, page, isElsewhere } = await load(location.href, { signal: AbortSignal.timeout(15000) });
+    if (started !== generation) return;
+    if (isElsewhere || (retries && response.status !== 503)) return location.reload();
+    if (retries) return;
+    if (!response.ok) return markStale(page.querySelector("#error p")?.textContent ?? UNREACHABLE);
+    for (const region of regions) {
+      const next = page.getElementById(region.getAttribute("id") ?? "");
+      if (next) morph(region, next);
+    }
+    markCurrent();
+  } catch {
+    if (!retries) markStale(UNREACHABLE);
+  }
+}
+
+async function poll() {
+  await refresh();
+  setTimeout(poll, POLL_INTERVAL_MS);
+}
+
+/** @param {Node[]} nodes */
+function showNotice(...nodes) {
+  part("notice").replaceChildren(...nodes);
+  if (all(".bad", part("notice")).length > 0) part("notice").scrollIntoView({ block: "nearest" });
+}
+
+/** @param {string} text */
+function showError(text) {
+  showNotice(Object.assign(document.createElement("p"), { className: "callout bad", textContent: text }));
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {HTMLElement | null} button
+ */
+function fieldsOf(form, button) {
+  return new URLSearchParams([...new FormData(form, button)].map(([name, value]) => [name, String(value)]));
+}
+
+/**
+ * Posts a form and shows the response. An error leaves the form as it is.
+ * @param {HTMLFormElement} form
+ * @param {HTMLElement | null} button `null` for an autosave.
+ * @returns {Promise<boolean>} Whether the browser is leaving the page.
+ */
+async function post(form, button) {
+  const [body, started] = [fieldsOf(form, button), generation];
+  if (!button) body.set("go", "save");
+  const url = button?.getAttribute("formaction") ?? form.getAttribute("action") ?? location.href;
+  const { response, page, isElsewhere } = await load(url, { method: "POST", body });
+  if (response.redirected && isElsewhere) {
+    location.assign(response.url);
+    return true;
+  }
+  if (!response.ok) {
+    const error = page.getElementById("error");
+    if (error) showNotice(error);
+    else showError(page.body.textContent ?? UNREACHABLE);
+  } else if (button || started === generation) {
+    generation += 1;
+    morph(part("main"), part("main", page));
+    showNotice(...part("notice", page).childNodes);
+    updateFields();
+    markCurrent();
+    if (button) finishSubmit(response.redirected);
+  }
+  return false;
+}
+
+/** @param {boolean} succeeded */
+function finishSubmit(succeeded) {
+  for (const field of succeeded ? all("[data-clear]") : []) Object.assign(field, { value: "" });
+  (all("[aria-invalid], [data-problem]")[0] ?? all("#confirmation [autofocus]")[0])?.focus();
+}
+
+/** @param {SubmitEvent} event */
+function onSubmit(event) {
+  const { target: form, submitter } = event;
+  if (!(form instanceof HTMLFormElement)) return;
+  if (form.hasAttribute("data-filter")) return event.preventDefault();
+  if (form.getAttribute("method") !== "post" || !submitter) return;
+  event.preventDefault();
+  if (isSubmitting) return;
+  isSubmitting = true;
+  generation += 1;
+  clearTimeout(typingTimer);
+  document.body.setAttribute("aria-busy", "true");
+  part("busy").textContent = submitter.dataset.busy ?? "Working…";
+  const busyTimer = setTimeout(() => (part("busy").hidden = false), BUSY_TIMEOUT_MS);
+  posts = posts.then(async () => {
+    const isLeaving = await post(form, submitter).catch(() =>
+      showError(`${UNREACHABLE} The request may or may not have taken effect.`),
+    );
+    if (isLeaving) return;
+    isSubmitting = false;
+    clearTimeout(busyTimer);
+    part("busy").hidden = true;
+    document.body.removeAttribute("aria-busy");
+  });
+}
+
+/** @param {Event} event */
+function onInput({ target }) {
+  const form = target instanceof Element ? target.closest("form") : null;
+  if (!form || !(target instanceof Element)) return;
+  if (target.hasAttribute("data-variant") && target.nextElementSibling) {
+    // The name of a secret must not become a password, nor a password appear as a name.
+    Object.assign(target.nextElementSibling, { value: "" });
+  }
+  updateFields();
+  if (form.hasAttribute("data-filter")) {
+    generation += 1;
+    history.replaceState(null, "", `?${fieldsOf(form, null)}`);
+    afterTyping(refresh);
+  } else if (target.closest("[data-autosave]")) {
+    generation += 1;
+    afterTyping(() => {
+      // Next and Back send the same fields, and report a failure.
+      posts = posts.then(async () => void (isSubmitting || (await post(form, null).catch(() => false))));
+    });
+  }
+}
+
+/** @param {() => void} action */
+function afterTyping(action) {
+  clearTimeout(typingTimer);
+  typingTimer = setTimeout(action, TYPING_TIMEOUT_MS);
+}
+
+/** Shows the fields and help texts that apply to the current choices. */
+function updateFields() {
+  for (const select of all("[data-variant]")) {
+    if (!(select instanceof HTMLSelectElement)) continue;
+    const [type, input] = [select.selectedOptions[0]?.dataset.input, select.nextElementSibling];
+    if (input instanceof HTMLInputElement) Object.assign(input, { hidden: !type, type: type || "text" });
+    for (const help of all("[data-option]", select.closest(".field") ?? select)) {
+      help.hidden = help.dataset.option !== select.value;
+    }
+  }
+  for (const field of all("[data-only-with]")) {
+    const form = field.closest("form");
+    const value = form && new FormData(form).get(field.dataset.onlyWith ?? "");
+    if (typeof value === "string") field.hidden = !field.dataset.values?.split(" ").includes(value);
+  }
+}
+
+/** @param {HTMLElement} button */
+async function copy(button) {
+  const source = button.closest(":has([data-text])")?.querySelector("[data-text]");
+  if (!source) return;
+  // The clipboard needs HTTPS or loopback. Elsewhere the selection is left for the user to copy.
+  getSelection()?.selectAllChildren(source);
+  await navigator.clipboard?.writeText(source.textContent ?? "");
+  button.textContent = navigator.clipboard ? "Copied" : "Press Ctrl+C";
+  setTimeout(() => (button.textContent = "Copy"), POLL_INTERVAL_MS);
+}
+
+/** @param {MouseEvent} event */
+function onClick({ target }) {
+  if (!(target instanceof HTMLElement)) return;
+  for (const menu of all(".menu[open]")) if (!menu.contains(target)) menu.removeAttribute("open");
+  if (target.hasAttribute("data-copy")) void copy(target);
+  if (target.hasAttribute("data-theme-toggle")) {
+    const { dataset } = document.documentElement;
+    const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+    dataset.theme = isDark ? "light" : "dark";
+    localStorage.setItem("theme", dataset.theme);
+  }
+}
+
+// Runs before the first paint, so that the page does not flash in the other theme.
+document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
+document.addEventListener("submit", onSubmit);
+document.addEventListener("input", onInput);
+document.addEventListener("click", onClick);
+document.addEventListener("visibilitychange", refresh);
+// A page that the browser restores would show an old draft, or still be waiting for its form.
+addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
+document.addEventListener("DOMContentLoaded", () => {
+  const url = new URL(location.href);
+  url.searchParams.delete("done");
+  history.replaceState(null, "", url);
+  localize(document);
+  updateFields();
+  markCurrent();
+  all("[data-press-on-load]")[0]?.click();
+  setTimeout(poll, POLL_INTERVAL_MS);
+});

@@ -1,0 +1,100 @@
+//! Draws a time series as SVG. The style sheet replaces the colours and fonts.
+
+use std::error::Error;
+use std::fmt;
+
+use askama::filters::HtmlSafe;
+use plotters::prelude::{
+    AreaSeries, BLACK, BLUE, ChartBuilder, Circle, Color, IntoDrawingArea, SVGBackend,
+};
+
+const SIZE: (u32, u32) = (400, 200);
+/// Points that are further apart are not connected.
+const GAP_MINUTES: f64 = 1.5;
+
+/// The suffixes of an axis with their scales, in ascending order.
+pub(crate) type Units = &'static [(&'static str, f64)];
+pub(crate) const COUNT: Units = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
+pub(crate) const MILLISECONDS: Units = &[(" ms", 1.0), (" s", 1e3), (" min", 6e4), (" h", 36e5)];
+pub(crate) const BYTES: Units =
+    &[(" B", 1.0), (" KiB", 1_024.0), (" MiB", 1_048_576.0), (" GiB", 1_073_741_824.0)];
+
+/// The last minutes of a series. Displays as an `svg` element.
+pub(crate) struct Chart {
+    /// Minutes relative to now, in ascending order, and the value if it is known.
+    pub(crate) points: Vec<(f64, Option<f64>)>,
+    pub(crate) minutes: f64,
+    pub(crate) units: Units,
+}
+
+impl Chart {
+    /// Splits the visible points at unknown values and at gaps, so that neither is drawn as data.
+    fn segments(&self) -> Vec<Vec<(f64, f64)>> {
+        let visible: Vec<_> = self.points.iter().filter(|(x, _)| *x >= -self.minutes).collect();
+        let runs = visible.chunk_by(|a, b| a.1.and(b.1).is_some() && b.0 - a.0 <= GAP_MINUTES);
+        let known = |run: &[&(f64, Option<f64>)]| {
+            run.iter().map(|(x, y)| Some((x.min(0.0), (*y)?))).collect::<Option<_>>()
+        };
+        runs.filter_map(known).collect()
+    }
+
+    fn draw(&self, svg: &mut String) -> Result<(), Box<dyn Error>> {
+        let segments = self.segments();
+        let max = segments.iter().flatten().fold(4.0, |max, (_, y)| y.max(max));
+        let unit = self.units.iter().rfind(|(_, scale)| max >= 2.0 * scale);
+        let (suffix, scale) = unit.copied().unwrap_or(("", 1.0));
+        let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
+        let mut chart = ChartBuilder::on(&area)
+            .margin_top(8)
+            .margin_right(16)
+            .x_label_area_size(22)
+            .y_label_area_size(64)
+            .build_cartesian_2d(-self.minutes..0.0, 0.0..max / scale * 1.1)?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .max_light_lines(0)
+            .set_all_tick_mark_size(4)
+            .bold_line_style(BLACK)
+            .x_labels(6)
+            .y_labels(5)
+            .x_label_formatter(&|x| if *x < -0.01 { format!("{x:.0}m") } else { "now".to_owned() })
+            .y_label_formatter(&|y| format!("{}{suffix}", (y * 10.0).round() / 10.0))
+            .draw()?;
+        for segment in segments {
+            let points = segment.iter().map(|(x, y)| (*x, y / scale));
+            let area = AreaSeries::new(points.clone(), 0.0, BLUE.mix(0.12));
+            chart.draw_series(area.border_style(BLUE.stroke_width(2)))?;
+            chart.draw_series(
+                points.rev().take(1).map(|last| Circle::new(last, 3, BLUE.filled())),
+            )?;
+        }
+        Ok(area.present()?)
+    }
+}
+
+impl fmt::Display for Chart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut svg = String::new();
+        self.draw(&mut svg).map_err(|_| fmt::Error)?;
+        f.write_str(&svg)
+    }
+}
+
+// The SVG contains only numbers and the constants of this module.
+impl HtmlSafe for Chart {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_values_and_gaps_are_not_connected() {
+        let x = [-9.0, -4.9, -4.0, -3.9, -3.8, -1.0];
+        let y = [Some(1.0), Some(2.0), Some(3.0), None, Some(4.0), Some(5.0)];
+        let chart = Chart { points: x.into_iter().zip(y).collect(), minutes: 5.0, units: COUNT };
+        let expected = [vec![(-4.9, 2.0), (-4.0, 3.0)], vec![(-3.8, 4.0)], vec![(-1.0, 5.0)]];
+        assert_eq!(chart.segments(), expected);
+        assert_eq!(chart.to_string().matches("<circle").count(), 3);
+    }
+}

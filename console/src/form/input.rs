@@ -1,0 +1,152 @@
+//! Converts between the value of a key and the state of its controls.
+
+use serde_json::{Map, Value, json};
+use tidewire_document::Key;
+use tidewire_shared::connection::REDACTED;
+
+use super::{Control, Field};
+use crate::document::Document;
+use crate::params::Params;
+
+/// The choice for a value that the console stores as a cluster secret when the form is saved. Until
+/// then, the document holds it inline.
+pub(crate) const NEW_SECRET: &str = "new";
+/// The variant of a secret that holds its value inline.
+pub(super) const INLINE: &str = "value";
+/// The variant of a start position that is written as one `TOPIC/PARTITION=OFFSET` per line.
+pub(super) const OFFSETS: &str = "offsets";
+
+/// The state of a field's controls.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Input {
+    /// The selected options.
+    pub(super) chosen: Vec<String>,
+    pub(super) text: String,
+}
+
+impl Field {
+    /// Returns the name of the text input. Options use the field's path.
+    pub(super) fn text_name(&self) -> String {
+        match self.control {
+            Control::Select | Control::Secret | Control::Pem => format!("{}:value", self.path),
+            _ => self.path.clone(),
+        }
+    }
+
+    pub(super) fn is_secret(&self) -> bool {
+        matches!(self.control, Control::Secret | Control::Pem)
+    }
+
+    fn has_options(&self) -> bool {
+        use Control::{Fixed, List, LongText, Map, Number, Suggest, Text};
+        !matches!(self.control, Fixed | Text | LongText | Suggest(_) | Number | List | Map)
+    }
+}
+
+impl Input {
+    /// Returns what a form shows for the document. It never contains an inline secret.
+    pub(super) fn shown(field: &Field, document: &Document) -> Self {
+        if !field.has_options() {
+            let text = document.get(&field.path).map(text_of).unwrap_or_default();
+            return Self { chosen: Vec::new(), text };
+        }
+        let (chosen, text) = match document.effective(&field.path) {
+            None if field.is_secret() => (vec![NEW_SECRET.to_owned()], String::new()),
+            None | Some(Value::Bool(false)) => Default::default(),
+            Some(Value::Array(entries)) => (entries.iter().map(text_of).collect(), String::new()),
+            Some(Value::Object(variant)) => {
+                let text = variant.iter().find(|(name, _)| *name != INLINE).map(|it| text_of(it.1));
+                (variant.keys().cloned().collect(), text.unwrap_or_default())
+            }
+            Some(keyword) => (vec![text_of(&keyword)], String::new()),
+        };
+        Self { chosen, text }
+    }
+
+    pub(super) fn submitted(field: &Field, params: &Params) -> Self {
+        let chosen = if field.has_options() { params.all(&field.path) } else { Vec::new() };
+        let name = field.text_name();
+        let is_value =
+            field.is_secret() && chosen.iter().any(|it| it == NEW_SECRET || it == INLINE);
+        let text = match field.has_options() && name == field.path {
+            true => "",
+            // Spaces can be part of a password.
+            false if is_value => params.raw(&name),
+            false => params.get(&name),
+        };
+        Self { chosen, text: text.replace("\r\n", "\n") }
+    }
+
+    /// Returns the key's value, or `None` to remove the key. Text that does not have the control's
+    /// syntax is kept as a string, for validation to report.
+    pub(super) fn value(self, field: &Field, key: Option<&Key>) -> Option<Value> {
+        let Self { chosen, text } = self;
+        let choice = chosen.first().map_or("", String::as_str);
+        let variants = key.map(Key::variants).unwrap_or_default();
+        let has_value = variants.iter().any(|variant| variant.name == choice && variant.has_value);
+        let value = match &field.control {
+            Control::Secret | Control::Pem if text.is_empty() => {
+                return field.required.then(|| json!({"secret": ""}));
+            }
+            Control::Secret | Control::Pem if choice == NEW_SECRET => json!({INLINE: text}),
+            Control::Secret | Control::Pem => json!({choice: text}),
+            Control::Select if choice == OFFSETS => {
+                json!({OFFSETS: offsets(&text).unwrap_or_else(|| text.clone().into())})
+            }
+            Control::Select if has_value => json!({choice: text}),
+            Control::Select | Control::Cards | Control::OneOf(_) => choice.into(),
+            Control::Keywords | Control::AnyOf(_) => chosen.into(),
+            Control::Checkbox => (!chosen.is_empty()).into(),
+            Control::Number => text.parse::<u64>().map_or_else(|_| text.into(), Value::from),
+            Control::List => entries(&text).into(),
+            Control::Map => pairs(&text).map_or_else(|| text.clone().into(), Value::from_iter),
+            Control::Fixed | Control::Text | Control::LongText | Control::Suggest(_) => text.into(),
+        };
+        let is_empty = [json!(""), json!([]), json!({})].contains(&value);
+        (field.required || !is_empty).then_some(value)
+    }
+}
+
+/// Whether the document holds an inline secret that the API has redacted.
+pub(super) fn is_redacted(field: &Field, document: &Document) -> bool {
+    document.text(&format!("{}.{INLINE}", field.path)) == REDACTED
+}
+
+fn text_of(value: &Value) -> String {
+    let line = |(name, value): (&String, &Value)| match value.as_object() {
+        Some(inner) => inner.iter().map(|(key, value)| format!("{name}/{key}={value}")).collect(),
+        None => vec![format!("{name}={}", text_of(value))],
+    };
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(entries) => entries.iter().map(text_of).collect::<Vec<_>>().join(", "),
+        Value::Object(keys) => keys.iter().flat_map(line).collect::<Vec<_>>().join("\n"),
+        other => other.to_string(),
+    }
+}
+
+/// Splits a list at commas, including full-width ones, except inside double quotes.
+fn entries(text: &str) -> Vec<&str> {
+    let mut is_quoted = false;
+    let is_separator = |c| {
+        is_quoted ^= c == '"';
+        !is_quoted && matches!(c, ',' | '，' | '\n')
+    };
+    text.split(is_separator).map(str::trim).filter(|entry| !entry.is_empty()).collect()
+}
+
+fn pairs(text: &str) -> Option<Vec<(&str, &str)>> {
+    let lines = text.lines().filter(|line| !line.trim().is_empty());
+    lines
+        .map(|line| line.split_once('=').map(|(name, value)| (name.trim(), value.trim())))
+        .collect()
+}
+
+fn offsets(text: &str) -> Option<Value> {
+    let mut topics = Map::new();
+    for (name, offset) in pairs(&text.replace(',', "\n"))? {
+        let (topic, partition) = name.split_once('/')?;
+        topics.entry(topic).or_insert(Value::Null)[partition] = offset.parse::<i64>().ok()?.into();
+    }
+    Some(topics.into())
+}

@@ -1,0 +1,119 @@
+//! Forms that edit a [`Document`].
+//!
+//! A page lists its [`Field`]s with their labels. Choices, defaults, help texts, dependencies between
+//! fields and all validation come from the document's schema. `input` converts between a key's value
+//! and what the browser shows, and `view` renders the fields with their problems.
+
+mod input;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use self::input::Input;
+pub(crate) use self::input::NEW_SECRET;
+pub(crate) use self::view::Form;
+use crate::document::{Document, parent};
+use crate::params::Params;
+
+/// How a key is edited.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Control {
+    /// Shown, but not editable.
+    Fixed,
+    Text,
+    /// Text that may have several lines.
+    LongText,
+    /// Text with suggestions from the `datalist` element with this ID.
+    Suggest(&'static str),
+    /// An integer, or a keyword such as `auto`.
+    Number,
+    /// A list, separated by commas.
+    List,
+    /// A mapping, with one `NAME=VALUE` per line.
+    Map,
+    Checkbox,
+    /// One of the schema's variants, with a second input for those that have a value.
+    Select,
+    /// Like `Select`, with every description visible.
+    Cards,
+    /// Any number of the schema's keywords.
+    Keywords,
+    /// One of the given objects, as name and label.
+    OneOf(Vec<(String, String)>),
+    /// Any number of the given objects.
+    AnyOf(Vec<(String, String)>),
+    /// A secret value, or a reference to one.
+    Secret,
+    /// Like `Secret`, for a certificate or key.
+    Pem,
+}
+
+/// One key of a document in a form.
+#[derive(Clone, Debug)]
+pub(crate) struct Field {
+    pub(crate) path: String,
+    label: &'static str,
+    pub(crate) control: Control,
+    /// Replaces the schema's description.
+    help: Option<&'static str>,
+    required: bool,
+}
+
+pub(crate) fn field(path: impl Into<String>, label: &'static str, control: Control) -> Field {
+    Field { path: path.into(), label, control, help: None, required: false }
+}
+
+impl Field {
+    /// Stores an empty input as an empty value, so that validation reports it at this field.
+    pub(crate) fn required(self) -> Self {
+        Self { required: true, ..self }
+    }
+
+    pub(crate) fn help(self, help: &'static str) -> Self {
+        Self { help: Some(help), ..self }
+    }
+
+    fn apply(&self, document: &mut Document, params: &Params) {
+        let input = Input::submitted(self, params);
+        let is_missing = self.required && document.get(&self.path).is_none();
+        // An untouched field keeps its value, even one that the control cannot express.
+        if self.control == Control::Fixed || (input == Input::shown(self, document) && !is_missing)
+        {
+            return;
+        }
+        let key = document.key(&self.path);
+        let default = key.as_ref().and_then(tidewire_document::Key::default);
+        match input.value(self, key.as_ref()) {
+            Some(value) if Some(&value) != default.as_ref() => document.set(&self.path, value),
+            _ => document.remove(&self.path),
+        }
+    }
+}
+
+/// Fields under a heading.
+#[derive(Clone, Debug)]
+pub(crate) struct Group {
+    title: &'static str,
+    /// Whether the group starts collapsed, unless it has a problem.
+    is_advanced: bool,
+    pub(crate) fields: Vec<Field>,
+}
+
+pub(crate) fn group(title: &'static str, fields: impl IntoIterator<Item = Field>) -> Group {
+    Group { title, is_advanced: false, fields: fields.into_iter().collect() }
+}
+
+impl Group {
+    pub(crate) fn advanced(self) -> Self {
+        Self { is_advanced: true, ..self }
+    }
+}
+
+/// Writes a submitted form into the document.
+pub(crate) fn apply(groups: &[Group], document: &mut Document, params: &Params) {
+    let fields = || groups.iter().flat_map(|group| &group.fields);
+    fields().for_each(|field| field.apply(document, params));
+    let mut sections: Vec<_> = fields().map(|field| parent(&field.path)).collect();
+    sections.dedup();
+    sections.into_iter().for_each(|section| document.prune(section));
+}

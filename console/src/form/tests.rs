@@ -1,0 +1,77 @@
+//! Tests how submitted forms change a document.
+
+use serde_json::json;
+
+use super::Control::{Cards, Checkbox, List, Map, Secret, Select, Text};
+use super::*;
+
+fn submit(document: &mut Document, fields: &[Field], form: &[(&str, &str)]) -> String {
+    let mut params = Params::default();
+    form.iter().for_each(|(name, value)| params.add(name, value));
+    let groups = vec![group("", fields.to_vec())];
+    apply(&groups, document, &params);
+    let problems = document.parse().err().unwrap_or_default();
+    Form::new(groups, document, &params, &problems).to_string()
+}
+
+#[test]
+fn defaults_and_keys_that_no_longer_apply_are_removed() {
+    let mut document = Document::new("postgres_to_kafka");
+    document.set("format", json!({"type": "debezium_json", "decimal": "string", "key": "none"}));
+    document.set("atomic", true);
+    let fields = [field("format.type", "", Cards), field("atomic", "", Checkbox)];
+    submit(&mut document, &fields, &[("format.type", "dts_avro")]);
+    assert_eq!(document.get("format"), Some(&json!({"key": "none"})));
+    assert_eq!(document.get("atomic"), None);
+}
+
+#[test]
+fn lists_and_offsets_are_read_as_people_type_them() {
+    let mut document = Document::new("kafka_to_kafka");
+    let fields = [field("syncGroups.match", "", List), field("start", "", Select)];
+    let mut form = [
+        ("syncGroups.match", " a，\"b,c\" ,,d,"),
+        ("start", "offsets"),
+        ("start:value", "t/0 = 5, t/1=7"),
+    ];
+    submit(&mut document, &fields, &form);
+    assert_eq!(document.get("syncGroups.match"), Some(&json!(["a", "\"b,c\"", "d"])));
+    assert_eq!(document.get("start"), Some(&json!({"offsets": {"t": {"0": 5, "1": 7}}})));
+
+    form[2].1 = "120";
+    let html = submit(&mut document, &fields, &form);
+    assert!(html.contains("value=\"120\"") && html.contains("orders/0=120"), "{html}");
+}
+
+#[test]
+fn problems_appear_at_their_fields_and_secrets_are_not_echoed() {
+    let mut document = Document::new("kafka_connection");
+    let fields = [
+        field("name", "", Text).required(),
+        field("brokers", "", List).required(),
+        field("properties", "", Map),
+        field("security.protocol", "", Select),
+        field("security.password", "", Secret).required(),
+    ];
+    let form = [
+        ("properties", "linger.ms"),
+        ("security.protocol", "sasl_ssl"),
+        ("security.password", NEW_SECRET),
+        ("security.password:value", " hunter2 "),
+    ];
+    let html = submit(&mut document, &fields, &form);
+    for path in ["name", "brokers", "properties"] {
+        assert!(html.contains(&format!("id=\"error:{path}\"")), "{path}: {html}");
+    }
+    assert_eq!(document.text("security.password.value"), " hunter2 ");
+    assert!(!html.contains("hunter2"));
+}
+
+#[test]
+fn redacted_secret_survives_an_edit_of_other_fields() {
+    let mut document = Document::new("postgres_connection");
+    document.set("password.value", "***");
+    let fields = [field("user", "", Text), field("password", "", Secret)];
+    submit(&mut document, &fields, &[("user", "app"), ("password", "value")]);
+    assert_eq!((document.text("user"), document.text("password.value")), ("app", "***"));
+}

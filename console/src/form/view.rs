@@ -1,0 +1,202 @@
+//! Renders a form, with each problem at its field.
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use serde_json::Value;
+use tidewire_document::{Key, Problem};
+
+use super::input::{INLINE, Input, NEW_SECRET, OFFSETS, is_redacted};
+use super::{Control, Field, Group};
+use crate::document::{Document, is_within, join, parent};
+use crate::format::Text;
+use crate::params::Params;
+
+/// The choices of a secret: value, label and description.
+const SECRET_SOURCES: [[&str; 3]; 5] = [
+    [NEW_SECRET, "New value", "Stored encrypted, and never shown again."],
+    ["secret", "Stored secret", "The name of a secret on the Secrets page."],
+    ["env", "Environment variable", "The name of a variable that the servers may read."],
+    ["file", "File", "The path of a file that the servers may read."],
+    [INLINE, "Unencrypted value", "Saved in plain text in the coordinators' log."],
+];
+/// Examples for the variants whose syntax is not obvious.
+const SYNTAX: [(&str, &str); 2] = [
+    (
+        OFFSETS,
+        "One `TOPIC/PARTITION=OFFSET` per partition, separated by commas. Unlisted partitions start at their oldest record.",
+    ),
+    ("timestamp", "The first record at or after a time such as `2026-01-01T00:00:00Z`."),
+];
+
+/// The fields of a form. The page supplies the `form` element and the buttons.
+#[derive(Template)]
+#[template(path = "form.html")]
+pub(crate) struct Form {
+    /// Problems that belong to none of the fields.
+    other_problems: Vec<String>,
+    groups: Vec<GroupView>,
+}
+
+impl HtmlSafe for Form {}
+
+struct GroupView {
+    title: &'static str,
+    is_advanced: bool,
+    fields: Vec<FieldView>,
+}
+
+impl GroupView {
+    fn has_errors(&self) -> bool {
+        self.fields.iter().any(|view| !view.errors.is_empty())
+    }
+}
+
+struct FieldView {
+    field: Field,
+    text_name: String,
+    text: String,
+    /// Shown in the text input while it is empty.
+    hint: String,
+    help: String,
+    options: Vec<OptionView>,
+    is_checked: bool,
+    /// The field on which this one depends, and the values for which it is shown.
+    only_with: Option<(String, String)>,
+    applies: bool,
+    errors: Vec<String>,
+}
+
+struct OptionView {
+    value: String,
+    label: String,
+    description: String,
+    is_selected: bool,
+    /// The type of the text input that this option needs, or empty if it needs none.
+    input: &'static str,
+}
+
+impl Form {
+    /// `submitted` keeps the chosen source of a secret, which the document does not record.
+    pub(crate) fn new(
+        groups: Vec<Group>,
+        document: &Document,
+        submitted: &Params,
+        problems: &[Problem],
+    ) -> Self {
+        let view = |Group { title, is_advanced, fields }| {
+            let fields = fields.into_iter().map(|it| FieldView::new(it, document, submitted));
+            GroupView { title, is_advanced, fields: fields.collect() }
+        };
+        let mut groups: Vec<_> = groups.into_iter().map(view).collect();
+        let mut other_problems = Vec::new();
+        for Problem { path, problem, remedy, .. } in problems {
+            let mut fields = groups.iter_mut().flat_map(|group| &mut group.fields);
+            match fields.find(|view| is_within(path, &view.field.path)) {
+                Some(view) => view.add_error(problem, remedy, document.get(path)),
+                None => other_problems.push(format!("`{path}`: {problem}; {remedy}")),
+            }
+        }
+        Self { other_problems, groups }
+    }
+}
+
+impl FieldView {
+    fn new(field: Field, document: &Document, submitted: &Params) -> Self {
+        let Input { mut chosen, text } = Input::shown(&field, document);
+        if field.is_secret() && submitted.has(&field.path) {
+            chosen = submitted.all(&field.path);
+        }
+        let key = document.key(&field.path);
+        let key = key.as_ref();
+        let hint = match key.and_then(Key::default) {
+            _ if is_redacted(&field, document) => "Unchanged".to_owned(),
+            _ if field.control == Control::Map => "name=value".to_owned(),
+            _ if field.control == Control::Select => String::new(),
+            Some(Value::String(default)) => default,
+            Some(Value::Number(default)) => default.to_string(),
+            _ => String::new(),
+        };
+        let help = match (field.help, &field.control) {
+            (Some(help), _) => help.to_owned(),
+            // The options describe themselves.
+            (None, Control::Select | Control::Cards | Control::OneOf(_) | Control::Secret) => {
+                String::new()
+            }
+            (None, _) => key.map(Key::description).unwrap_or_default(),
+        };
+        let only_with = key.and_then(Key::only_with);
+        Self {
+            text_name: field.text_name(),
+            text,
+            hint,
+            help,
+            options: options(&field, key, &chosen),
+            is_checked: !chosen.is_empty(),
+            only_with: only_with.map(|(key, on)| (join(parent(&field.path), key), on.join(" "))),
+            applies: document.applies(&field.path),
+            errors: Vec::new(),
+            field,
+        }
+    }
+
+    fn add_error(&mut self, problem: &str, remedy: &str, value: Option<&Value>) {
+        let text = value.and_then(Value::as_str);
+        self.errors.push(match self.field.control {
+            _ if text == Some("") => "Provide a value.".to_owned(),
+            Control::Map if text.is_some() => "Write one `NAME=VALUE` per line.".to_owned(),
+            _ if text.is_some() && self.selected().is_some_and(|it| it.value == OFFSETS) => {
+                "Use the form `orders/0=120, orders/1=95`.".to_owned()
+            }
+            _ => format!("{}; {remedy}", problem.sentence()),
+        });
+    }
+
+    fn selected(&self) -> Option<&OptionView> {
+        self.options.iter().find(|option| option.is_selected)
+    }
+
+    /// Returns the type of the text input beside a `select`, or an empty string to hide it.
+    fn input_type(&self) -> &'static str {
+        self.selected().map_or("", |option| option.input)
+    }
+
+    fn has_text_input(&self) -> bool {
+        self.options.iter().any(|option| !option.input.is_empty())
+    }
+}
+
+fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionView> {
+    let option = |value: &str, label: &str, description: &str, input| OptionView {
+        value: value.to_owned(),
+        label: label.to_owned(),
+        description: description.to_owned(),
+        is_selected: chosen.iter().any(|it| it == value),
+        input,
+    };
+    match &field.control {
+        Control::OneOf(objects) | Control::AnyOf(objects) => {
+            objects.iter().map(|(name, label)| option(name, label, "", "")).collect()
+        }
+        Control::Secret | Control::Pem => {
+            let source = |[value, label, description]: [&str; 3]| {
+                let is_hidden = [NEW_SECRET, INLINE].contains(&value);
+                option(value, label, description, if is_hidden { "password" } else { "text" })
+            };
+            SECRET_SOURCES.map(source).into()
+        }
+        _ => {
+            let variants = key.map(Key::variants).unwrap_or_default();
+            let variant = |it: &tidewire_document::Variant| {
+                let syntax = SYNTAX.iter().find(|(name, _)| *name == it.name);
+                let description = syntax.map_or(&*it.description, |(_, syntax)| syntax);
+                option(
+                    &it.name,
+                    &it.name.label(),
+                    description,
+                    if it.has_value { "text" } else { "" },
+                )
+            };
+            variants.iter().map(variant).collect()
+        }
+    }
+}

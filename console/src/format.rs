@@ -1,0 +1,212 @@
+//! Formats values for display. Templates call these as methods, such as `task.phase.badge()`.
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use bytesize::ByteSize;
+use heck::ToSnakeCase;
+use jiff::{SignedDuration, Timestamp};
+
+/// Shown in place of a value that is unknown or does not apply.
+const ABSENT: &str = "—";
+
+/// The style of a status word. All other words are neutral.
+#[rustfmt::skip]
+const TONES: [(&str, &[&str]); 4] = [
+    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "taken", "resolved", "quiet", "valid", "granted"]),
+    ("busy", &["Prechecking", "Initializing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready"]),
+    ("warn", &["Retrying", "degraded", "waiting", "silent", "warn", "warning", "pending", "inconclusive", "incomplete", "expired", "repeated", "stale"]),
+    ("bad", &["Failed", "PrecheckFailed", "failed", "gone", "unreachable", "firing", "fired", "differs", "refused", "error", "missing"]),
+];
+
+/// Keywords whose label does not follow from their spelling.
+const LABELS: [(&str, &str); 24] = [
+    ("postgres_to_kafka", "PostgreSQL → Kafka"),
+    ("kafka_to_kafka", "Kafka → Kafka"),
+    ("postgres", "PostgreSQL"),
+    ("postgresql", "PostgreSQL"),
+    ("polardb", "PolarDB"),
+    ("dts_avro", "DTS Avro"),
+    ("shareplex_json", "SharePlex JSON"),
+    ("canal_json", "Canal JSON"),
+    ("debezium_json", "Debezium JSON"),
+    ("lsn", "LSN"),
+    ("lz4", "LZ4"),
+    ("ssl", "TLS"),
+    ("tls", "TLS"),
+    ("starttls", "STARTTLS"),
+    ("verify-ca", "Verify CA"),
+    ("sasl_ssl", "SASL with TLS"),
+    ("sasl_plaintext", "SASL without TLS"),
+    ("dingtalk", "DingTalk"),
+    ("wecom", "WeCom"),
+    ("wal_level", "WAL level"),
+    ("wal_senders", "WAL senders"),
+    ("wal_retention", "WAL retention"),
+    ("topic_acls", "Topic ACLs"),
+    ("taken", "Applied"),
+];
+
+/// Formats a number, which may be absent.
+pub(crate) trait Quantity {
+    fn number(&self) -> Option<u64>;
+
+    /// Separates thousands with commas.
+    fn grouped(&self) -> String {
+        or_absent(self.number(), |number| {
+            let digits = number.to_string();
+            let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
+            groups.collect::<Vec<_>>().join(",")
+        })
+    }
+
+    fn size(&self) -> String {
+        or_absent(self.number(), |bytes| ByteSize(bytes).to_string())
+    }
+
+    /// Formats milliseconds in their largest units.
+    fn duration(&self) -> String {
+        or_absent(self.number(), |ms| match ms {
+            0..1_000 => format!("{ms} ms"),
+            1_000..60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
+            _ => {
+                let span = SignedDuration::from_secs((ms / 1_000).cast_signed());
+                format!("{span:#}").split(' ').take(2).collect::<Vec<_>>().join(" ")
+            }
+        })
+    }
+}
+
+fn or_absent(number: Option<u64>, format: impl FnOnce(u64) -> String) -> String {
+    number.map_or_else(|| ABSENT.to_owned(), format)
+}
+
+impl Quantity for u64 {
+    fn number(&self) -> Option<u64> {
+        Some(*self)
+    }
+}
+
+impl Quantity for usize {
+    fn number(&self) -> Option<u64> {
+        u64::try_from(*self).ok()
+    }
+}
+
+impl Quantity for i64 {
+    fn number(&self) -> Option<u64> {
+        u64::try_from(*self).ok()
+    }
+}
+
+impl Quantity for Option<u64> {
+    fn number(&self) -> Option<u64> {
+        *self
+    }
+}
+
+/// Formats Unix milliseconds.
+pub(crate) trait Moment {
+    fn time(&self) -> Time;
+}
+
+impl Moment for i64 {
+    fn time(&self) -> Time {
+        Time { at: Timestamp::from_millisecond(*self).ok().filter(|_| *self != 0) }
+    }
+}
+
+/// A time in UTC, which the script converts to the browser's time zone.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"{% if let Some(at) = at %}<time datetime="{{ at }}">{{ at.strftime("%F %T") }} UTC</time>{% else %}{{ ABSENT }}{% endif %}"#
+)]
+pub(crate) struct Time {
+    at: Option<Timestamp>,
+}
+
+/// Formats text from the API.
+pub(crate) trait Text: AsRef<str> {
+    /// Turns a keyword such as `PrecheckFailed` or `by_table` into a label.
+    fn label(&self) -> String {
+        let word = self.as_ref();
+        if let Some((_, label)) = LABELS.iter().find(|(keyword, _)| *keyword == word) {
+            return (*label).to_owned();
+        }
+        if !word.contains(char::is_lowercase) {
+            return word.to_owned();
+        }
+        word.to_snake_case().replace('_', " ").sentence()
+    }
+
+    /// Capitalizes the first letter.
+    fn sentence(&self) -> String {
+        let mut chars = self.as_ref().chars();
+        chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).collect()
+    }
+
+    fn or_absent(&self) -> &str {
+        if self.as_ref().is_empty() { ABSENT } else { self.as_ref() }
+    }
+
+    fn tone(&self) -> &'static str {
+        let tone = TONES.iter().find(|(_, words)| words.contains(&self.as_ref()));
+        tone.map_or("neutral", |(tone, _)| tone)
+    }
+
+    fn badge(&self) -> Badge {
+        Badge { tone: self.tone(), label: self.label() }
+    }
+
+    fn prose(&self) -> Prose<'_> {
+        let text = self.as_ref();
+        let is_paired = text.matches('`').count().is_multiple_of(2);
+        Prose { parts: if is_paired { text.split('`').collect() } else { vec![text] } }
+    }
+}
+
+impl<T: AsRef<str> + ?Sized> Text for T {}
+
+/// A status word with its colour.
+#[derive(Template)]
+#[template(ext = "html", source = r#"<span class="badge {{ tone }}">{{ label }}</span>"#)]
+pub(crate) struct Badge {
+    tone: &'static str,
+    label: String,
+}
+
+/// A message in which backticks enclose code.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = "{% for part in parts %}{% if loop.index % 2 == 0 %}<code>{{ part }}</code>{% else %}{{ part }}{% endif %}{% endfor %}"
+)]
+pub(crate) struct Prose<'a> {
+    parts: Vec<&'a str>,
+}
+
+// These templates have escaped their own contents.
+impl HtmlSafe for Time {}
+impl HtmlSafe for Badge {}
+impl HtmlSafe for Prose<'_> {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_readable() {
+        let labels = ["PrecheckFailed", "all_to_partition_0", "SCRAM-SHA-256"].map(Text::label);
+        assert_eq!(labels, ["Precheck failed", "All to partition 0", "SCRAM-SHA-256"]);
+        let durations = [999_u64, 1_250, 3_725_000].map(|ms| ms.duration());
+        assert_eq!(durations, ["999 ms", "1.2 s", "1h 2m"]);
+        assert_eq!([Some(1_234_567), None].map(|it| it.grouped()), ["1,234,567", "—"]);
+    }
+
+    #[test]
+    fn markup_in_a_message_stays_text() {
+        let html = "<b> `<i>` 订单".prose().to_string();
+        assert_eq!(html, "&#60;b&#62; <code>&#60;i&#62;</code> 订单");
+        assert!(!"<b>".badge().to_string().contains("<b>"));
+    }
+}

@@ -1,0 +1,26 @@
+//! The web console: server-rendered pages for creating, watching and repairing tasks.
+//!
+//! The console is an ordinary client of the admin API. It sends the signed-in user's token, and has no
+//! credentials and no rules of its own: coordinators decide what is permitted, and `tidewire-document`
+//! decides what is valid.
+//!
+//! A request passes through `server`, `guard` and `routes`, which hands a `Context` to a handler in
+//! `pages`. Handlers render the templates in `templates/`. `assets/console.js` updates a page by
+//! fetching it again, so there is no second rendering path.
+
+mod chart;
+mod context;
+mod document;
+mod form;
+mod format;
+mod guard;
+mod lru;
+mod pages;
+mod paging;
+mod params;
+mod routes;
+mod samples;
+mod server;
+mod session;
+
+pub use server::{Console, Settings};

@@ -1,0 +1,176 @@
+//! Alert rules, channels and the history of notifications.
+
+use std::sync::Arc;
+
+use askama::Template;
+use serde_json::json;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_document::Resource;
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::test_channel_request::Subject;
+use tidewire_proto::alert::v1::channel::Way;
+use tidewire_proto::alert::v1::{Alert, Channel, Message, Push, RegisteredChannel};
+
+use super::confirm::Confirmation;
+use super::task::{self, Status};
+use super::tasks;
+use crate::context::{Context, Page, redirect};
+use crate::document::Document;
+use crate::form::{self, Control, Form, Group, field, group};
+use crate::format::{Moment, Text};
+use crate::paging::Paged;
+
+async fn fetch(cx: &Context) -> Result<pb::ListAlertsResponse, Failure> {
+    cx.reader().call("alerts", pb::ListAlertsRequest {}, Admin::list_alerts).await
+}
+
+#[derive(Template)]
+#[template(path = "alerts/rules.html")]
+struct Rules<'a> {
+    cx: &'a Context,
+    alerts: Paged<Alert>,
+    tasks: Vec<String>,
+    has_channels: bool,
+}
+
+pub(crate) async fn rules(cx: Arc<Context>) -> Page {
+    let pb::ListAlertsResponse { channels, mut alerts } = fetch(&cx).await?;
+    alerts.sort_by_key(|alert| (alert.state != "firing", alert.state != "pending"));
+    let tasks = tasks::fetch(&cx).await?.tasks.into_iter().map(|task| task.name).collect();
+    let alerts = Paged::new(alerts, cx.params.number("page"));
+    cx.render("Alerts", &Rules { cx: &cx, alerts, tasks, has_channels: !channels.is_empty() })
+}
+
+#[derive(Template)]
+#[template(path = "alerts/rule.html")]
+struct RuleEditor<'a> {
+    task: &'a str,
+    /// The rule's path in the document, with which the field names start.
+    path: &'a str,
+    is_new: bool,
+    form: Form,
+    failure: Option<Failure>,
+}
+
+/// Adds, changes or removes a rule. Rules are part of their task's document.
+pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
+    cx.require("ApplyTask")?;
+    let task = Status::fetch(&cx, cx.params.get("task")).await?;
+    let mut document = Document::of(&task.spec()?);
+    let rules = document.list("alerts");
+    let existing = rules.iter().position(|rule| rule["name"] == cx.params.get("rule"));
+    let path = format!("alerts[{}]", existing.unwrap_or(rules.len()));
+    if existing.is_none() {
+        document.set(&path, json!({}));
+    }
+    let channels = fetch(&cx).await?.channels.into_iter().filter_map(|it| it.channel);
+    let groups = rule_fields(&path, channels.map(|it| (it.name.clone(), it.name)).collect(), &task);
+    let (mut problems, mut failure) = (Vec::new(), None);
+    if cx.is_post {
+        // The position of the rule may have changed since the form was shown.
+        form::apply(&groups, &mut document, &cx.params.renamed(cx.params.get("path"), &path));
+        if document.get(&format!("{path}.when")).is_none() {
+            document.set(&format!("{path}.when"), json!({}));
+        }
+        if cx.params.has("delete") {
+            document.remove(&path);
+        }
+        match document.parse() {
+            Ok(Resource::Task(spec)) => {
+                let spec = Some(spec.into());
+                let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive: None };
+                match cx.worker().call("task", request, Admin::apply_task).await {
+                    Ok(applied) => {
+                        return redirect(&format!("/alerts?done={}", task::notice(&applied)));
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
+            invalid => problems = invalid.err().unwrap_or_default(),
+        }
+    }
+    let form = Form::new(groups, &document, &cx.params, &problems);
+    let is_new = existing.is_none();
+    cx.render("Alert rule", &RuleEditor { task: &task.name, path: &path, is_new, form, failure })
+}
+
+fn rule_fields(rule: &str, channels: Vec<(String, String)>, task: &Status) -> Vec<Group> {
+    let key = |key, label, control| field(format!("{rule}.{key}"), label, control);
+    let wal = key("when.walAbove", "Retained WAL above", Control::Text);
+    let limits = [
+        key("when.delayAbove", "Delay above", Control::Text),
+        key("when.for", "For at least", Control::Text),
+    ];
+    let states = [
+        key("when.health", "Health", Control::Keywords),
+        key("when.phase", "Phase", Control::Keywords),
+    ];
+    let conditions = limits.into_iter().chain((!task.is_copy()).then_some(wal)).chain(states);
+    let to = key("to", "Channels", Control::AnyOf(channels)).required();
+    vec![
+        group("", [key("name", "Name", Control::Text).required()]),
+        group("Fires when all of these hold", conditions),
+        group("Notification", [to, key("repeat", "Repeat every", Control::Text)]),
+    ]
+}
+
+#[derive(Template)]
+#[template(path = "alerts/channels.html")]
+struct Channels<'a> {
+    cx: &'a Context,
+    channels: Vec<RegisteredChannel>,
+    push: Option<Push>,
+}
+
+impl Channels<'_> {
+    fn kind(channel: &Channel) -> &'static str {
+        if matches!(channel.way, Some(Way::Mail(_))) { "Mail" } else { "Webhook" }
+    }
+}
+
+pub(super) async fn test_channel(cx: &Context, subject: Subject) -> Result<Push, Failure> {
+    let request = pb::TestChannelRequest { subject: Some(subject) };
+    Ok(cx
+        .worker()
+        .call_once("channel", request, Admin::test_channel)
+        .await?
+        .push
+        .unwrap_or_default())
+}
+
+pub(crate) async fn channels(cx: Arc<Context>) -> Page {
+    let mut push = None;
+    if cx.is_post {
+        push = Some(test_channel(&cx, Subject::Name(cx.params.get("test").to_owned())).await?);
+    }
+    cx.render("Alert channels", &Channels { cx: &cx, channels: fetch(&cx).await?.channels, push })
+}
+
+pub(crate) async fn delete_channel(cx: Arc<Context>) -> Page {
+    cx.require("DeleteChannel")?;
+    let confirmation = Confirmation::new(&cx, "Delete channel", "/channels");
+    if !confirmation.is_given() {
+        return confirmation.ask([
+            "Its settings are lost. Stored secrets are kept.",
+            "A channel that an alert rule uses cannot be deleted.",
+        ]);
+    }
+    let request = pb::ChannelRequest { request_id: request_id(), name: cx.name() };
+    cx.worker().call("channel", request, Admin::delete_channel).await?;
+    redirect("/channels?done=deleted")
+}
+
+#[derive(Template)]
+#[template(path = "alerts/history.html")]
+struct History<'a> {
+    cx: &'a Context,
+    messages: Paged<Message>,
+}
+
+pub(crate) async fn history(cx: Arc<Context>) -> Page {
+    let request = pb::AlertHistoryRequest::default();
+    let mut messages = cx.reader().call("alerts", request, Admin::alert_history).await?.messages;
+    messages.reverse();
+    let messages = Paged::new(messages, cx.params.number("page"));
+    cx.render("Alert history", &History { cx: &cx, messages })
+}

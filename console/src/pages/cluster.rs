@@ -1,0 +1,61 @@
+//! Coordinators, nodes and shard placement.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+
+use super::confirm::Confirmation;
+use super::tasks;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Quantity, Text};
+
+/// The task list, filtered by node, shows the others.
+const TASKS_PER_NODE: usize = 12;
+
+#[derive(Template)]
+#[template(path = "cluster.html")]
+struct Overview<'a> {
+    cx: &'a Context,
+    status: pb::ClusterStatusResponse,
+    /// For each node, the tasks with the numbers of their shards on it.
+    placement: BTreeMap<&'a str, BTreeMap<&'a str, Vec<String>>>,
+}
+
+pub(crate) async fn overview(cx: Arc<Context>) -> Page {
+    let request = pb::ClusterStatusRequest {};
+    let status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    let tasks = tasks::fetch(&cx).await?.tasks;
+    let mut placement = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+    for task in &tasks {
+        for shard in &task.shards {
+            let on_node = placement.entry(&*shard.node).or_default();
+            on_node.entry(&*task.name).or_default().push(shard.index.to_string());
+        }
+    }
+    cx.render("Cluster", &Overview { cx: &cx, status, placement })
+}
+
+pub(crate) async fn change_node(cx: Arc<Context>) -> Page {
+    let (client, object) = (cx.worker(), format!("node {}", cx.name()));
+    let request = pb::NodeRequest { request_id: request_id(), name: cx.name() };
+    match cx.path.get("action") {
+        "drain" => {
+            cx.require("DrainNode")?;
+            let confirmation = Confirmation::new(&cx, "Drain node", "/cluster");
+            if !confirmation.is_given() {
+                return confirmation.ask([
+                    "Its shards move to other nodes. No data is lost.",
+                    "It receives no shards until it is resumed.",
+                ]);
+            }
+            client.call(&object, request, Admin::drain_node).await.map(drop)
+        }
+        "resume" => client.call(&object, request, Admin::resume_node).await.map(drop),
+        "remove" => client.call(&object, request, Admin::remove_node).await.map(drop),
+        action => Err(Failure::not_found(format!("action {action}"), "does not exist")),
+    }?;
+    redirect("/cluster?done=requested")
+}

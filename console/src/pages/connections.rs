@@ -1,0 +1,98 @@
+//! Lists, tests and deletes connections. `editor` creates and changes them.
+
+use std::sync::Arc;
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::test_connection_request::Subject;
+use tidewire_proto::convert::required;
+use tidewire_shared::Connection;
+use tidewire_shared::connection::{ConnectionTest, HostTest, Verdict};
+
+use super::confirm::Confirmation;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Quantity, Text};
+
+/// A registered connection.
+pub(super) struct Registered {
+    pub(super) connection: Connection,
+    tasks: Vec<String>,
+    updated_at_ms: i64,
+}
+
+pub(super) async fn fetch(cx: &Context) -> Result<Vec<Registered>, Failure> {
+    let request = pb::ListConnectionsRequest {};
+    let listed = cx.reader().call("connections", request, Admin::list_connections).await?;
+    let convert = |pb::RegisteredConnection { connection, tasks, updated_at_ms, .. }| {
+        Ok(Registered { connection: required("connection", connection)?, tasks, updated_at_ms })
+    };
+    listed.connections.into_iter().map(convert).collect()
+}
+
+/// The result of a connection test.
+#[derive(Clone, Debug, Template)]
+#[template(path = "connection_test.html")]
+pub(super) struct TestResult {
+    name: String,
+    result: Result<ConnectionTest, Failure>,
+}
+
+impl HtmlSafe for TestResult {}
+
+impl TestResult {
+    pub(super) async fn of(cx: &Context, name: &str, subject: Subject) -> Self {
+        let (object, request) =
+            (format!("connection {name}"), pb::TestConnectionRequest { subject: Some(subject) });
+        let response = cx.worker().call(&object, request, Admin::test_connection).await;
+        Self {
+            name: name.to_owned(),
+            result: response.and_then(|it| Ok(required("test", it.test)?)),
+        }
+    }
+
+    fn is_missing_privileges(&self) -> bool {
+        self.result.iter().flat_map(|test| &test.rights).any(|right| !right.granted)
+    }
+
+    fn verdict(host: &HostTest) -> &'static str {
+        match host.verdict {
+            Verdict::Usable => "usable",
+            Verdict::Standby => "standby",
+            Verdict::Failed => "failed",
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "connections.html")]
+struct List<'a> {
+    cx: &'a Context,
+    connections: Vec<Registered>,
+    test: Option<TestResult>,
+}
+
+pub(crate) async fn list(cx: Arc<Context>) -> Page {
+    let mut test = None;
+    if cx.is_post {
+        cx.require("TestConnection")?;
+        let name = cx.params.get("test");
+        test = Some(TestResult::of(&cx, name, Subject::Name(name.to_owned())).await);
+    }
+    cx.render("Connections", &List { cx: &cx, connections: fetch(&cx).await?, test })
+}
+
+pub(crate) async fn delete(cx: Arc<Context>) -> Page {
+    cx.require("DeleteConnection")?;
+    let confirmation = Confirmation::new(&cx, "Delete connection", "/connections");
+    if !confirmation.is_given() {
+        return confirmation.ask([
+            "Its addresses and settings are lost. Stored secrets are kept.",
+            "A connection that a task uses cannot be deleted.",
+        ]);
+    }
+    let request = pb::ConnectionRequest { request_id: request_id(), name: cx.name() };
+    cx.worker().call("connection", request, Admin::delete_connection).await?;
+    redirect("/connections?done=deleted")
+}

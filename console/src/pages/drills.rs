@@ -1,0 +1,120 @@
+//! Starts failover drills and shows their reports.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Drills, Failure, request_id};
+use tidewire_proto::drill::v1 as pb;
+use tidewire_shared::Period;
+use tidewire_shared::drill::DrillFault;
+
+use super::confirm::Confirmation;
+use super::tasks;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Quantity, Text};
+
+#[derive(Template)]
+#[template(path = "drills.html")]
+struct List<'a> {
+    cx: &'a Context,
+    drills: Vec<pb::Drill>,
+    tasks: Vec<String>,
+}
+
+trait Outcome {
+    /// Returns the result, or the stage while there is none.
+    fn outcome(&self) -> &str;
+}
+
+impl Outcome for pb::Drill {
+    fn outcome(&self) -> &str {
+        if self.result.is_empty() { &self.stage } else { &self.result }
+    }
+}
+
+pub(crate) async fn list(cx: Arc<Context>) -> Page {
+    if cx.is_post {
+        return run(&cx).await;
+    }
+    let request = pb::ListDrillsRequest {};
+    let drills = cx.reader().call("drills", request, Drills::list_drills).await?.drills;
+    let tasks = tasks::fetch(&cx).await?.tasks.into_iter().map(|task| task.name).collect();
+    cx.render("Drills", &List { cx: &cx, drills, tasks })
+}
+
+async fn run(cx: &Context) -> Page {
+    let limit = cx.params.get("limit");
+    let parsed = (!limit.is_empty()).then(|| limit.parse::<Period>()).transpose();
+    let parsed = parsed.map_err(|error| Failure::invalid("longest interruption", error))?;
+    let is_confirmed = Confirmation::new(cx, "", "").is_given();
+    let request = pb::RunDrillRequest {
+        request_id: request_id(),
+        fault: cx.params.get("fault").to_owned(),
+        task: cx.params.get("task").to_owned(),
+        max_interruption_ms: parsed.map(|period| period.0),
+        dry_run: !is_confirmed,
+    };
+    let pb::Drill { id, fault, victim, task, .. } =
+        cx.worker().call("drill", request, Drills::run_drill).await?;
+    if is_confirmed {
+        return redirect(&format!("/drills/{id}"));
+    }
+    let effects = [
+        format!("The fault `{fault}` is injected into `{victim}`, and task `{task}` is measured."),
+        format!("Every task that depends on `{victim}` is interrupted."),
+    ];
+    let confirmation = Confirmation::new(cx, "Run drill", "/drills").subject(fault.clone());
+    confirmation
+        .with_field("fault", fault)
+        .with_field("task", task)
+        .with_field("limit", limit)
+        .ask(effects)
+}
+
+#[derive(Template)]
+#[template(path = "drill.html")]
+struct Report<'a> {
+    drill: &'a pb::Drill,
+    timeline: Vec<Event>,
+}
+
+struct Event {
+    title: String,
+    /// 0 if the event has not happened, or its time is not recorded.
+    at_ms: i64,
+    /// `done`, `current`, or `ahead` for an event that has not happened.
+    state: &'static str,
+}
+
+pub(crate) async fn report(cx: Arc<Context>) -> Page {
+    let request = pb::GetDrillRequest { id: cx.name() };
+    let drill = &cx.reader().call("drill", request, Drills::get_drill).await?;
+    cx.render(&format!("Drill {}", drill.id), &Report { drill, timeline: timeline(drill) })
+}
+
+fn timeline(drill: &pb::Drill) -> Vec<Event> {
+    let has_recovered = drill.stage == "verifying"
+        || drill.checks.iter().any(|check| check.name == "recovery" && check.passed);
+    let has_finished = !drill.result.is_empty();
+    let recovered = match drill.interruption_ms {
+        Some(ms) => format!("Delivery resumed after an interruption of {}", ms.duration()),
+        None => "Delivery resumed".to_owned(),
+    };
+    let injected = format!("{}: {}", drill.fault.label(), drill.victim);
+    let events = [
+        ("Drill started".to_owned(), drill.started_at_ms, true),
+        (injected, drill.injected_at_ms, drill.injected_at_ms != 0),
+        (recovered, 0, has_recovered),
+        ("Target verified and report written".to_owned(), drill.finished_at_ms, has_finished),
+    ];
+    let mut is_waiting = !has_finished;
+    let event = |(title, at_ms, has_happened)| {
+        let state = match has_happened {
+            true => "done",
+            false if std::mem::take(&mut is_waiting) => "current",
+            false => "ahead",
+        };
+        Event { title, at_ms, state }
+    };
+    events.map(event).into()
+}

@@ -1,0 +1,78 @@
+//! The fields of each kind of connection and channel.
+
+use crate::form::Control::{Checkbox, Fixed, List, Map, Pem, Secret, Select, Text};
+use crate::form::{Group, field, group};
+
+/// Returns the form of a kind of document, or `None` if it has none.
+pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<Group>> {
+    let names = [
+        field("name", "Name", if is_new { Text } else { Fixed }).required(),
+        field("displayName", "Display name", Text).help("Optional, in any language."),
+    ];
+    let mut groups = match kind {
+        "postgres_connection" => postgres(),
+        "kafka_connection" => kafka(),
+        "webhook_channel" => webhook(),
+        "mail_channel" => mail(),
+        _ => return None,
+    };
+    groups.insert(0, group("", names));
+    Some(groups)
+}
+
+fn postgres() -> Vec<Group> {
+    let server = [
+        field("hosts", "Hosts", List).required(),
+        field("database", "Database", Text),
+        field("user", "User", Text).required(),
+        field("password", "Password", Secret),
+    ];
+    let tls = [
+        field("tls.mode", "TLS mode", Select),
+        field("flavor", "Server product", Select),
+        field("tls.ca", "CA certificate", Pem),
+        field("tls.cert", "Client certificate", Pem),
+        field("tls.key", "Client key", Pem),
+    ];
+    vec![group("Server", server), group("TLS and server product", tls).advanced()]
+}
+
+fn kafka() -> Vec<Group> {
+    let cluster = [
+        field("brokers", "Brokers", List).required(),
+        field("security.protocol", "Security protocol", Select),
+        field("security.mechanism", "SASL mechanism", Select).required(),
+        field("security.user", "User", Text).required(),
+        field("security.password", "Password", Secret).required(),
+        field("security.ca", "CA certificate", Pem),
+    ];
+    let advanced = [
+        field("security.cert", "Client certificate", Pem),
+        field("security.key", "Client key", Pem),
+        field("security.skipHostnameVerification", "Skip host name verification", Checkbox),
+        field("properties", "Client properties", Map),
+    ];
+    vec![group("Cluster", cluster), group("Advanced", advanced).advanced()]
+}
+
+fn webhook() -> Vec<Group> {
+    let receiver = [
+        field("url", "URL", Secret).required(),
+        field("shape", "Payload", Select),
+        field("sign", "Signing key", Secret),
+    ];
+    let tls = [field("ca", "CA certificate", Pem)];
+    vec![group("Receiver", receiver), group("Advanced", tls).advanced()]
+}
+
+fn mail() -> Vec<Group> {
+    let addresses = [field("from", "From", Text).required(), field("to", "To", List).required()];
+    let server = [
+        field("server", "SMTP server", Text).required(),
+        field("security", "Encryption", Select),
+        field("user", "User", Text),
+        field("password", "Password", Secret),
+        field("ca", "CA certificate", Pem),
+    ];
+    vec![group("Message", addresses), group("Server", server)]
+}

@@ -1,0 +1,163 @@
+//! The form that creates, tests and changes a connection or a channel.
+
+mod fields;
+
+use std::sync::Arc;
+
+use askama::Template;
+use serde_json::json;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_document::{Problem, Resource};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::{test_channel_request, test_connection_request};
+use tidewire_proto::alert::v1::Push;
+use tidewire_proto::convert::required;
+use tidewire_shared::{Channel, Connection};
+
+use super::connections::TestResult;
+use super::{alerts, found, secrets, wizard};
+use crate::context::{Context, Page, redirect};
+use crate::document::{Document, problem};
+use crate::form::{self, Form, Group, NEW_SECRET};
+use crate::format::Text;
+
+#[derive(Template)]
+#[template(path = "editor.html")]
+struct Editor<'a> {
+    title: &'a str,
+    back: &'a str,
+    form: Form,
+    outcome: Outcome,
+}
+
+/// What a submitted form led to, if the user stays on the page.
+#[derive(Default)]
+struct Outcome {
+    problems: Vec<Problem>,
+    failure: Option<Failure>,
+    test: Option<TestResult>,
+    push: Option<Push>,
+}
+
+pub(crate) async fn create(cx: Arc<Context>) -> Page {
+    edit(&cx, Document::new(cx.path.get("kind")), true).await
+}
+
+pub(crate) async fn connection(cx: Arc<Context>) -> Page {
+    edit(&cx, fetch(&cx, true, cx.name()).await?, false).await
+}
+
+pub(crate) async fn channel(cx: Arc<Context>) -> Page {
+    edit(&cx, fetch(&cx, false, cx.name()).await?, false).await
+}
+
+async fn fetch(cx: &Context, is_connection: bool, name: String) -> Result<Document, Failure> {
+    Ok(if is_connection {
+        let request = pb::GetConnectionRequest { name };
+        let stored = cx.reader().call("connection", request, Admin::get_connection).await?;
+        let stored = stored.connection.and_then(|it| it.connection);
+        Document::of(&required::<_, Connection>("connection", stored)?)
+    } else {
+        let request = pb::GetChannelRequest { name };
+        let stored = cx.reader().call("channel", request, Admin::get_channel).await?;
+        Document::of(&required::<_, Channel>("channel", stored.channel.and_then(|it| it.channel))?)
+    })
+}
+
+async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
+    let kind = document.kind().to_owned();
+    let groups = fields::groups(&kind, is_new);
+    let groups = groups.ok_or_else(|| Failure::not_found(format!("kind {kind}"), "has no form"))?;
+    let (product, noun) = kind.split_once('_').unwrap_or_default();
+    cx.require(if noun == "connection" { "ApplyConnection" } else { "ApplyChannel" })?;
+    let back = wizard::return_path(cx).unwrap_or_else(|| format!("/{noun}s"));
+    let mut outcome = Outcome::default();
+    if cx.is_post {
+        form::apply(&groups, &mut document, &cx.params);
+        match submit(cx, &groups, &document, is_new).await {
+            Ok(None) => {
+                wizard::adopt_connection(cx, document.text("name")).await;
+                return redirect(&format!("{back}?done=saved"));
+            }
+            Ok(Some(stay)) => outcome = stay,
+            Err(failure) => outcome.failure = Some(failure),
+        }
+    }
+    let title = match is_new {
+        true => format!("New {} {noun}", product.label()),
+        false => format!("{} {}", noun.sentence(), document.text("name")),
+    };
+    let form = Form::new(groups, &document, &cx.params, &outcome.problems);
+    cx.render(&title, &Editor { title: &title, back: &back, form, outcome })
+}
+
+/// Tests or saves the document. Returns `None` if it was saved.
+async fn submit(
+    cx: &Context,
+    groups: &[Group],
+    document: &Document,
+    is_new: bool,
+) -> Result<Option<Outcome>, Failure> {
+    let mut outcome = Outcome::default();
+    let name = document.text("name");
+    match document.parse() {
+        Err(problems) => outcome.problems = problems,
+        Ok(Resource::Connection(connection)) if cx.params.has("test") => {
+            let subject = test_connection_request::Subject::Connection(connection.into());
+            outcome.test = Some(TestResult::of(cx, name, subject).await);
+        }
+        Ok(Resource::Channel(channel)) if cx.params.has("test") => {
+            let subject = test_channel_request::Subject::Channel(channel.into());
+            outcome.push = Some(alerts::test_channel(cx, subject).await?);
+        }
+        Ok(resource) => {
+            let is_connection = matches!(resource, Resource::Connection(_));
+            // The API would replace the existing object.
+            if !is_new || found(fetch(cx, is_connection, name.to_owned()).await)?.is_none() {
+                return save(cx, groups, document.clone()).await.map(|()| None);
+            }
+            outcome.problems.push(problem("name", "is already in use", "choose another name"));
+        }
+    }
+    Ok(Some(outcome))
+}
+
+/// Stores the typed secret values, then the document that refers to them. Each value gets an unused
+/// name, so running tasks see no change unless the whole save succeeds.
+async fn save(cx: &Context, groups: &[Group], mut document: Document) -> Result<(), Failure> {
+    let mut stored = Vec::new();
+    let result = match store_secrets(cx, groups, &mut document, &mut stored).await {
+        Ok(()) => apply(cx, &document).await,
+        failed => failed,
+    };
+    for name in stored.into_iter().filter(|_| result.is_err()) {
+        // This fails if the document was applied after all, because it then uses the secret.
+        drop(secrets::remove(cx, name).await);
+    }
+    result
+}
+
+async fn store_secrets(
+    cx: &Context,
+    groups: &[Group],
+    document: &mut Document,
+    stored: &mut Vec<String>,
+) -> Result<(), Failure> {
+    for field in groups.iter().flat_map(|group| &group.fields) {
+        let (path, value) = (&field.path, document.text(&format!("{}.value", field.path)));
+        if cx.params.get(path) == NEW_SECRET && !value.is_empty() {
+            let key = path.rsplit('.').next().unwrap_or(path);
+            let name = secrets::unused_name(cx, document.text("name"), key).await?;
+            secrets::set(cx, &name, value).await?;
+            document.set(path, json!({"secret": name}));
+            stored.push(name);
+        }
+    }
+    Ok(())
+}
+
+async fn apply(cx: &Context, document: &Document) -> Result<(), Failure> {
+    let text = json!(document).to_string();
+    let request = pb::ApplyDocumentsRequest { request_id: request_id(), text };
+    cx.worker().call(document.text("name"), request, Admin::apply_documents).await.map(drop)
+}

@@ -1,0 +1,44 @@
+//! The handlers, with one module per page or group of pages, and the parts that they share.
+
+pub(crate) mod alerts;
+pub(crate) mod audit;
+pub(crate) mod cluster;
+mod confirm;
+pub(crate) mod connections;
+pub(crate) mod drills;
+pub(crate) mod editor;
+mod precheck;
+pub(crate) mod secrets;
+pub(crate) mod sign_in;
+pub(crate) mod task;
+pub(crate) mod tasks;
+pub(crate) mod tokens;
+pub(crate) mod wizard;
+
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use axum::response::IntoResponse;
+use tidewire_client::Failure;
+use tidewire_shared::TaskName;
+
+pub(crate) use self::task::Verification;
+pub(crate) use self::wizard::Draft;
+use crate::context::Page;
+use crate::document::Document;
+
+/// Responds with a task's document as a file.
+fn download(document: &Document) -> Page {
+    // The name in a draft may be any text.
+    let name = document.text("name").parse::<TaskName>();
+    let file =
+        format!("attachment; filename=\"{}.yaml\"", name.as_ref().map_or("task", |it| it.as_str()));
+    let headers = [(CONTENT_TYPE, "application/yaml; charset=utf-8"), (CONTENT_DISPOSITION, &file)];
+    Ok((headers, document.yaml()?).into_response())
+}
+
+/// Turns the absence of an object into `None`.
+fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.code == "not_found" => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,74 @@
+//! Renders a precheck report, with the buttons that waive its items.
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use tidewire_proto::admin::v1::Waive;
+use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, WaiverKind};
+
+use crate::format::{Moment, Text};
+use crate::params::Params;
+
+/// A report inside a form.
+#[derive(Template)]
+#[template(path = "precheck.html")]
+pub(super) struct Report {
+    at_ms: i64,
+    pub(super) passed: bool,
+    /// Failures, then warnings.
+    findings: Vec<CheckItem>,
+    passes: Vec<CheckItem>,
+    waivers: Waivers,
+}
+
+impl HtmlSafe for Report {}
+
+/// What the user can do about a finding.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waivers {
+    None,
+    /// A task stores its waivers for good.
+    Permanent,
+    /// A draft can withdraw a waiver.
+    Reversible,
+}
+
+impl Report {
+    pub(super) fn new(report: PrecheckReport, waivers: Waivers) -> Self {
+        let passed = report.passed();
+        let (passes, mut findings): (_, Vec<_>) =
+            report.items.into_iter().partition(|item| item.result == CheckResult::Pass);
+        findings.sort_by_key(|item| std::cmp::Reverse(item.result));
+        Self { at_ms: report.at_ms, passed, findings, passes, waivers }
+    }
+
+    fn blocking(&self) -> usize {
+        self.findings.iter().filter(|item| item.blocks()).count()
+    }
+
+    fn state(item: &CheckItem) -> &'static str {
+        match (item.waiver.as_ref().map(|waiver| waiver.kind), item.result) {
+            (Some(WaiverKind::Ignored), _) => "ignored",
+            (Some(WaiverKind::Overridden), _) => "overridden",
+            (None, CheckResult::Fail) => "failed",
+            (None, _) => "warning",
+        }
+    }
+
+    /// Returns the name of the button that an item gets, if any.
+    fn button(&self, item: &CheckItem) -> Option<&'static str> {
+        match (self.waivers, &item.waiver, item.result) {
+            (Waivers::None, ..) | (Waivers::Permanent, Some(_), _) => None,
+            (Waivers::Reversible, Some(_), _) => Some("undo"),
+            (_, None, CheckResult::Fail) => item.overridable.then_some("override"),
+            (_, None, _) => Some("ignore"),
+        }
+    }
+}
+
+/// Applies the button that the user has pressed.
+pub(super) fn update_waivers(waive: &mut Waive, params: &Params) {
+    for (items, button) in [(&mut waive.ignore, "ignore"), (&mut waive.r#override, "override")] {
+        items.retain(|item| item != params.get("undo") && item != params.get(button));
+        items.extend(params.all(button));
+    }
+}

@@ -1,0 +1,131 @@
+//! The actions on a task. Those that lose or repeat data ask for the task's name.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::RewindTarget;
+use tidewire_shared::spec::Managed;
+
+use super::Header;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Text};
+use crate::pages::confirm::Confirmation;
+
+fn task_request(cx: &Context) -> pb::TaskRequest {
+    pb::TaskRequest { request_id: request_id(), name: cx.name(), waive: None }
+}
+
+fn recorded(url: &str) -> Page {
+    redirect(&format!("{url}?done=requested"))
+}
+
+/// Starts, pauses or resumes a task.
+pub(crate) async fn request(cx: Arc<Context>) -> Page {
+    let (client, request, object) = (cx.worker(), task_request(&cx), format!("task {}", cx.name()));
+    let response = match cx.path.get("action") {
+        "start" => client.call(&object, request, Admin::start_task).await,
+        "pause" => client.call(&object, request, Admin::pause_task).await,
+        "resume" => client.call(&object, request, Admin::resume_task).await,
+        action => Err(Failure::not_found(format!("action {action}"), "does not exist")),
+    };
+    recorded(&format!("/tasks/{}", response?.task.unwrap_or_default().name))
+}
+
+pub(crate) async fn terminate(cx: Arc<Context>) -> Page {
+    cx.require("TerminateTask")?;
+    let page = Header::fetch(&cx).await?;
+    let confirmation = Confirmation::new(&cx, "Terminate task", &page.url).asking_for_name();
+    if confirmation.is_given() {
+        cx.worker().call(&page.object(), task_request(&cx), Admin::terminate_task).await?;
+        return recorded(&page.url);
+    }
+    let slot =
+        "The replication slot is kept, and retains WAL on the source until the task is deleted.";
+    let effects = [
+        "The task stops permanently and cannot be restarted. It delivers no further changes.",
+        "Records that are already in Kafka stay there.",
+    ];
+    confirmation.ask(effects.into_iter().chain((!page.task.is_copy()).then_some(slot)))
+}
+
+pub(crate) async fn delete(cx: Arc<Context>) -> Page {
+    cx.require("DeleteTask")?;
+    let page = Header::fetch(&cx).await?;
+    let confirmation = Confirmation::new(&cx, "Delete task", &page.url).asking_for_name();
+    if confirmation.is_given() {
+        // The list of tasks shows any objects that could not be dropped.
+        cx.worker().call(&page.object(), task_request(&cx), Admin::delete_task).await?;
+        return redirect("/?done=deleted");
+    }
+    let slot = page.task.spec()?.as_postgres().map(|task| match task.source.slot {
+        Managed::Managed => "Its replication slot is dropped, so changes that it has not delivered are lost.",
+        Managed::Existing(_) => "The replication slot was created outside Tidewire. It is kept, and retains WAL on the source.",
+    });
+    let lost = "The task's settings, position and history are lost. A new task with the same name starts from the beginning.";
+    let kept = "Topics and the records in them are kept.";
+    confirmation.ask([Some(lost), slot, Some(kept)].into_iter().flatten())
+}
+
+#[derive(Template)]
+#[template(path = "task/snapshot.html")]
+struct Snapshot<'a> {
+    page: &'a Header<'a>,
+    tables: Vec<String>,
+}
+
+pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
+    cx.require("SnapshotTask")?;
+    let page = &Header::fetch(&cx).await?;
+    if !cx.is_post {
+        let tables = tidewire_client::task::tables(&page.task)?.into_iter();
+        let tables = tables.filter(|table| table.published).map(|table| table.name).collect();
+        return page.render(&Snapshot { page, tables });
+    }
+    let mut tables = cx.params.all("table");
+    tables.retain(|table| !table.is_empty());
+    let (name, cancel) = (cx.name(), cx.params.has("cancel"));
+    let request = pb::SnapshotTaskRequest { request_id: request_id(), name, tables, cancel };
+    cx.worker().call(&page.object(), request, Admin::snapshot_task).await?;
+    recorded(&format!("{}/tables", page.url))
+}
+
+#[derive(Template)]
+#[template(path = "task/rewind.html")]
+struct Rewind<'a> {
+    page: &'a Header<'a>,
+    is_invalid: bool,
+}
+
+pub(crate) async fn rewind(cx: Arc<Context>) -> Page {
+    cx.require("RewindTask")?;
+    let page = &Header::fetch(&cx).await?;
+    let to = if cx.is_post { cx.params.get("to") } else { "" };
+    let mut request =
+        pb::RewindTaskRequest { request_id: request_id(), name: cx.name(), ..Default::default() };
+    match to.parse() {
+        Ok(RewindTarget::Wal(at)) if !page.task.is_copy() => request.at = Some(at.into()),
+        Ok(RewindTarget::Topics(places)) if page.task.is_copy() => {
+            request.places = places.into_iter().map(Into::into).collect();
+        }
+        _ => return page.render(&Rewind { page, is_invalid: cx.is_post }),
+    }
+    let confirmation =
+        Confirmation::new(&cx, "Rewind task", &page.url).asking_for_name().with_field("to", to);
+    if confirmation.is_given() {
+        cx.worker().call_once(&page.object(), request, Admin::rewind_task).await?;
+        return recorded(&format!("{}/history", page.url));
+    }
+    let effects = if page.task.is_copy() {
+        vec![
+            format!("The position becomes `{to}`."),
+            "A partition that moves back copies its records a second time.".to_owned(),
+            "A partition that moves forward skips its records permanently.".to_owned(),
+        ]
+    } else {
+        request.look_only = true;
+        cx.worker().call(&page.object(), request, Admin::rewind_task).await?.moved
+    };
+    confirmation.ask(effects)
+}

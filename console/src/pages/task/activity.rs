@@ -1,0 +1,102 @@
+//! The tabs that show where a task runs and what has happened to it: shards, logs and history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::task::v1::ShardPhase;
+
+use super::Header;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Quantity, Text};
+use crate::paging::Search;
+
+/// How long to wait for the rest of a log that has started to arrive.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+const OWNERS_SHOWN: usize = 50;
+
+#[derive(Template)]
+#[template(path = "task/shards.html")]
+struct Shards<'a> {
+    page: &'a Header<'a>,
+    /// The first log line of each epoch with the node of the epoch before it, newest first.
+    owners: Vec<(&'a pb::TaskLogLine, Option<&'a str>)>,
+}
+
+impl Shards<'_> {
+    fn phase(shard: &pb::Shard) -> &'static str {
+        match shard.report.as_ref().map(|report| report.phase()) {
+            None if shard.node.is_empty() => "unassigned",
+            None | Some(ShardPhase::Unspecified) => "unknown",
+            Some(ShardPhase::Initializing) => "Initializing",
+            Some(ShardPhase::Synchronizing) => "Synchronizing",
+            Some(ShardPhase::Retrying) => "Retrying",
+            Some(ShardPhase::Failed) => "Failed",
+        }
+    }
+}
+
+pub(crate) async fn shards(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    let lines = log_lines(page).await?;
+    let (mut seen, mut nodes, mut owners) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+    for line in lines.iter().filter(|line| line.epoch > 0 && seen.insert((line.shard, line.epoch)))
+    {
+        owners.push((line, nodes.insert(line.shard, &*line.node)));
+    }
+    owners.reverse();
+    owners.truncate(OWNERS_SHOWN);
+    page.render(&Shards { page, owners })
+}
+
+#[derive(Template)]
+#[template(path = "task/logs.html")]
+struct Logs<'a> {
+    page: &'a Header<'a>,
+    /// Newest first.
+    lines: Vec<pb::TaskLogLine>,
+}
+
+pub(crate) async fn logs(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    let search = Search::new(cx.params.get("search"));
+    let mut lines = log_lines(page).await?;
+    lines.retain(|line| search.matches(&[&line.text, &line.level, &line.node]));
+    lines.reverse();
+    page.render(&Logs { page, lines })
+}
+
+/// Returns the lines that the leader has kept, oldest first.
+async fn log_lines(page: &Header<'_>) -> Result<Vec<pb::TaskLogLine>, Failure> {
+    let object = page.object();
+    let request = pb::TaskLogsRequest { name: page.task.name.clone(), follow: false };
+    let mut stream = page.cx.reader().stream(&object, request, Admin::task_logs).await?;
+    let mut lines = Vec::new();
+    loop {
+        let timed_out = |_| Err(tonic::Status::deadline_exceeded("the log did not arrive in time"));
+        let line =
+            tokio::time::timeout(LOG_TIMEOUT, stream.message()).await.unwrap_or_else(timed_out);
+        match line.map_err(|status| Failure::from_status(&status, &object))? {
+            Some(line) => lines.push(line),
+            None => break,
+        }
+    }
+    lines.sort_by_key(|line| line.at_ms);
+    Ok(lines)
+}
+
+#[derive(Template)]
+#[template(path = "task/history.html")]
+struct History<'a> {
+    page: &'a Header<'a>,
+    history: pb::TaskHistoryResponse,
+}
+
+pub(crate) async fn history(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    let history = cx.reader().call(&page.object(), page.request(), Admin::task_history).await?;
+    page.render(&History { page, history })
+}

@@ -1,0 +1,147 @@
+//! The tabs of a task's page. Their templates extend `task/base.html`, which shows the header, the
+//! actions and the current error.
+
+pub(crate) mod actions;
+mod activity;
+mod objects;
+mod overview;
+mod status;
+mod verify;
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::precheck_task_request::Subject;
+use tidewire_proto::convert::optional;
+
+pub(crate) use self::activity::{history, logs, shards};
+pub(crate) use self::objects::{partitions, tables};
+pub(crate) use self::overview::overview;
+pub(crate) use self::status::Status;
+pub(crate) use self::verify::{Verification, verify};
+use super::precheck::{Report, Waivers, update_waivers};
+use crate::context::{Context, Page, redirect};
+use crate::document::Document;
+use crate::format::{Moment, Text};
+
+/// The RPC behind each action of a task.
+const ACTIONS: [(&str, &str); 9] = [
+    ("start", "StartTask"),
+    ("resume", "ResumeTask"),
+    ("pause", "PauseTask"),
+    ("modify", "ApplyTask"),
+    ("snapshot", "SnapshotTask"),
+    ("verify", "VerifyTask"),
+    ("rewind", "RewindTask"),
+    ("terminate", "TerminateTask"),
+    ("delete", "DeleteTask"),
+];
+
+/// Returns the key of the confirmation for an applied task, which may still be waiting for its precheck.
+pub(super) fn notice(applied: &pb::ApplyTaskResponse) -> &'static str {
+    let is_pending = applied.task.as_ref().is_some_and(|task| task.modification.is_some());
+    if is_pending { "modified" } else { "saved" }
+}
+
+/// What every tab shows.
+struct Header<'a> {
+    cx: &'a Context,
+    task: Status,
+    /// The path of the task's page.
+    url: String,
+}
+
+impl<'a> Header<'a> {
+    async fn fetch(cx: &'a Context) -> Result<Self, Failure> {
+        let task = Status::fetch(cx, &cx.name()).await?;
+        Ok(Self { cx, url: format!("/tasks/{}", task.name), task })
+    }
+
+    /// Whether the user's role permits an action.
+    fn may(&self, action: &str) -> bool {
+        ACTIONS.iter().any(|(name, method)| *name == action && self.cx.may(method))
+    }
+
+    /// Whether the user's role and the task's state both allow an action.
+    fn offers(&self, action: &str) -> bool {
+        self.may(action) && self.task.allows(action)
+    }
+
+    /// Returns the path suffix and the label of each tab.
+    fn tabs(&self) -> [(&'static str, &'static str); 7] {
+        let objects =
+            if self.task.is_copy() { ("/partitions", "Partitions") } else { ("/tables", "Tables") };
+        [
+            ("", "Overview"),
+            objects,
+            ("/shards", "Shards"),
+            ("/logs", "Logs"),
+            ("/history", "History"),
+            ("/precheck", "Precheck"),
+            ("/yaml", "YAML"),
+        ]
+    }
+
+    fn is_at(&self, suffix: &str) -> bool {
+        self.cx.uri.path().strip_prefix(&self.url) == Some(suffix)
+    }
+
+    fn request(&self) -> pb::GetTaskRequest {
+        pb::GetTaskRequest { name: self.task.name.clone() }
+    }
+
+    fn object(&self) -> String {
+        format!("task {}", self.task.name)
+    }
+
+    fn render(&self, tab: &impl Template) -> Page {
+        self.cx.render(self.task.title(), tab)
+    }
+}
+
+#[derive(Template)]
+#[template(path = "task/precheck.html")]
+struct Precheck<'a> {
+    page: &'a Header<'a>,
+    report: Option<Report>,
+    /// The report that rejected the latest revision.
+    refused: Option<Report>,
+}
+
+pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    if cx.is_post {
+        let mut waive = pb::Waive::default();
+        update_waivers(&mut waive, &cx.params);
+        let subject = Some(Subject::Name(cx.name()));
+        let request = pb::PrecheckTaskRequest { subject, waive: Some(waive) };
+        cx.worker().call(&page.object(), request, Admin::precheck_task).await?;
+        return redirect(cx.uri.path());
+    }
+    let waivers = if cx.may("PrecheckTask") { Waivers::Permanent } else { Waivers::None };
+    let report = optional("task.precheck", page.task.precheck.clone())?;
+    let refused = page.task.modification.clone().and_then(|it| it.refused);
+    page.render(&Precheck {
+        page,
+        report: report.map(|it| Report::new(it, waivers)),
+        refused: optional("task.modification", refused)?.map(|it| Report::new(it, Waivers::None)),
+    })
+}
+
+#[derive(Template)]
+#[template(path = "task/yaml.html")]
+struct Yaml<'a> {
+    page: &'a Header<'a>,
+    yaml: String,
+}
+
+pub(crate) async fn yaml(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    page.render(&Yaml { page, yaml: Document::of(&page.task.spec()?).yaml()? })
+}
+
+pub(crate) async fn download(cx: Arc<Context>) -> Page {
+    super::download(&Document::of(&Status::fetch(&cx, &cx.name()).await?.spec()?))
+}

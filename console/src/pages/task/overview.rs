@@ -1,0 +1,93 @@
+//! A task's first tab: current figures, charts and main settings.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::Admin;
+use tidewire_client::task::tables;
+use tidewire_shared::{Counters, TableReport};
+
+use super::Header;
+use crate::chart::{self, Chart};
+use crate::context::{Context, Page};
+use crate::document::Document;
+use crate::format::{Moment, Quantity, Text};
+use crate::samples::Sample;
+
+/// The lengths of the charts, in minutes.
+const WINDOWS: [usize; 3] = [5, 15, 60];
+/// The other tables are on their own tab.
+const TABLES_SHOWN: usize = 5;
+/// The keys that the summary shows, if the task has them.
+const SETTINGS: [(&str, &str); 6] = [
+    ("format.type", "Format"),
+    ("partition", "Partition policy"),
+    ("snapshot.mode", "Snapshot"),
+    ("existingData", "Existing data"),
+    ("target.compression", "Compression"),
+    ("delivery", "Delivery"),
+];
+
+#[derive(Template)]
+#[template(path = "task/overview.html")]
+struct Overview<'a> {
+    page: &'a Header<'a>,
+    minutes: usize,
+    /// Title, current value and chart.
+    charts: [(&'static str, String, Chart); 3],
+    counters: Counters,
+    /// Tables with an error or a pending snapshot.
+    tables: Vec<TableReport>,
+    more_tables: usize,
+    settings: Vec<(&'static str, String)>,
+}
+
+pub(crate) async fn overview(cx: Arc<Context>) -> Page {
+    let page = &Header::fetch(&cx).await?;
+    let task = &page.task;
+    let history = cx.reader().call(&page.object(), page.request(), Admin::task_indicators).await?;
+    let history = history.minutes.iter().map(|minute| Sample::of_minute(minute, task.is_copy()));
+    let now = Sample {
+        at_ms: jiff::Timestamp::now().as_millisecond(),
+        delay_ms: task.delay(),
+        records_per_second: task.records_per_second(),
+        backlog: task.backlog(),
+    };
+    let samples = cx.app.samples.record(&task.id, now, history.collect());
+    let minutes =
+        cx.params.number("minutes").filter(|it| WINDOWS.contains(it)).unwrap_or(WINDOWS[0]);
+    let chart = |value: fn(&Sample) -> Option<u64>, units| {
+        let point =
+            |it: &Sample| ((it.at_ms - now.at_ms) as f64 / 6e4, value(it).map(|y| y as f64));
+        Chart { points: samples.iter().map(point).collect(), minutes: minutes as f64, units }
+    };
+    let rate = chart(|it| it.records_per_second, chart::COUNT);
+    let charts = [
+        ("Delay", now.delay_ms.duration(), chart(|it| it.delay_ms, chart::MILLISECONDS)),
+        ("Records per second", now.records_per_second.grouped(), rate),
+        match task.is_copy() {
+            true => ("Lag in offsets", now.backlog.grouped(), chart(|it| it.backlog, chart::COUNT)),
+            false => ("Retained WAL", now.backlog.size(), chart(|it| it.backlog, chart::BYTES)),
+        },
+    ];
+    let mut tables = tables(task)?;
+    tables.retain(|table| super::objects::rank(table).is_some());
+    tables.sort_by_key(super::objects::rank);
+    let more_tables = tables.len().saturating_sub(TABLES_SHOWN);
+    tables.truncate(TABLES_SHOWN);
+    let (counters, settings) = (task.counters(), settings(&Document::of(&task.spec()?)));
+    page.render(&Overview { page, minutes, charts, counters, tables, more_tables, settings })
+}
+
+fn settings(document: &Document) -> Vec<(&'static str, String)> {
+    let end = |side: &str| {
+        let lists = ["hosts", "brokers"].map(|key| document.list(&format!("{side}.{key}")));
+        let addresses = lists.into_iter().flatten().filter_map(|it| it.as_str());
+        let connection = document.text(&format!("{side}.connection"));
+        addresses.chain([connection]).filter(|it| !it.is_empty()).collect::<Vec<_>>().join(", ")
+    };
+    let database = document.text("source.database").to_owned();
+    let ends = [("Source", end("source")), ("Database", database), ("Target", end("target"))];
+    let keywords = SETTINGS.map(|(path, label)| (label, document.text(path).label()));
+    ends.into_iter().chain(keywords).filter(|(_, value)| !value.is_empty()).collect()
+}

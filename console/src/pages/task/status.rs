@@ -1,0 +1,97 @@
+//! A task's status, with the values that several pages derive from it.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+
+use tidewire_client::task::{self, reports};
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::required;
+use tidewire_proto::task::v1::task_spec::Kind;
+use tidewire_shared::{Counters, Health, Phase, TaskSpec};
+
+use crate::context::Context;
+
+/// A task as the API reports it.
+pub(crate) struct Status(pub(crate) pb::Task);
+
+impl Deref for Status {
+    type Target = pb::Task;
+
+    fn deref(&self) -> &pb::Task {
+        &self.0
+    }
+}
+
+impl Status {
+    pub(crate) async fn fetch(cx: &Context, name: &str) -> Result<Self, Failure> {
+        let request = pb::GetTaskRequest { name: name.to_owned() };
+        let response = cx.reader().call(&format!("task {name}"), request, Admin::get_task).await?;
+        Ok(Self(response.task.unwrap_or_default()))
+    }
+
+    pub(crate) fn spec(&self) -> Result<TaskSpec, Failure> {
+        Ok(required("task.spec", self.0.spec.clone())?)
+    }
+
+    pub(crate) fn title(&self) -> &str {
+        if self.display_name.trim().is_empty() { &self.name } else { &self.display_name }
+    }
+
+    pub(crate) fn is(&self, phase: Phase) -> bool {
+        self.phase == phase.as_str()
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        matches!(self.0.spec.as_ref().and_then(|it| it.kind.as_ref()), Some(Kind::KafkaToKafka(_)))
+    }
+
+    /// Whether the task's state allows an action, such as `pause`.
+    pub(crate) fn allows(&self, action: &str) -> bool {
+        self.actions.iter().any(|it| it == action)
+    }
+
+    pub(crate) fn has_problem(&self) -> bool {
+        matches!(self.health.parse(), Ok(Health::Failed | Health::Degraded))
+            || self.error.is_some()
+            || self.is(Phase::Retrying)
+            || self.alerts.iter().any(|alert| alert.state == "firing")
+    }
+
+    /// Whether the shard reports are current. Those of a stopped task or a silent node are not.
+    fn is_reporting(&self) -> bool {
+        self.is(Phase::Synchronizing) && self.health != Health::Unknown.as_str()
+    }
+
+    pub(crate) fn delay(&self) -> Option<u64> {
+        task::delay_ms(self)
+    }
+
+    pub(crate) fn is_caught_up(&self) -> bool {
+        task::caught_up(self)
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    pub(crate) fn records_per_second(&self) -> Option<u64> {
+        let rate = || reports(self).map(|it| it.records_per_second).sum::<f64>().round() as u64;
+        self.is_reporting().then(rate)
+    }
+
+    /// Returns the retained WAL in bytes, or the lag of a copy in offsets.
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        if self.is_copy() {
+            return self.lag;
+        }
+        let is_measured = !self.wal_stale && (self.is_reporting() || self.idle_wal_bytes > 0);
+        is_measured.then(|| task::wal_retained_bytes(self))
+    }
+
+    pub(crate) fn counters(&self) -> Counters {
+        task::totals(self)
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<&str> {
+        let nodes = self.shards.iter().map(|shard| &*shard.node).filter(|node| !node.is_empty());
+        nodes.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+}

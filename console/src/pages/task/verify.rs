@@ -1,0 +1,125 @@
+//! Verifies a task. The console reads the result stream in the background, so the user can leave the
+//! page and return.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
+use tokio::sync::watch;
+use tonic::Streaming;
+
+use super::Header;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Quantity, Text};
+use crate::paging::Paged;
+
+/// A running or finished verification. Dropping it stops the comparison.
+#[derive(Debug)]
+pub(crate) struct Verification(watch::Receiver<Progress>);
+
+#[derive(Clone, Default)]
+struct Progress {
+    started_at_ms: i64,
+    /// The latest update, with the comparisons of all updates.
+    all: VerifyTaskResponse,
+    failure: Option<Failure>,
+}
+
+/// Omits the comparisons, which may contain keys of rows.
+impl std::fmt::Debug for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.all.activity)
+    }
+}
+
+impl Progress {
+    fn is_running(&self) -> bool {
+        !self.all.done && self.failure.is_none()
+    }
+}
+
+#[derive(Template)]
+#[template(path = "task/verify.html")]
+struct Verify<'a> {
+    page: &'a Header<'a>,
+    progress: Option<Progress>,
+    /// The worst verdict of all tables.
+    verdict: &'static str,
+    comparisons: Paged<Comparison>,
+}
+
+impl Verify<'_> {
+    fn result(comparison: &Comparison) -> &'static str {
+        verdict(comparison).1
+    }
+}
+
+/// Returns a verdict's rank, worst first, and its name.
+fn verdict(comparison: &Comparison) -> (u8, &'static str) {
+    match comparison.verdict() {
+        Verdict::Differs => (0, "differs"),
+        Verdict::Inconclusive | Verdict::Unspecified => (1, "inconclusive"),
+        Verdict::Match => (2, "match"),
+    }
+}
+
+pub(crate) async fn verify(cx: Arc<Context>) -> Page {
+    cx.require("VerifyTask")?;
+    let page = &Header::fetch(&cx).await?;
+    let verifications = &cx.session.verifications;
+    if cx.is_post {
+        verifications.remove(&page.task.id);
+        if !cx.params.has("cancel") {
+            verifications.insert(&page.task.id, Arc::new(start(page).await?));
+        }
+        return redirect(cx.uri.path());
+    }
+    let mut progress = verifications.get(&page.task.id).map(|it| it.0.borrow().clone());
+    let comparisons = progress.as_mut().map(|it| std::mem::take(&mut it.all.comparisons));
+    let mut comparisons = comparisons.unwrap_or_default();
+    comparisons.sort_by_key(verdict);
+    let verdict = comparisons.first().map_or("inconclusive", |worst| verdict(worst).1);
+    let comparisons = Paged::new(comparisons, cx.params.number("page"));
+    page.render(&Verify { page, progress, verdict, comparisons })
+}
+
+async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
+    let (params, object) = (&page.cx.params, page.object());
+    let table = Some(params.get("table")).filter(|table| !table.is_empty());
+    let request = VerifyTaskRequest {
+        name: page.task.name.clone(),
+        tables: table.into_iter().map(str::to_owned).collect(),
+        show_keys: params.has("keys"),
+    };
+    let updates = page.cx.worker().stream(&object, request, Admin::verify_task).await?;
+    let started_at_ms = jiff::Timestamp::now().as_millisecond();
+    let (sender, receiver) = watch::channel(Progress { started_at_ms, ..Progress::default() });
+    tokio::spawn(async move {
+        tokio::select! {
+            () = sender.closed() => {}
+            Err(status) = follow(updates, &sender) => {
+                sender.send_modify(|it| it.failure = Some(Failure::from_status(&status, &object)));
+            }
+        }
+    });
+    Ok(Verification(receiver))
+}
+
+async fn follow(
+    mut updates: Streaming<VerifyTaskResponse>,
+    progress: &watch::Sender<Progress>,
+) -> tonic::Result<()> {
+    while let Some(mut update) = updates.message().await? {
+        let is_last = update.done;
+        progress.send_modify(|Progress { all, .. }| {
+            all.comparisons.append(&mut update.comparisons);
+            *all =
+                VerifyTaskResponse { comparisons: std::mem::take(&mut all.comparisons), ..update };
+        });
+        if is_last {
+            return Ok(());
+        }
+    }
+    Err(tonic::Status::aborted("the coordinator ended the verification early"))
+}

@@ -1,0 +1,68 @@
+//! The start page, which lists all tasks with those that need attention first.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{Health, Phase};
+
+use super::task::Status;
+use super::wizard::KINDS;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Quantity, Text};
+use crate::paging::{Paged, Search};
+
+#[derive(Template)]
+#[template(path = "tasks.html")]
+struct List<'a> {
+    cx: &'a Context,
+    tasks: Paged<Status>,
+    /// The counts and the rate cover all tasks, whatever the filter.
+    total: usize,
+    synchronizing: usize,
+    with_problems: usize,
+    records_per_second: u64,
+    /// The name of each filter, with its values.
+    filters: [(&'static str, Vec<&'static str>); 3],
+    leftovers: Vec<pb::Leftovers>,
+}
+
+pub(super) async fn fetch(cx: &Context) -> Result<pb::ListTasksResponse, Failure> {
+    cx.reader().call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await
+}
+
+pub(crate) async fn list(cx: Arc<Context>) -> Page {
+    let pb::ListTasksResponse { tasks, leftovers } = fetch(&cx).await?;
+    let tasks: Vec<_> = tasks.into_iter().map(Status).collect();
+    let total = tasks.len();
+    let synchronizing = tasks.iter().filter(|task| task.is(Phase::Synchronizing)).count();
+    let with_problems = tasks.iter().filter(|task| task.has_problem()).count();
+    let records_per_second = tasks.iter().filter_map(Status::records_per_second).sum();
+    let search = Search::new(cx.params.get("search"));
+    let passes = |filter, value: &str| ["", value].contains(&cx.params.get(filter));
+    let is_selected = |task: &Status| {
+        search.matches(&[&task.name, &task.display_name, &task.nodes().join(" ")])
+            && passes("phase", &task.phase)
+            && passes("health", &task.health)
+            && passes("kind", &task.kind)
+    };
+    let mut selected: Vec<_> = tasks.into_iter().filter(is_selected).collect();
+    // The sort is stable, and the API lists tasks by name.
+    selected.sort_by_key(|task| (task.health != Health::Failed.as_str(), !task.has_problem()));
+    let page = List {
+        cx: &cx,
+        tasks: Paged::new(selected, cx.params.number("page")),
+        total,
+        synchronizing,
+        with_problems,
+        records_per_second,
+        filters: [
+            ("phase", Phase::ALL.map(Phase::as_str).into()),
+            ("health", Health::ALL.map(Health::as_str).into()),
+            ("kind", KINDS.into()),
+        ],
+        leftovers,
+    };
+    cx.render("Tasks", &page)
+}

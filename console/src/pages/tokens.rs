@@ -1,0 +1,49 @@
+//! Lists, creates and revokes API tokens.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::{Failure, Tokens, request_id};
+use tidewire_proto::token::v1 as pb;
+
+use super::confirm::Confirmation;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Text};
+
+#[derive(Template)]
+#[template(path = "tokens.html")]
+struct List<'a> {
+    cx: &'a Context,
+    tokens: Vec<pb::Token>,
+    /// The result of the form. The response is the only place where the new token's secret appears.
+    created: Option<Result<pb::CreateTokenResponse, Failure>>,
+}
+
+pub(crate) async fn list(cx: Arc<Context>) -> Page {
+    cx.require(if cx.is_post { "CreateToken" } else { "ListTokens" })?;
+    // Listed first, so that a failure cannot hide the secret of a token that was created.
+    let mut tokens =
+        cx.reader().call("tokens", pb::ListTokensRequest {}, Tokens::list_tokens).await?.tokens;
+    let mut created = None;
+    if cx.is_post {
+        let [name, role, ttl] = ["name", "role", "ttl"].map(|it| cx.params.get(it).to_owned());
+        let request = pb::CreateTokenRequest { name, role, ttl };
+        let result = cx.worker().call_once("token", request, Tokens::create_token).await;
+        tokens.splice(..0, result.iter().filter_map(|it| it.token.clone()));
+        created = Some(result);
+    }
+    cx.render("Tokens", &List { cx: &cx, tokens, created })
+}
+
+pub(crate) async fn revoke(cx: Arc<Context>) -> Page {
+    cx.require("RevokeToken")?;
+    let confirmation = Confirmation::new(&cx, "Revoke token", "/tokens");
+    if !confirmation.is_given() {
+        return confirmation.ask([
+            "Users and scripts with this token lose access at once. This cannot be undone.",
+        ]);
+    }
+    let request = pb::RevokeTokenRequest { request_id: request_id(), name: cx.name() };
+    cx.worker().call("token", request, Tokens::revoke_token).await?;
+    redirect("/tokens?done=revoked")
+}

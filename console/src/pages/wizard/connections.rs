@@ -1,0 +1,108 @@
+//! The first step: the task's name, and its source and target.
+
+use askama::Template;
+use tidewire_client::Failure;
+use tidewire_proto::admin::v1::test_connection_request::Subject;
+use tidewire_shared::TaskName;
+
+use super::{Draft, Frame, Step};
+use crate::context::{Context, Page};
+use crate::form::{self, Control, Form, Group, field, group};
+use crate::format::Text;
+use crate::pages::connections::{self, Registered, TestResult};
+use crate::pages::found;
+use crate::pages::task::Status;
+
+pub(super) const SIDES: [&str; 2] = ["source", "target"];
+
+#[derive(Template)]
+#[template(path = "wizard/connections.html")]
+struct View<'a> {
+    wizard: &'a Frame<'a>,
+    names: Form,
+    sides: [Side; 2],
+    tests: Vec<TestResult>,
+}
+
+struct Side {
+    name: &'static str,
+    kind: &'static str,
+    /// Absent if the task has its own addresses and credentials.
+    form: Option<Form>,
+}
+
+/// Returns the kind of connection on one side.
+fn kind(draft: &Draft, side: &str) -> &'static str {
+    if side == "source" && !draft.is_copy() { "postgres" } else { "kafka" }
+}
+
+fn name_fields(draft: &Draft) -> Vec<Group> {
+    let control = if draft.base.is_some() { Control::Fixed } else { Control::Text };
+    let display_name = field("displayName", "Display name", Control::Text);
+    let name =
+        field("name", "Task name", control).help("Up to 64 characters from a-z, 0-9 and `-`.");
+    vec![group("", [name.required(), display_name.help("Optional, in any language.")])]
+}
+
+fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<Vec<Group>> {
+    let (path, kind) = (format!("{side}.connection"), kind(draft, side));
+    draft.document.get(&path)?;
+    let usable = registered.iter().map(|it| &it.connection).filter(|it| it.kind() == kind);
+    let choices = usable
+        .map(|it| (it.name.to_string(), format!("{} ({})", it.name, it.addresses().join(", "))));
+    let label = if side == "source" { "Source connection" } else { "Target connection" };
+    let connection = field(path, label, Control::OneOf(choices.collect())).required();
+    let database =
+        (kind == "postgres").then(|| field("source.database", "Database", Control::Text));
+    Some(vec![group("", [connection].into_iter().chain(database))])
+}
+
+pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+    let registered = connections::fetch(cx).await?;
+    let tests = std::mem::take(&mut draft.tests);
+    let wizard = &Frame::new(cx, draft, Step::Connections)?;
+    let form = |groups, side: Option<&str>| {
+        let mut problems = wizard.problems.clone();
+        problems.retain(|it| SIDES.into_iter().find(|side| it.path.starts_with(side)) == side);
+        Form::new(groups, &draft.document, &cx.params, &problems)
+    };
+    let sides = SIDES.map(|name| {
+        let form = side_fields(draft, name, &registered).map(|groups| form(groups, Some(name)));
+        Side { name, kind: kind(draft, name), form }
+    });
+    wizard.render(&View { wizard, names: form(name_fields(draft), None), sides, tests })
+}
+
+pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+    let sides = SIDES.into_iter().filter_map(|side| side_fields(draft, side, &[])).flatten();
+    let groups: Vec<_> = name_fields(draft).into_iter().chain(sides).collect();
+    form::apply(&groups, &mut draft.document, &cx.params);
+    // The user may have repaired a connection, or created a table or topic.
+    draft.forget_discoveries();
+    if let Some(side) = SIDES.into_iter().find(|side| *side == cx.params.get("create")) {
+        let (kind, id) = (kind(draft, side), cx.name());
+        return Ok(Some(format!("/connections/new/{kind}_connection?draft={id}&side={side}")));
+    }
+    if cx.params.has("test") {
+        for side in SIDES {
+            let name = draft.document.text(&format!("{side}.connection")).to_owned();
+            if name.is_empty() {
+                draft.validated.insert(Step::Connections);
+            } else {
+                draft.tests.push(TestResult::of(cx, &name, Subject::Name(name.clone())).await);
+            }
+        }
+    }
+    if cx.params.get("go") == "next" {
+        check_name(cx, draft).await?;
+    }
+    Ok(None)
+}
+
+/// Checks that a new task's name is free, because the API would modify an existing task.
+pub(super) async fn check_name(cx: &Context, draft: &mut Draft) -> Result<(), Failure> {
+    if let (None, Ok(name)) = (&draft.base, draft.document.text("name").parse::<TaskName>()) {
+        draft.taken_name = found(Status::fetch(cx, name.as_str()).await)?.map(|task| task.0.name);
+    }
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! The state of a wizard, and its steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use tidewire_client::{Admin, Failure};
+use tidewire_document::Problem;
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::connection::v1::{ColumnRow, Discovery};
+use tidewire_shared::precheck::PrecheckReport;
+
+use super::selection::Selection;
+use crate::context::Context;
+use crate::document::{Document, is_within, problem};
+use crate::format::Text;
+use crate::pages::connections::TestResult;
+
+/// A page of the wizard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    Connections,
+    Objects,
+    Mapping,
+    Options,
+    Precheck,
+}
+
+impl Step {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Connections, Self::Objects, Self::Mapping, Self::Options, Self::Precheck];
+
+    pub(super) fn name(self) -> &'static str {
+        ["connections", "objects", "mapping", "options", "precheck"][self as usize]
+    }
+
+    pub(super) fn title(self, draft: &Draft) -> String {
+        if self == Self::Objects {
+            format!("{}s", draft.noun()).label()
+        } else {
+            self.name().label()
+        }
+    }
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|step| step.name() == name)
+    }
+
+    pub(super) fn next(self) -> Option<Self> {
+        Self::ALL.get(self as usize + 1).copied()
+    }
+
+    pub(super) fn previous(self) -> Option<Self> {
+        Some(Self::ALL[(self as usize).checked_sub(1)?])
+    }
+
+    pub(super) fn path(self, draft: &str) -> String {
+        format!("/drafts/{draft}/{}", self.name())
+    }
+
+    /// Returns the step on which the user can correct a key.
+    pub(super) fn of_key(path: &str) -> Self {
+        let is_in = |sections: &[&str]| sections.iter().any(|section| is_within(path, section));
+        let is_selection = [".tables", ".match"].iter().any(|list| path.contains(list));
+        match path {
+            "source" | "target" => Self::Connections,
+            "objects" | "topics" => Self::Objects,
+            _ if is_in(&["objects", "topics"]) && is_selection => Self::Objects,
+            _ if is_in(&["objects", "topics", "target.createTopics"]) => Self::Mapping,
+            _ if is_in(&[
+                "name",
+                "displayName",
+                "source.connection",
+                "source.database",
+                "target.connection",
+            ]) =>
+            {
+                Self::Connections
+            }
+            _ => Self::Options,
+        }
+    }
+}
+
+/// A task that is being created or modified.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(super) document: Document,
+    /// The ID and revision of the task that the draft modifies.
+    pub(super) base: Option<(String, u64)>,
+    /// The steps from which the user has tried to continue.
+    pub(super) validated: BTreeSet<Step>,
+    /// A name that another task was found to have.
+    pub(super) taken_name: Option<String>,
+    /// Connection tests, until they have been shown.
+    pub(super) tests: Vec<TestResult>,
+    pub(super) search: String,
+    /// The pages of the available and the selected objects.
+    pub(super) pages: [Option<usize>; 2],
+    /// The columns that the page of a rule lists, with their table.
+    pub(super) columns: Option<(String, Vec<ColumnRow>)>,
+    pub(super) waive: pb::Waive,
+    /// The last precheck, with the document that it applies to.
+    pub(super) precheck: Option<(Document, Result<PrecheckReport, Failure>)>,
+    /// By side. Failures are kept too, so that an unreachable server does not delay every request.
+    discoveries: BTreeMap<&'static str, (pb::DiscoverConnectionRequest, Discovered)>,
+}
+
+type Discovered = Result<Arc<Discovery>, Failure>;
+
+impl Draft {
+    pub(super) fn new(mut document: Document, base: Option<(String, u64)>) -> Self {
+        // With these keys present, validation reports what is missing at the right step.
+        let rules = Selection::of(&document).rules;
+        if base.is_none() {
+            ["name", "source.connection", "target.connection"]
+                .iter()
+                .for_each(|it| document.set(it, ""));
+            document.set(rules, serde_json::json!([]));
+        }
+        Self {
+            document,
+            base,
+            validated: BTreeSet::new(),
+            taken_name: None,
+            tests: Vec::new(),
+            search: String::new(),
+            pages: [None; 2],
+            columns: None,
+            waive: pb::Waive::default(),
+            precheck: None,
+            discoveries: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        self.document.kind() == super::COPY
+    }
+
+    /// Returns `table` or `topic`.
+    pub(super) fn noun(&self) -> &'static str {
+        if self.is_copy() { "topic" } else { "table" }
+    }
+
+    /// Returns a digest of the entries of every rule.
+    pub(super) fn layout(&self) -> String {
+        let entries = Selection::of(&self.document).entries(&self.document);
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(entries).to_string()
+    }
+
+    /// Returns the problems of one step. The last step has those of all.
+    pub(super) fn problems(&self, step: Step) -> Vec<Problem> {
+        let mut problems = self.document.parse().err().unwrap_or_default();
+        if self.taken_name.as_deref() == Some(self.document.text("name")) {
+            problems.push(problem("name", "a task with this name exists", "choose another name"));
+        }
+        problems.retain(|it| step == Step::Precheck || Step::of_key(&it.path) == step);
+        problems
+    }
+
+    /// Lists what the `source` or `target` connection can see, or returns the earlier result.
+    pub(super) async fn discover(&mut self, cx: &Context, side: &'static str) -> Discovered {
+        let [name, database] = ["connection", "database"]
+            .map(|key| self.document.text(&format!("{side}.{key}")).to_owned());
+        if name.is_empty() {
+            return Err(Failure::invalid(
+                format!("the {side}"),
+                "has no registered connection to browse",
+            )
+            .remedy("add names or patterns below, or choose a connection in the first step"));
+        }
+        let request = pb::DiscoverConnectionRequest { name, database };
+        if let Some((_, found)) = self.discoveries.get(side).filter(|(old, _)| *old == request) {
+            return found.clone();
+        }
+        let object = format!("connection {}", request.name);
+        let response = cx.worker().call(&object, request.clone(), Admin::discover_connection).await;
+        let found = response.map(|it| Arc::new(it.discovery.unwrap_or_default()));
+        self.discoveries.insert(side, (request, found.clone()));
+        found
+    }
+
+    pub(super) fn forget_discoveries(&mut self) {
+        self.discoveries.clear();
+        self.columns = None;
+    }
+}

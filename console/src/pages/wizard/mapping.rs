@@ -1,0 +1,194 @@
+//! The third step: the target topic of each rule. A page of its own has a rule's other settings.
+
+use askama::Template;
+use tidewire_client::Failure;
+use tidewire_document::Problem;
+
+use super::columns::{self, Column};
+use super::selection::{Selection, is_pattern};
+use super::{Draft, Frame, Step};
+use crate::context::{Context, Page};
+use crate::document::is_within;
+use crate::form::{self, Control, Field, Form, Group, field, group};
+use crate::format::Quantity;
+
+/// The ID of the `datalist` with the target's topics.
+const TOPICS: &str = "topics";
+const SUGGESTIONS_MAX: usize = 1_000;
+/// The previous step lists all entries, with search.
+const ENTRIES_SHOWN: usize = 12;
+
+#[derive(Template)]
+#[template(path = "wizard/mapping.html")]
+struct Overview<'a> {
+    wizard: &'a Frame<'a>,
+    rules: Vec<Rule<'a>>,
+    creation: Form,
+    topics: Vec<&'a str>,
+}
+
+struct Rule<'a> {
+    entries: Vec<&'a str>,
+    /// The keys that are set on the rule's own page.
+    settings: Vec<String>,
+    form: Form,
+    /// Whether the rule names one topic, which the target does not have.
+    is_topic_missing: bool,
+}
+
+#[derive(Template)]
+#[template(path = "wizard/rule.html")]
+struct RulePage<'a> {
+    wizard: &'a Frame<'a>,
+    entries: Vec<String>,
+    form: Form,
+    columns: Vec<Column>,
+    topics: Vec<&'a str>,
+}
+
+fn topic_field(draft: &Draft, rule: usize) -> Field {
+    let selection = Selection::of(&draft.document);
+    let path = format!("{}.{}", selection.path(rule), selection.topic);
+    field(path, "Target topic", Control::Suggest(TOPICS))
+}
+
+fn creation_fields(draft: &Draft) -> Vec<Group> {
+    let fields = [
+        field("target.createTopics.partitions", "Partitions", Control::Number),
+        field("target.createTopics.replicationFactor", "Replication factor", Control::Number),
+    ];
+    let enabled = field("target.createTopics.enabled", "Create missing topics", Control::Checkbox)
+        .help("Otherwise every target topic must exist before the task starts.");
+    let fields = [enabled].into_iter().chain(fields);
+    Vec::from_iter((!draft.is_copy()).then(|| group("Topic creation", fields)))
+}
+
+/// `lists_columns` omits the fields that a table of columns replaces.
+fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bool) -> Vec<Group> {
+    let path = Selection::of(&draft.document).path(rule);
+    let key = |key, label, control| field(format!("{path}.{key}"), label, control);
+    let exclude =
+        entries.iter().any(|it| is_pattern(it)).then(|| key("exclude", "Exclude", Control::List));
+    let mut groups = vec![group("", [topic_field(draft, rule)].into_iter().chain(exclude))];
+    if draft.is_copy() {
+        return groups;
+    }
+    groups.push(group(
+        "Names in records",
+        [
+            key("rename.database", "Database name", Control::Text),
+            key("rename.schema", "Schema name", Control::Text),
+            key("rename.table", "Table name", Control::Text),
+        ],
+    ));
+    groups.push(group(
+        "Rows",
+        [
+            key("operations", "Operations", Control::Keywords).required(),
+            key("where", "Row filter", Control::LongText),
+            key("partitionBy", "Partition by columns", Control::List),
+        ],
+    ));
+    if !lists_columns {
+        groups.push(group(
+            "Columns",
+            [
+                key("columns.include", "Only these columns", Control::List),
+                key("columns.exclude", "All columns except", Control::List),
+                key("rename.columns", "Column names", Control::Map),
+            ],
+        ));
+    }
+    groups
+}
+
+/// Returns the rule in the path, if there is one, and its entries.
+fn rule_in_path(cx: &Context, draft: &Draft) -> Result<Option<(usize, Vec<String>)>, Failure> {
+    let Some(rule) = cx.path.number("rule") else { return Ok(None) };
+    let rules = Selection::of(&draft.document).entries(&draft.document);
+    let entries = rules.get(rule).ok_or_else(|| Failure::not_found("this rule", "was removed"))?;
+    Ok(Some((rule, entries.iter().map(|entry| (*entry).to_owned()).collect())))
+}
+
+/// Whether the requested page shows a problem of its step. That of a rule shows only its own.
+pub(super) fn is_on_page(cx: &Context, problem: &Problem) -> bool {
+    cx.path.number("rule").is_none_or(|rule| problem.path.contains(&format!("[{rule}].")))
+}
+
+pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+    // The target's topics are only suggestions, and the precheck reports an unreachable target.
+    let target = draft.discover(cx, "target").await.ok();
+    let existing = target.iter().flat_map(|it| &it.topics).filter(|topic| !topic.internal);
+    let topics = existing.clone().map(|topic| &*topic.name).take(SUGGESTIONS_MAX).collect();
+    if let Some((rule, entries)) = rule_in_path(cx, draft)? {
+        let columns = columns::list(cx, draft, rule, &entries).await;
+        let mut wizard = Frame::new(cx, draft, Step::Mapping)?;
+        wizard.problems.retain(|problem| is_on_page(cx, problem));
+        let groups = rule_fields(draft, rule, &entries, !columns.is_empty());
+        let form = Form::new(groups, &draft.document, &cx.params, &wizard.problems);
+        return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, topics });
+    }
+    let (wizard, document) = (&Frame::new(cx, draft, Step::Mapping)?, &draft.document);
+    let selection = Selection::of(document);
+    let form = |groups, section: &str| {
+        let problems: Vec<_> =
+            wizard.problems.iter().filter(|it| is_within(&it.path, section)).cloned().collect();
+        Form::new(groups, document, &cx.params, &problems)
+    };
+    let rule = |(index, entries)| {
+        let field = topic_field(draft, index);
+        let topic = document.text(&field.path);
+        let is_known = target.as_ref().is_some_and(|it| !it.truncated)
+            && !topic.is_empty()
+            && !topic.contains('{');
+        Rule {
+            entries,
+            settings: selection.settings(document, index),
+            is_topic_missing: is_known && existing.clone().all(|it| it.name != topic),
+            form: form(vec![group("", [field])], &selection.path(index)),
+        }
+    };
+    let rules = selection.entries(document).into_iter().enumerate().map(rule).collect();
+    wizard.render(&Overview {
+        wizard,
+        rules,
+        creation: form(creation_fields(draft), "target"),
+        topics,
+    })
+}
+
+pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+    // Rules are addressed by position, which another tab or the browser's Back button can outdate.
+    if cx.params.get("layout") != draft.layout() {
+        return Err(Failure::refused(
+            "this page",
+            "is out of date, because the selection has changed",
+        )
+        .remedy("reload the page"));
+    }
+    if let Some((rule, entries)) = rule_in_path(cx, draft)? {
+        let lists_columns = cx.params.has("column");
+        if lists_columns {
+            columns::apply(&mut draft.document, rule, &cx.params);
+        }
+        let groups = rule_fields(draft, rule, &entries, lists_columns);
+        form::apply(&groups, &mut draft.document, &cx.params);
+        return Ok(None);
+    }
+    let count = draft.document.list(Selection::of(&draft.document).rules).len();
+    let mut groups = creation_fields(draft);
+    groups.push(group("", (0..count).map(|rule| topic_field(draft, rule))));
+    form::apply(&groups, &mut draft.document, &cx.params);
+    Ok(cx.params.number("edit").map(|rule| rule_path(cx, rule)).or_else(|| customize(cx, draft)))
+}
+
+/// Gives the entry on the pressed Customize button its own rule, and returns the path of its page.
+pub(super) fn customize(cx: &Context, draft: &mut Draft) -> Option<String> {
+    let rule =
+        Selection::of(&draft.document).isolate(&mut draft.document, cx.params.raw("customize"))?;
+    Some(rule_path(cx, rule))
+}
+
+fn rule_path(cx: &Context, rule: usize) -> String {
+    format!("{}/{rule}", Step::Mapping.path(&cx.name()))
+}

@@ -1,0 +1,111 @@
+//! The second step: picking tables or topics from those that the source has.
+
+use std::collections::BTreeSet;
+
+use askama::Template;
+use tidewire_client::Failure;
+use tidewire_document::quote_identifier;
+use tidewire_proto::connection::v1::{Discovery, TableRow, TopicRow};
+
+use super::selection::{ALL_TOPICS, Selection, is_pattern};
+use super::{Draft, Frame, Step, mapping};
+use crate::context::{Context, Page};
+use crate::format::{Quantity, Text};
+use crate::paging::{Paged, Search};
+
+/// The buttons that page through the available and the selected objects.
+const PAGE_BUTTONS: [&str; 2] = ["page", "selected-page"];
+
+#[derive(Template)]
+#[template(path = "wizard/objects.html")]
+struct View<'a> {
+    wizard: &'a Frame<'a>,
+    available: Result<Paged<Object>, Failure>,
+    is_truncated: bool,
+    entries: BTreeSet<&'a str>,
+    selected: Paged<&'a str>,
+}
+
+/// A table or topic at the source.
+struct Object {
+    /// The name as a document writes it.
+    entry: String,
+    details: String,
+    warning: Option<&'static str>,
+}
+
+impl From<&TableRow> for Object {
+    fn from(table: &TableRow) -> Self {
+        let rows = table.rows.map(|rows| format!("{} rows · ", rows.grouped()));
+        let warnings = [
+            (!table.may_select, "No SELECT privilege"),
+            (!table.keyed, "No replica identity"),
+            (table.kind == "unlogged", "Unlogged"),
+        ];
+        Self {
+            entry: format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name)),
+            details: rows.unwrap_or_default() + &table.bytes.size(),
+            warning: warnings.into_iter().find_map(|(applies, text)| applies.then_some(text)),
+        }
+    }
+}
+
+impl From<&TopicRow> for Object {
+    fn from(topic: &TopicRow) -> Self {
+        let plural = if topic.partitions == 1 { "" } else { "s" };
+        let details = format!("{} partition{plural}", topic.partitions);
+        Self { entry: topic.name.clone(), details, warning: None }
+    }
+}
+
+fn matching(found: &Discovery, search: &str) -> Vec<Object> {
+    let search = Search::new(search);
+    let topics = found.topics.iter().filter(|topic| !topic.internal).map(Object::from);
+    let objects = found.tables.iter().map(Object::from).chain(topics);
+    objects.filter(|object| search.matches(&[&object.entry])).collect()
+}
+
+pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+    let found = draft.discover(cx, "source").await;
+    let wizard = &Frame::new(cx, draft, Step::Objects)?;
+    let mut selected = Selection::of(&draft.document).entries(&draft.document).concat();
+    let entries = selected.iter().copied().collect();
+    let search = Search::new(&draft.search);
+    selected.retain(|entry| search.matches(&[entry]));
+    wizard.render(&View {
+        wizard,
+        is_truncated: found.as_ref().is_ok_and(|found| found.truncated),
+        available: found.map(|found| Paged::new(matching(&found, &draft.search), draft.pages[0])),
+        entries,
+        selected: Paged::new(selected, draft.pages[1]),
+    })
+}
+
+pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
+    let (params, selection) = (&cx.params, Selection::of(&draft.document));
+    if params.get("search") != draft.search {
+        (draft.search, draft.pages) = (params.get("search").to_owned(), [None; 2]);
+    }
+    for (page, button) in draft.pages.iter_mut().zip(PAGE_BUTTONS) {
+        *page = params.number(button).or(*page);
+    }
+    if params.has("refresh") {
+        draft.forget_discoveries();
+    }
+    let mut added = params.all("add");
+    // A pattern that is still being typed is not saved.
+    if params.get("go") != "save" {
+        added.push(params.get("pattern").to_owned());
+    }
+    if params.has("add-matches")
+        && let Ok(found) = draft.discover(cx, "source").await
+    {
+        added.extend(matching(&found, &draft.search).into_iter().map(|object| object.entry));
+    }
+    selection.add(&mut draft.document, added);
+    let search = Some(Search::new(&draft.search)).filter(|_| params.has("remove-matches"));
+    selection.remove(&mut draft.document, |entry| {
+        entry == params.raw("remove") || search.as_ref().is_some_and(|it| it.matches(&[entry]))
+    });
+    mapping::customize(cx, draft)
+}

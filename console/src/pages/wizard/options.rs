@@ -1,0 +1,94 @@
+//! The fourth step: format, partitioning, start position, retries and limits.
+
+use askama::Template;
+
+use super::{Draft, Frame, Step};
+use crate::context::{Context, Page};
+use crate::form::Control::{Cards, Checkbox, List, Number, Select, Text};
+use crate::form::{self, Form, Group, field, group};
+
+#[derive(Template)]
+#[template(path = "wizard/options.html")]
+struct View<'a> {
+    wizard: &'a Frame<'a>,
+    form: Form,
+}
+
+fn groups(draft: &Draft) -> Vec<Group> {
+    let (mut groups, own) = if draft.is_copy() { copy() } else { cdc(draft.base.is_none()) };
+    groups.push(group(
+        "Retry time",
+        [
+            field("retry.connection", "For failed connections", Text),
+            field("retry.other", "For other errors", Text),
+        ],
+    ));
+    groups.push(own.advanced());
+    groups.push(
+        group(
+            "Delivery and limits",
+            [
+                field("delivery", "Delivery guarantee", Select),
+                field("target.compression", "Compression", Select),
+                field("limits.rowsPerSecond", "Records per second", Number),
+                field("limits.bytesPerSecond", "Bytes per second", Text),
+                field("limits.recordBytes", "Largest record", Text),
+            ],
+        )
+        .advanced(),
+    );
+    groups
+}
+
+/// Returns the main groups and the advanced one.
+fn cdc(is_new: bool) -> (Vec<Group>, Group) {
+    let records =
+        [field("format.type", "Format", Cards), field("partition", "Partition policy", Cards)];
+    let start = [
+        field("snapshot.mode", "Snapshot of existing rows", Cards),
+        field("start", "Start position", Select),
+        field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
+    ];
+    let existing = [
+        field("source.slot.name", "Existing replication slot", Text)
+            .help("Leave empty to have Tidewire create and drop a slot."),
+        field("source.publication.name", "Existing publication", Text)
+            .help("Leave empty to have Tidewire maintain a publication."),
+    ];
+    let advanced = [
+        field("source.walBudget.warn", "Warn at retained WAL", Text),
+        field("source.walBudget.limit", "Limit of retained WAL", Text),
+        field("source.walBudget.atLimit", "At the limit", Select),
+        field("source.heartbeat.mode", "Heartbeat", Select),
+        field("onBadRecord", "Records that cannot be written", Select),
+        field("atomic", "Atomic transactions", Checkbox),
+    ];
+    let advanced = existing.into_iter().filter(|_| is_new).chain(advanced);
+    (vec![group("Records", records), group("Start", start)], group("Source and errors", advanced))
+}
+
+fn copy() -> (Vec<Group>, Group) {
+    let start = [
+        field("existingData", "Records already in the target topics", Cards),
+        field("start", "Start position", Select),
+    ];
+    let advanced = [
+        field("syncGroups.match", "Consumer groups to synchronize", List),
+        field("syncGroups.exclude", "Consumer groups to skip", List),
+        field("syncConfigs.enabled", "Synchronize topic configurations", Checkbox),
+        field("syncAcls", "Synchronize ACLs", Checkbox),
+        field("shards", "Shards", Number),
+    ];
+    (vec![group("Start", start)], group("Consumer groups, configurations and shards", advanced))
+}
+
+pub(super) fn show(cx: &Context, draft: &Draft) -> Page {
+    let wizard = &Frame::new(cx, draft, Step::Options)?;
+    let form = Form::new(groups(draft), &draft.document, &cx.params, &wizard.problems);
+    wizard.render(&View { wizard, form })
+}
+
+pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
+    form::apply(&groups(draft), &mut draft.document, &cx.params);
+    None
+}

@@ -1,0 +1,90 @@
+//! The last step: prechecks the draft, and creates or modifies the task.
+
+use askama::Template;
+use tidewire_client::{Admin, Failure, request_id};
+use tidewire_document::{Problem, Resource};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::precheck_task_request::Subject;
+use tidewire_proto::convert::required;
+use tidewire_shared::TaskSpec;
+
+use super::{Draft, Frame, Step, connections};
+use crate::context::{Context, Page};
+use crate::format::Text;
+use crate::pages::precheck::{Report, Waivers, update_waivers};
+use crate::pages::task::{self, Status};
+
+#[derive(Template)]
+#[template(path = "wizard/precheck.html")]
+struct View<'a> {
+    wizard: &'a Frame<'a>,
+    problems: Vec<Problem>,
+    /// Absent until the current document has been checked.
+    report: Option<Result<Report, Failure>>,
+}
+
+impl View<'_> {
+    fn has_passed(&self) -> bool {
+        self.problems.is_empty() && matches!(&self.report, Some(Ok(report)) if report.passed)
+    }
+}
+
+pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
+    draft.validated.extend(Step::ALL);
+    let wizard = &Frame::new(cx, draft, Step::Precheck)?;
+    let current = draft.precheck.clone().filter(|(checked, _)| *checked == draft.document);
+    let report = current.map(|(_, result)| result.map(|it| Report::new(it, Waivers::Reversible)));
+    wizard.render(&View { wizard, problems: wizard.problems.clone(), report })
+}
+
+pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+    if cx.params.has("go") {
+        return Ok(None);
+    }
+    connections::check_name(cx, draft).await?;
+    let (Ok(Resource::Task(spec)), None) = (draft.document.parse(), &draft.taken_name) else {
+        return Ok(None);
+    };
+    if cx.params.has("apply") {
+        return apply(cx, draft, spec).await.map(Some);
+    }
+    update_waivers(&mut draft.waive, &cx.params);
+    let object = format!("task {}", spec.name());
+    let (subject, waive) = (Some(Subject::Spec(spec.into())), Some(draft.waive.clone()));
+    let request = pb::PrecheckTaskRequest { subject, waive };
+    let response = cx.worker().call(&object, request, Admin::precheck_task).await;
+    let report = response.and_then(|it| Ok(required("report", it.report)?));
+    draft.precheck = Some((draft.document.clone(), report));
+    // The user may be about to create a missing table or topic.
+    draft.forget_discoveries();
+    Ok(None)
+}
+
+/// Applies the draft, and returns the path of the task's page.
+async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String, Failure> {
+    let (name, object) = (spec.name().to_string(), format!("task {}", spec.name()));
+    if let Some((id, revision)) = &draft.base {
+        let current = Status::fetch(cx, &name).await?;
+        let is_pending = current.modification.as_ref().is_some_and(|it| it.refused.is_none());
+        if current.id != *id || current.revision != *revision || is_pending {
+            return Err(Failure::refused(object, "has changed since this draft was opened")
+                .remedy(
+                    "download the YAML to keep your edits, then choose Modify on the task again",
+                ));
+        }
+    }
+    let (spec, waive) = (Some(spec.into()), Some(draft.waive.clone()));
+    let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive };
+    let applied = cx.worker().call(&object, request, Admin::apply_task).await?;
+    let mut done = task::notice(&applied);
+    let task = applied.task.unwrap_or_default();
+    if cx.params.get("apply") == "start" {
+        // If the start fails, the next attempt must not take the task for another user's.
+        draft.base = Some((task.id, task.revision));
+        let request = pb::TaskRequest { request_id: request_id(), name: name.clone(), waive: None };
+        cx.worker().call(&object, request, Admin::start_task).await?;
+        done = "started";
+    }
+    cx.session.drafts.remove(&cx.name());
+    Ok(format!("/tasks/{name}?done={done}"))
+}

@@ -1,0 +1,157 @@
+//! The table of routes, and the steps that every page shares: reading parameters, identifying the
+//! user and rendering errors.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{FromRequestParts, RawPathParams, Request, State};
+use axum::http::Method;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{self, MethodFilter, MethodRouter};
+use tidewire_client::{Callers, Failure};
+use tidewire_proto::caller::v1::{Caller, GetCallerRequest};
+
+use crate::context::{App, Context, Page};
+use crate::guard::{AllowedHosts, guard};
+use crate::pages::{
+    alerts, audit, cluster, connections, drills, editor, secrets, sign_in, task, tasks, tokens,
+    wizard,
+};
+use crate::params::{Params, encode};
+
+const BODY_BYTES_MAX: usize = 2 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const ASSETS: [(&str, &str, &str); 4] = [
+    ("/assets/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
+    ("/assets/console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
+    ("/assets/logo.svg", "image/svg+xml", include_str!("../assets/logo.svg")),
+    ("/healthz", "text/plain", "ok\n"),
+];
+
+pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
+    let routes = [
+        ("/", get(tasks::list)),
+        (sign_in::PATH, form(sign_in::sign_in)),
+        (sign_in::SIGN_OUT_PATH, post(sign_in::sign_out)),
+        ("/new", form(wizard::create)),
+        ("/drafts/{name}/{step}", form(wizard::step)),
+        ("/drafts/{name}/{step}/{rule}", form(wizard::step)),
+        ("/drafts/{name}/download", get(wizard::download)),
+        ("/tasks/{name}", get(task::overview)),
+        ("/tasks/{name}/tables", get(task::tables)),
+        ("/tasks/{name}/partitions", get(task::partitions)),
+        ("/tasks/{name}/shards", get(task::shards)),
+        ("/tasks/{name}/logs", get(task::logs)),
+        ("/tasks/{name}/history", get(task::history)),
+        ("/tasks/{name}/precheck", form(task::precheck)),
+        ("/tasks/{name}/yaml", get(task::yaml)),
+        ("/tasks/{name}/download", get(task::download)),
+        ("/tasks/{name}/verify", form(task::verify)),
+        ("/tasks/{name}/modify", post(wizard::modify)),
+        ("/tasks/{name}/snapshot", form(task::actions::snapshot)),
+        ("/tasks/{name}/rewind", form(task::actions::rewind)),
+        ("/tasks/{name}/terminate", form(task::actions::terminate)),
+        ("/tasks/{name}/delete", form(task::actions::delete)),
+        ("/tasks/{name}/{action}", post(task::actions::request)),
+        ("/cluster", get(cluster::overview)),
+        ("/nodes/{name}/{action}", post(cluster::change_node)),
+        ("/drills", form(drills::list)),
+        ("/drills/{name}", get(drills::report)),
+        ("/connections", form(connections::list)),
+        ("/connections/{name}", form(editor::connection)),
+        ("/connections/{name}/delete", form(connections::delete)),
+        ("/connections/new/{kind}", form(editor::create)),
+        ("/secrets", form(secrets::list)),
+        ("/secrets/{name}/delete", form(secrets::delete)),
+        ("/alerts", get(alerts::rules)),
+        ("/alerts/rule", form(alerts::edit_rule)),
+        ("/alerts/history", get(alerts::history)),
+        ("/channels", form(alerts::channels)),
+        ("/channels/{name}", form(editor::channel)),
+        ("/channels/{name}/delete", form(alerts::delete_channel)),
+        ("/channels/new/{kind}", form(editor::create)),
+        ("/tokens", form(tokens::list)),
+        ("/tokens/{name}/revoke", form(tokens::revoke)),
+        ("/audit", get(audit::list)),
+    ];
+    let assets = ASSETS.map(|(path, media_type, text)| {
+        (path, routing::get(async move || ([(CONTENT_TYPE, media_type)], text)))
+    });
+    let all = routes.into_iter().chain(assets);
+    all.fold(Router::new(), |router, (path, route)| router.route(path, route))
+        .fallback(form(not_found))
+        .with_state(Arc::new(app))
+        .layer(axum::middleware::from_fn_with_state(hosts, guard))
+}
+
+async fn not_found(cx: Arc<Context>) -> Page {
+    Err(Failure::not_found(format!("page {}", cx.uri.path()), "does not exist")
+        .remedy("check the address, or choose a page from the navigation"))
+}
+
+type Route = MethodRouter<Arc<App>>;
+type Handler =
+    Arc<dyn Fn(Arc<Context>) -> Pin<Box<dyn Future<Output = Page> + Send>> + Send + Sync>;
+
+fn get<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+    on(MethodFilter::GET, Arc::new(move |cx| Box::pin(handler(cx))))
+}
+
+fn post<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+    on(MethodFilter::POST, Arc::new(move |cx| Box::pin(handler(cx))))
+}
+
+/// A page that also receives its own form. It may change something only if `is_post` is set.
+fn form<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+    on(MethodFilter::GET.or(MethodFilter::POST), Arc::new(move |cx| Box::pin(handler(cx))))
+}
+
+fn on(methods: MethodFilter, handler: Handler) -> Route {
+    routing::on(methods, move |State(app), request| serve(app, request, handler))
+}
+
+async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let mut path = Params::default();
+    if let Ok(segments) = RawPathParams::from_request_parts(&mut parts, &()).await {
+        segments.iter().for_each(|(name, value)| path.add(name, value));
+    }
+    let mut cx = Context {
+        session: app.sessions.find(&parts.headers),
+        app,
+        caller: Caller::default(),
+        is_post: parts.method == Method::POST,
+        uri: parts.uri,
+        headers: parts.headers,
+        path,
+        params: Params::default(),
+    };
+    let Ok(Ok(body)) = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await
+    else {
+        let failure = Failure::invalid("form", "is incomplete or larger than 2 MiB");
+        return cx.render_error(&failure.remedy("send it again with less text"));
+    };
+    cx.params.add_encoded(&body);
+    cx.params.add_encoded(cx.uri.query().unwrap_or_default().as_bytes());
+    if ![sign_in::PATH, sign_in::SIGN_OUT_PATH].contains(&cx.uri.path()) {
+        // Asked for every request, so that a revoked token ends its sessions at once.
+        match cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await {
+            Ok(caller) => cx.caller = caller,
+            Err(failure) if failure.code == "unauthenticated" => return to_sign_in(&cx),
+            Err(failure) => return cx.render_error(&failure),
+        }
+    }
+    let cx = Arc::new(cx);
+    handler(Arc::clone(&cx)).await.unwrap_or_else(|failure| cx.render_error(&failure))
+}
+
+fn to_sign_in(cx: &Context) -> Response {
+    // Polling with a revoked token would count towards the coordinator's limit of failed logins.
+    cx.app.sessions.close(&cx.headers);
+    let next = cx.uri.path_and_query().filter(|_| !cx.is_post).map_or("/", |it| it.as_str());
+    Redirect::to(&format!("{}?next={}", sign_in::PATH, encode(next))).into_response()
+}

@@ -1,0 +1,89 @@
+{{- if .Values.console.enabled }}
+{{- $this := dict "root" . "role" "console" }}
+{{- $values := .Values.console }}
+{{- $isExposed := or $values.tlsSecret $values.allowHttp }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "tidewire.metadata" $this | nindent 2 }}
+spec:
+  # Sessions and drafts are in memory.
+  replicas: 1
+  selector:
+    matchLabels:
+      {{- include "tidewire.selector" $this | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "tidewire.selector" $this | nindent 8 }}
+      annotations: {{ toJson $values.podAnnotations }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {{ toJson .Values.podSecurityContext }}
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      nodeSelector: {{ toJson $values.nodeSelector }}
+      tolerations: {{ toJson $values.tolerations }}
+      containers:
+        - name: console
+          {{- include "tidewire.image" . | nindent 10 }}
+          args:
+            - console
+            # `kubectl port-forward` reaches the loopback address.
+            - --listen={{ if $isExposed }}0.0.0.0{{ else }}127.0.0.1{{ end }}:7490
+            - --ca=/etc/tidewire/console/ca.crt
+            {{- range until (int .Values.coordinator.replicas) }}
+            - --endpoint=https://{{ $.Release.Name }}-coordinator-{{ . }}{{ include "tidewire.addressSuffix" $ }}
+            {{- end }}
+            {{- range $values.hosts }}
+            - {{ printf "--host=%s" . | quote }}
+            {{- end }}
+            {{- if $values.tlsSecret }}
+            - --tls-cert=/etc/tidewire/https/tls.crt
+            - --tls-key=/etc/tidewire/https/tls.key
+            {{- else if $values.allowHttp }}
+            - --allow-http
+            {{- end }}
+          ports:
+            - {name: http, containerPort: 7490}
+          {{- if $isExposed }}
+          readinessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ if $values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }}}
+          {{- end }}
+          resources: {{ toJson $values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: ca, mountPath: /etc/tidewire/console, readOnly: true}
+            {{- if $values.tlsSecret }}
+            - {name: https, mountPath: /etc/tidewire/https, readOnly: true}
+            {{- end }}
+      volumes:
+        # Only the CA certificate: users sign in with their own tokens.
+        - name: ca
+          secret:
+            secretName: {{ .Values.node.configSecret | default (printf "%s-node" .Release.Name) | quote }}
+            items: [{key: ca.crt, path: ca.crt}]
+            defaultMode: 288 # 0440
+        {{- with $values.tlsSecret }}
+        - name: https
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288 # 0440
+        {{- end }}
+{{- if $isExposed }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "tidewire.metadata" $this | nindent 2 }}
+spec:
+  selector:
+    {{- include "tidewire.selector" $this | nindent 4 }}
+  ports:
+    - {name: http, port: 7490, appProtocol: {{ if $values.tlsSecret }}https{{ else }}http{{ end }}}
+{{- end }}
+{{- end }}

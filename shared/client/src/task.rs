@@ -1,0 +1,55 @@
+//! Values derived from a task's status.
+
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, each};
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::{Counters, Phase, TableReport};
+
+/// Returns the reports of the shards that have one.
+pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
+    task.shards.iter().flat_map(|shard| &shard.report)
+}
+
+/// Returns a task's delay, or `None` if it is unknown.
+pub fn delay_ms(task: &pb::Task) -> Option<u64> {
+    reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
+}
+
+/// Returns the WAL that a task's slot retains. While the task is not streaming, its reports are
+/// outdated, so the separate measurement wins.
+pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
+    match task.idle_wal_bytes {
+        0 => reports(task).map(|report| report.wal_retained_bytes).sum(),
+        bytes => bytes,
+    }
+}
+
+/// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.
+pub fn totals(task: &pb::Task) -> Counters {
+    let owners = || reports(task).filter_map(|report| report.counters).collect();
+    let mut sum = Counters::default();
+    for part in task.totals.map_or_else(owners, |totals| vec![totals]) {
+        sum += part.try_into().unwrap_or_default();
+    }
+    sum
+}
+
+/// Whether all data that the source had at the last poll is durable at the target.
+pub fn caught_up(task: &pb::Task) -> bool {
+    let caught_up =
+        |shard: &pb::Shard| shard.report.as_ref().is_some_and(|report| report.caught_up);
+    task.phase == Phase::Synchronizing.as_str()
+        && !task.shards.is_empty()
+        && task.shards.iter().all(caught_up)
+}
+
+/// Returns the tables in a task's shard reports, sorted by name.
+///
+/// # Errors
+/// If a report is invalid.
+pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
+    let wire = reports(task).flat_map(|report| &report.tables).cloned().collect();
+    let mut tables: Vec<TableReport> = each("task.tables", wire)?;
+    tables.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(tables)
+}

@@ -1,0 +1,215 @@
+//! Drives headless Chromium through chromedriver, for the tests and benchmarks of the console.
+//!
+//! Controls are found by their labels, as a user finds them. Every action waits for its control, and
+//! then for the page to settle. This is a crate of its own so that `cargo x` does not compile it.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use anyhow::{Context, Result, ensure};
+use fantoccini::actions::{InputSource, KeyAction, KeyActions};
+use fantoccini::elements::Element;
+pub use fantoccini::key::Key;
+use fantoccini::{Client, ClientBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tidewire_testbed::process::Process;
+use tidewire_testbed::servers::free_port;
+use tidewire_testbed::tools;
+use tokio::runtime::Runtime;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Defines `control` and `defects` for the scripts below.
+const PRELUDE: &str = include_str!("prelude.js");
+/// The key under which WebDriver returns an element.
+const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
+const WIDTHS: [u32; 2] = [1440, 768];
+
+/// A browser with one window. Dropping it stops Chromium.
+#[derive(Debug)]
+pub struct Browser {
+    client: Client,
+    runtime: Runtime,
+    _driver: Process,
+    _folder: TempDir,
+}
+
+impl Browser {
+    /// Starts Chromium. It accepts any certificate, and resolves only `localhost`.
+    ///
+    /// # Errors
+    /// Fails if chromedriver is missing or the browser does not start.
+    pub fn start() -> Result<Self> {
+        let (folder, port) = (tempfile::tempdir()?, free_port()?);
+        let mut command = tools::require("chromedriver", "apt install chromium-driver")?;
+        command.arg(format!("--port={port}")).env("TMPDIR", folder.path());
+        let mut driver = Process::spawn("chromedriver", &mut command, &folder.path().join("log"))?;
+        driver.wait_ready(TIMEOUT, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok())?;
+        let mut arguments = vec![
+            "--headless",
+            "--window-size=1440,1000",
+            "--disable-gpu",
+            "--hide-scrollbars",
+            "--disable-dev-shm-usage",
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
+            // Chromium then exits with chromedriver, even if that is killed.
+            "--remote-debugging-pipe",
+        ];
+        // Chromium's sandbox does not work for root.
+        arguments.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+        let capabilities = [
+            ("goog:chromeOptions".to_owned(), json!({"args": arguments})),
+            ("acceptInsecureCerts".to_owned(), json!(true)),
+        ];
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut builder = ClientBuilder::new(HttpConnector::new());
+        builder.capabilities(capabilities.into_iter().collect());
+        let client = runtime.block_on(builder.connect(&format!("http://127.0.0.1:{port}")))?;
+        Ok(Self { client, runtime, _driver: driver, _folder: folder })
+    }
+
+    /// Opens a URL.
+    ///
+    /// # Errors
+    /// Like all methods below, fails with the page's text if the step is not possible in time.
+    pub fn open(&self, url: &str) -> Result<()> {
+        self.runtime.block_on(self.client.goto(url))?;
+        self.settle()
+    }
+
+    /// Presses the browser's Back button.
+    pub fn back(&self) -> Result<()> {
+        self.runtime.block_on(self.client.back())?;
+        self.settle()
+    }
+
+    /// Clicks a button, link, checkbox or radio button.
+    pub fn click(&self, label: &str) -> Result<()> {
+        self.act(label, async |control| control.click().await)
+    }
+
+    /// Replaces the text of a field.
+    pub fn fill(&self, label: &str, text: &str) -> Result<()> {
+        // The null key releases Control.
+        let keys = format!("{}a{}{}{text}", Key::Control, Key::Null, Key::Backspace);
+        self.act(label, async |control| control.send_keys(&keys).await)
+    }
+
+    /// Chooses the option of a `select` with the given value.
+    pub fn select(&self, label: &str, value: &str) -> Result<()> {
+        self.act(label, async |control| control.select_by_value(value).await)?;
+        // Unlike a user's choice, that of WebDriver causes no `input` event.
+        let script = "control(arguments[0]).dispatchEvent(new Event('input', {bubbles: true}))";
+        self.run(script, &[label]).map(drop)
+    }
+
+    /// Types on the keyboard, wherever the focus is.
+    pub fn press(&self, keys: &str) -> Result<()> {
+        let strokes =
+            keys.chars().flat_map(|value| [KeyAction::Down { value }, KeyAction::Up { value }]);
+        let actions = strokes.fold(KeyActions::new("keyboard".to_owned()), InputSource::then);
+        self.runtime.block_on(self.client.perform_actions(actions))?;
+        self.settle()
+    }
+
+    /// Returns the value of a field.
+    pub fn value(&self, label: &str) -> Result<String> {
+        let value = self.run("return control(arguments[0]).value", &[label])?;
+        value.as_str().map(str::to_owned).context("the control has no value")
+    }
+
+    /// Whether the page has a visible, enabled control with this label.
+    pub fn offers(&self, label: &str) -> Result<bool> {
+        Ok(self.run("return Boolean(control(arguments[0]))", &[label])? == true)
+    }
+
+    /// Returns the visible text of the first element that matches a CSS selector, if any.
+    pub fn text(&self, selector: &str) -> Result<String> {
+        let script = "const it = document.querySelector(arguments[0]); \
+                      return it?.checkVisibility() ? it.innerText : ''";
+        Ok(self.run(script, &[selector])?.as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Waits until an element's visible text contains `text`.
+    pub fn wait_for(&self, selector: &str, text: &str) -> Result<()> {
+        self.until(&format!("{text:?} in {selector}"), || Ok(self.text(selector)?.contains(text)))
+    }
+
+    /// Waits until `condition` holds. Its errors count as false, because the page may be changing.
+    pub fn until(&self, awaited: &str, condition: impl Fn() -> Result<bool>) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let last = condition();
+            if matches!(last, Ok(true)) {
+                return Ok(());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "no {awaited} ({last:?}) on:\n{}",
+                self.text("body")?
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Runs the body of a JavaScript function in the page, and awaits its result.
+    pub fn run(&self, script: &str, arguments: &[&str]) -> Result<Value> {
+        let arguments = arguments.iter().map(|it| json!(it)).collect();
+        Ok(self
+            .runtime
+            .block_on(self.client.execute(&format!("{PRELUDE}\n{script}"), arguments))?)
+    }
+
+    /// Checks that every control has a label and every ID is unique. If `TIDEWIRE_SCREENSHOTS` names
+    /// a directory, also saves the page there in both themes and two widths.
+    pub fn inspect(&self, name: &str) -> Result<()> {
+        let defects = self.run("return defects()", &[])?;
+        ensure!(defects == json!([]), "{name}: {defects}");
+        let Some(folder) = env::var_os("TIDEWIRE_SCREENSHOTS").map(PathBuf::from) else {
+            return Ok(());
+        };
+        for width in WIDTHS.into_iter().rev() {
+            self.runtime.block_on(self.client.set_window_size(width, 700))?;
+            let height = "return document.documentElement.scrollHeight + outerHeight - innerHeight";
+            let height = self.run(height, &[])?.as_u64().unwrap_or_default().min(2_400);
+            self.runtime.block_on(self.client.set_window_size(width, height.try_into()?))?;
+            for theme in ["dark", "light"] {
+                self.run("document.documentElement.dataset.theme = arguments[0]", &[theme])?;
+                let image = self.runtime.block_on(self.client.screenshot())?;
+                fs::write(folder.join(format!("{name}-{theme}-{width}.png")), image)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn act<E>(&self, label: &str, action: impl AsyncFn(Element) -> Result<(), E>) -> Result<()>
+    where
+        anyhow::Error: From<E>,
+    {
+        self.until(&format!("control {label:?}"), || {
+            let found = self.run("return control(arguments[0])", &[label])?;
+            let Some(id) = found[ELEMENT_KEY].as_str() else { return Ok(false) };
+            let control = Element::from_element_id(self.client.clone(), id.to_owned().into());
+            self.runtime.block_on(action(control))?;
+            Ok(true)
+        })?;
+        self.settle()
+    }
+
+    fn settle(&self) -> Result<()> {
+        let script = "return document.readyState === 'complete' && !document.body.ariaBusy";
+        self.until("end of loading", || Ok(self.run(script, &[])? == true))
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        // If this fails, Chromium exits when chromedriver is killed.
+        drop(self.runtime.block_on(self.client.clone().close()));
+    }
+}
