@@ -23,6 +23,10 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of databases, and of tables, in a discovery response.
 pub const LISTED_MAX: usize = 10_000;
 
+/// In a database with more tables, sizes come from the planner's statistics, because measuring opens
+/// the files of every table and index.
+const MEASURED_MAX: usize = 1_000;
+
 /// Tests all hosts concurrently and returns the results in configured order.
 pub async fn try_hosts(source: &Source) -> Vec<HostTest> {
     let hosts = source.hosts.iter().map(|host| try_host(source, host));
@@ -176,7 +180,11 @@ fn tables_statement(version_num: u32) -> String {
       size.bytes::int8, size.rows::int8 \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     CROSS JOIN LATERAL ( \
-      SELECT sum(pg_total_relation_size(t.relid)) AS bytes, \
+      SELECT sum(CASE WHEN (SELECT count(*) FROM pg_class WHERE relkind = 'r') <= {MEASURED_MAX} \
+        THEN pg_total_relation_size(t.relid) \
+        ELSE current_setting('block_size')::int8 * (SELECT sum(relpages) FROM pg_class \
+          WHERE oid = ANY (ARRAY[l.oid, l.reltoastrelid] \
+            || ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = l.oid))) END) AS bytes, \
         sum(CASE WHEN l.reltuples < 0 OR (l.reltuples = 0 AND l.relpages = 0) THEN NULL \
             ELSE l.reltuples END) AS rows \
       FROM (SELECT c.oid AS relid WHERE c.relkind = 'r' UNION ALL \
@@ -189,6 +197,9 @@ fn tables_statement(version_num: u32) -> String {
 }
 
 async fn tables(sql: &Sql) -> Result<Vec<TableRow>, Fault> {
+    // Compiling the statement takes longer than running it. PostgreSQL 10 has no such setting.
+    sql.all("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'jit'", &[])
+        .await?;
     sql.all(&tables_statement(sql.version_num()), &[&limit()]).await?.iter().map(table).collect()
 }
 

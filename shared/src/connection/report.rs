@@ -124,7 +124,8 @@ pub struct TableRow {
     pub keyed: bool,
     /// `table`, `partitioned`, `unlogged`.
     pub kind: String,
-    /// Size on disk with its partitions, indexes and TOAST.
+    /// Size on disk with its partitions, indexes and TOAST. Estimated if the database has more than
+    /// 1,000 tables.
     pub bytes: u64,
     /// The planner's row estimate, or `None` if the table was never analyzed.
     pub rows: Option<u64>,
