@@ -25,6 +25,8 @@ let isSubmitting = false;
 /** Posts are sent one at a time, in order. */
 let posts = Promise.resolve();
 let typingTimer = 0;
+/** @type {HTMLFormElement | null} The form whose autosave is waiting for the user to stop typing. */
+let unsaved = null;
 let staleTimer = 0;
 let refreshedAt = new Date();
 
@@ -223,6 +225,7 @@ function onSubmit(event) {
   isSubmitting = true;
   generation += 1;
   clearTimeout(typingTimer);
+  unsaved = null;
   document.body.setAttribute("aria-busy", "true");
   part("busy").textContent = submitter.dataset.busy ?? "Working…";
   const busyTimer = setTimeout(() => (part("busy").hidden = false), BUSY_TIMEOUT_MS);
@@ -253,11 +256,20 @@ function onInput({ target }) {
     afterTyping(refresh);
   } else if (target.closest("[data-autosave]")) {
     generation += 1;
+    unsaved = form;
     afterTyping(() => {
+      unsaved = null;
       // Next and Back send the same fields, and report a failure.
       posts = posts.then(async () => void (isSubmitting || (await post(form, null).catch(() => false))));
     });
   }
+}
+
+function saveBeforeLeaving() {
+  if (!unsaved) return;
+  const body = fieldsOf(unsaved, null);
+  body.set("go", "save");
+  navigator.sendBeacon(unsaved.getAttribute("action") ?? location.href, body);
 }
 
 /** @param {() => void} action */
@@ -313,6 +325,7 @@ document.addEventListener("submit", onSubmit);
 document.addEventListener("input", onInput);
 document.addEventListener("click", onClick);
 document.addEventListener("visibilitychange", refresh);
+addEventListener("pagehide", saveBeforeLeaving);
 // A page that the browser restores would show an old draft, or still be waiting for its form.
 addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
 document.addEventListener("DOMContentLoaded", () => {

@@ -118,7 +118,8 @@ impl Context {
         match self.uri.path().split('/').nth(1).unwrap_or_default() {
             "tasks" | "drafts" | "new" => "",
             "nodes" | "drills" => "cluster",
-            "channels" => "alerts",
+            "new-connection" => "connections",
+            "channels" | "new-channel" => "alerts",
             section => section,
         }
     }

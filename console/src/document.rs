@@ -2,17 +2,35 @@
 //!
 //! Forms change only the keys that they show, so all other settings survive an edit.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_document::{API_VERSION, Explained, Key, Problem, Resource, parse_all};
 
-/// The keys that the YAML lists first. The others follow in alphabetical order.
-const FIRST_KEYS: [&str; 8] =
-    ["apiVersion", "kind", "name", "displayName", "source", "target", "objects", "topics"];
+use crate::params::Params;
+
+/// The keys that the YAML lists first in any mapping. The others follow in alphabetical order.
+const FIRST_KEYS: [&str; 14] = [
+    "apiVersion",
+    "kind",
+    "name",
+    "displayName",
+    "source",
+    "target",
+    "objects",
+    "topics",
+    "connection",
+    "tables",
+    "match",
+    "topic",
+    "type",
+    "mode",
+];
 
 /// The JSON form of a task, connection or channel. Keys are addressed as in `objects[0].topic`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Document(Value);
 
 impl Document {
@@ -73,17 +91,30 @@ impl Document {
         }
     }
 
-    /// Removes the keys of a section that do not apply with the values of their siblings, such as
-    /// the Debezium options after a change of format.
-    pub(crate) fn prune(&mut self, section: &str) {
-        let keys =
-            self.get(section).and_then(Value::as_object).into_iter().flat_map(|it| it.keys());
-        let paths: Vec<_> = keys.map(|key| join(section, key)).collect();
-        for path in paths {
-            if !self.applies(&path) {
-                self.remove(&path);
+    /// Appends to a list, creating it if necessary.
+    pub(crate) fn extend(
+        &mut self,
+        path: &str,
+        entries: impl IntoIterator<Item = impl Into<Value>>,
+    ) {
+        let mut list = self.list(path).to_vec();
+        list.extend(entries.into_iter().map(Into::into));
+        self.set(path, list);
+    }
+
+    /// Returns the document without the keys that do not apply with the values of their siblings, such
+    /// as the Debezium options of another format. Drafts keep those, because the user may switch back.
+    pub(crate) fn pruned(&self) -> Self {
+        let (mut pruned, mut sections) = (self.clone(), vec![String::new()]);
+        while let Some(section) = sections.pop() {
+            for key in
+                self.get(&section).and_then(Value::as_object).into_iter().flat_map(|it| it.keys())
+            {
+                let path = join(&section, key);
+                if self.applies(&path) { sections.push(path) } else { pruned.remove(&path) }
             }
         }
+        pruned
     }
 
     /// Whether a key may be set, given the value of the sibling on which it depends.
@@ -96,22 +127,39 @@ impl Document {
 
     /// Validates the document with the rules of `tidewire apply`.
     pub(crate) fn parse(&self) -> Result<Resource, Vec<Problem>> {
-        let mut parsed = parse_all(&self.0.to_string()).map_err(|problems| problems.to_vec())?;
+        let mut parsed =
+            parse_all(&self.pruned().0.to_string()).map_err(|problems| problems.to_vec())?;
         parsed.pop().map(|it| it.resource).ok_or_else(Vec::new)
     }
 
     pub(crate) fn yaml(&self) -> Result<String, Failure> {
-        serde_saphyr::to_string(self).map_err(|error| Failure::failed("YAML", error))
+        serde_saphyr::to_string(&self.pruned()).map_err(|error| Failure::failed("YAML", error))
     }
 }
 
 impl Serialize for Document {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut keys: Vec<_> = self.0.as_object().into_iter().flatten().collect();
-        keys.sort_by_key(|(key, _)| {
-            FIRST_KEYS.iter().position(|it| it == key).unwrap_or(usize::MAX)
-        });
-        serializer.collect_map(keys)
+        Ordered(&self.0).serialize(serializer)
+    }
+}
+
+/// Serializes a value with [`FIRST_KEYS`] first.
+struct Ordered<'a>(&'a Value);
+
+impl Serialize for Ordered<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Array(entries) => serializer.collect_seq(entries.iter().map(Ordered)),
+            Value::Object(keys) => {
+                let mut keys: Vec<_> =
+                    keys.iter().map(|(key, value)| (key, Ordered(value))).collect();
+                keys.sort_by_key(|(key, _)| {
+                    FIRST_KEYS.iter().position(|it| it == key).unwrap_or(usize::MAX)
+                });
+                serializer.collect_map(keys)
+            }
+            scalar => scalar.serialize(serializer),
+        }
     }
 }
 
@@ -126,6 +174,23 @@ impl std::fmt::Debug for Document {
 pub(crate) fn problem(path: &str, problem: &str, remedy: &str) -> Problem {
     let [path, problem, remedy] = [path, problem, remedy].map(str::to_owned);
     Problem { line: 0, column: 0, path, problem, remedy }
+}
+
+/// Returns a short value with which a form detects that what it shows has changed since.
+pub(crate) fn digest(shown: impl Hash) -> String {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(shown).to_string()
+}
+
+/// Refuses a form whose hidden field `digest` differs from `current`.
+pub(crate) fn check_digest(params: &Params, current: &str) -> Result<(), Failure> {
+    if params.get("digest") == current {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "this page",
+        "is out of date, because the settings were changed elsewhere",
+    )
+    .remedy("reload the page, and repeat your edits"))
 }
 
 /// Returns the path of the section that contains a key.

@@ -2,7 +2,7 @@
 //! user and rendering errors.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use axum::Router;
@@ -24,6 +24,11 @@ use crate::pages::{
 use crate::params::{Params, encode};
 
 const BODY_BYTES_MAX: usize = 2 << 20;
+/// For the requests that need no sign-in.
+const PUBLIC_BODY_BYTES_MAX: usize = 16 << 10;
+const FIELDS_MAX: usize = 20_000;
+/// The error codes for a missing, invalid or revoked token.
+const REFUSED_TOKEN: [&str; 2] = ["unauthenticated", "too_many_failed_logins"];
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const ASSETS: [(&str, &str, &str); 4] = [
     ("/assets/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
@@ -64,7 +69,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/connections", form(connections::list)),
         ("/connections/{name}", form(editor::connection)),
         ("/connections/{name}/delete", form(connections::delete)),
-        ("/connections/new/{kind}", form(editor::create)),
+        ("/new-connection/{kind}", form(editor::create)),
         ("/secrets", form(secrets::list)),
         ("/secrets/{name}/delete", form(secrets::delete)),
         ("/alerts", get(alerts::rules)),
@@ -73,7 +78,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/channels", form(alerts::channels)),
         ("/channels/{name}", form(editor::channel)),
         ("/channels/{name}/delete", form(alerts::delete_channel)),
-        ("/channels/new/{kind}", form(editor::create)),
+        ("/new-channel/{kind}", form(editor::create)),
         ("/tokens", form(tokens::list)),
         ("/tokens/{name}/revoke", form(tokens::revoke)),
         ("/audit", get(audit::list)),
@@ -130,23 +135,39 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
         path,
         params: Params::default(),
     };
-    let Ok(Ok(body)) = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await
-    else {
-        let failure = Failure::invalid("form", "is incomplete or larger than 2 MiB");
+    let is_public = [sign_in::PATH, sign_in::SIGN_OUT_PATH].contains(&cx.uri.path());
+    if !is_public {
+        match identify(&cx).await {
+            Ok(caller) => cx.caller = caller,
+            Err(failure) if REFUSED_TOKEN.contains(&&*failure.code) => return to_sign_in(&cx),
+            Err(failure) => return cx.render_error(&failure),
+        }
+    }
+    let limit = if is_public { PUBLIC_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    let body = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, limit)).await;
+    let body = body.ok().and_then(Result::ok);
+    let Some(body) = body.filter(|it| it.split(|byte| *byte == b'&').count() <= FIELDS_MAX) else {
+        let failure = Failure::invalid("form", "is incomplete or too large");
         return cx.render_error(&failure.remedy("send it again with less text"));
     };
     cx.params.add_encoded(&body);
     cx.params.add_encoded(cx.uri.query().unwrap_or_default().as_bytes());
-    if ![sign_in::PATH, sign_in::SIGN_OUT_PATH].contains(&cx.uri.path()) {
-        // Asked for every request, so that a revoked token ends its sessions at once.
-        match cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await {
-            Ok(caller) => cx.caller = caller,
-            Err(failure) if failure.code == "unauthenticated" => return to_sign_in(&cx),
-            Err(failure) => return cx.render_error(&failure),
-        }
-    }
     let cx = Arc::new(cx);
     handler(Arc::clone(&cx)).await.unwrap_or_else(|failure| cx.render_error(&failure))
+}
+
+/// Asks the cluster for every request, so that a revoked token ends its sessions at once.
+async fn identify(cx: &Context) -> Result<Caller, Failure> {
+    static WARNING: Once = Once::new();
+    let caller = cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await?;
+    if caller.token.is_empty() {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "the cluster requires no token, so every visitor of the console is an administrator"
+            );
+        });
+    }
+    Ok(caller)
 }
 
 fn to_sign_in(cx: &Context) -> Response {

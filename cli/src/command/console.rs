@@ -21,9 +21,6 @@ pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
         let mut signals = Signals::listen()?;
         let console = bind(settings, &target).await?;
         tracing::info!("serving the console at {}", console.url());
-        if target.ca.is_none() {
-            tracing::warn!("without --ca there is no sign-in: every visitor is an administrator");
-        }
         tokio::select! {
             never = console.serve() => never,
             () = signals.recv() => Ok(()),

@@ -22,7 +22,7 @@ const CHANGES: [(&str, &str); 14] = [
     ("/drills", "fault=kill-node&confirm=yes"),
     ("/connections", "test=local"),
     ("/connections/local/delete", "confirm=yes"),
-    ("/connections/new/kafka_connection", "name=other&brokers=127.0.0.1:1"),
+    ("/new-connection/kafka_connection", "name=other&brokers=127.0.0.1:1"),
     ("/secrets", "name=planted&value=x"),
     ("/alerts/rule", "task=mirror&delete=true"),
     ("/tokens", "name=planted&role=admin"),

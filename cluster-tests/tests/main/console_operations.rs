@@ -101,6 +101,7 @@ fn operate_alerts(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
     fixture.cluster.cli_ok(&["task", "resume", TASK, "--wait"])?;
     browser.click("Rules")?;
     browser.click("Edit paused")?;
+    browser.click("Delete…")?;
     browser.click("Delete rule")?;
     browser.wait_for("#rules", "No alert rules")
 }

@@ -45,10 +45,8 @@ fn create_postgres_connection(browser: &Browser, address: &PostgresAddress) -> R
     browser.click("Save")?;
     browser.wait_for("[id='error:hosts']", "Is empty")?;
     // The first invalid field has the focus, and the keyboard alone reaches the others.
-    let (tab, PostgresAddress { port, database, user, .. }) = (Key::Tab, address);
-    browser.press(&format!(
-        "shop-db{tab}{tab}127.0.0.1:{port}{tab}{database}{tab}{user}{tab}{tab}wrong"
-    ))?;
+    let (tab, PostgresAddress { port, user, .. }) = (Key::Tab, address);
+    browser.press(&format!("shop-db{tab}{tab}127.0.0.1:{port}{tab}{tab}{user}{tab}{tab}wrong"))?;
     browser.click("Test")?;
     browser.wait_for("#outcome", "cannot connect")?;
     inspect(browser, "connection-failed")?;
@@ -108,6 +106,7 @@ fn repair_cdc_precheck(browser: &Browser, client: &mut postgres::Client) -> Resu
     browser.wait_for("[data-item=tables_keyed]", "订单")?;
     browser.wait_for("[data-item=topics_exist]", "console-cdc")?;
     assert!(!browser.offers("Start task")? && !browser.offers("Override tables_keyed")?);
+    assert!(browser.offers("Change target.createTopics.enabled")?);
     inspect(browser, "wizard-precheck-failed")?;
     let fix = browser.text("[data-item=tables_keyed] [data-text]")?;
     let statement = fix.find("ALTER TABLE").and_then(|start| fix.get(start..)?.split_once(';'));
@@ -150,7 +149,11 @@ fn modify_objects(cluster: &Cluster, browser: &Browser) -> Result<()> {
     browser.open(&format!("{}/tasks/shop", cluster.console))?;
     browser.click("Modify")?;
     browser.click("Add public.lines")?;
+    browser.click("Options")?;
+    assert!(!browser.offers("Canal JSON")? && browser.value("Format")? == "debezium_json");
     browser.click("Precheck")?;
+    browser.wait_for("#changes", "public.lines")?;
+    inspect(browser, "wizard-changes")?;
     browser.click("Apply changes")?;
     browser.click("Tables")?;
     browser.wait_for("#tables", "public.lines")?;
@@ -181,6 +184,9 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     assert_eq!(cluster.json(&["secret", "list"])?[0]["name"], "shop-db-password");
     browser.click("Test connections")?;
     browser.wait_for("#tests", "events: connected")?;
+    browser.click("Next")?;
+    browser.wait_for("[id='error:source.database']", "the connection has no database")?;
+    browser.fill("Database", &address.database)?;
     inspect(browser, "wizard-connections")?;
     browser.click("Next")?;
     choose_cdc_settings(browser, &odd_table)?;
@@ -207,6 +213,13 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
         [(json!("lines"), json!({"id": 4}))]
     );
 
+    browser.open(&format!("{}/connections/shop-db", cluster.console))?;
+    browser.fill("User", "nobody")?;
+    browser.click("Save")?;
+    browser.wait_for("#outcome", "These tasks use the connection: shop")?;
+    assert!(browser.offers("Save anyway")?);
+
+    browser.open(&format!("{}/tasks/shop", cluster.console))?;
     browser.click("More")?;
     browser.click("Delete…")?;
     browser.wait_for("#confirmation", "slot is dropped")?;

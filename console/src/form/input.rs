@@ -2,7 +2,6 @@
 
 use serde_json::{Map, Value, json};
 use tidewire_document::Key;
-use tidewire_shared::connection::REDACTED;
 
 use super::{Control, Field};
 use crate::document::Document;
@@ -11,6 +10,8 @@ use crate::params::Params;
 /// The choice for a value that the console stores as a cluster secret when the form is saved. Until
 /// then, the document holds it inline.
 pub(crate) const NEW_SECRET: &str = "new";
+/// The choice that removes a secret.
+pub(super) const NO_SECRET: &str = "none";
 /// The variant of a secret that holds its value inline.
 pub(super) const INLINE: &str = "value";
 /// The variant of a start position that is written as one `TOPIC/PARTITION=OFFSET` per line.
@@ -37,7 +38,7 @@ impl Field {
         matches!(self.control, Control::Secret | Control::Pem)
     }
 
-    fn has_options(&self) -> bool {
+    pub(super) fn has_options(&self) -> bool {
         use Control::{Fixed, List, LongText, Map, Number, Suggest, Text};
         !matches!(self.control, Fixed | Text | LongText | Suggest(_) | Number | List | Map)
     }
@@ -77,6 +78,11 @@ impl Input {
         Self { chosen, text: text.replace("\r\n", "\n") }
     }
 
+    /// Whether the user has neither typed a secret nor chosen to remove it.
+    pub(super) fn keeps_secret(&self) -> bool {
+        self.text.is_empty() && self.chosen != [NO_SECRET]
+    }
+
     /// Returns the key's value, or `None` to remove the key. Text that does not have the control's
     /// syntax is kept as a string, for validation to report.
     pub(super) fn value(self, field: &Field, key: Option<&Key>) -> Option<Value> {
@@ -85,7 +91,7 @@ impl Input {
         let variants = key.map(Key::variants).unwrap_or_default();
         let has_value = variants.iter().any(|variant| variant.name == choice && variant.has_value);
         let value = match &field.control {
-            Control::Secret | Control::Pem if text.is_empty() => {
+            Control::Secret | Control::Pem if text.is_empty() || choice == NO_SECRET => {
                 return field.required.then(|| json!({"secret": ""}));
             }
             Control::Secret | Control::Pem if choice == NEW_SECRET => json!({INLINE: text}),
@@ -105,11 +111,6 @@ impl Input {
         let is_empty = [json!(""), json!([]), json!({})].contains(&value);
         (field.required || !is_empty).then_some(value)
     }
-}
-
-/// Whether the document holds an inline secret that the API has redacted.
-pub(super) fn is_redacted(field: &Field, document: &Document) -> bool {
-    document.text(&format!("{}.{INLINE}", field.path)) == REDACTED
 }
 
 fn text_of(value: &Value) -> String {

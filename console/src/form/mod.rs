@@ -12,7 +12,7 @@ mod view;
 use self::input::Input;
 pub(crate) use self::input::NEW_SECRET;
 pub(crate) use self::view::Form;
-use crate::document::{Document, parent};
+use crate::document::{Document, is_within};
 use crate::params::Params;
 
 /// How a key is edited.
@@ -81,8 +81,13 @@ impl Field {
         {
             return;
         }
+        if self.is_secret() && !is_missing && input.keeps_secret() {
+            return;
+        }
         let key = document.key(&self.path);
-        let default = key.as_ref().and_then(tidewire_document::Key::default);
+        // Typed text is always stored, because the default of some keys depends on others.
+        let default =
+            key.as_ref().and_then(tidewire_document::Key::default).filter(|_| self.has_options());
         match input.value(self, key.as_ref()) {
             Some(value) if Some(&value) != default.as_ref() => document.set(&self.path, value),
             _ => document.remove(&self.path),
@@ -109,11 +114,18 @@ impl Group {
     }
 }
 
+/// Makes the fields read-only that lie within `immutable` keys.
+pub(crate) fn lock(mut groups: Vec<Group>, immutable: &[String]) -> Vec<Group> {
+    for field in groups.iter_mut().flat_map(|group| &mut group.fields) {
+        if immutable.iter().any(|key| is_within(&field.path, key)) {
+            (field.control, field.help) =
+                (Control::Fixed, Some("Cannot change after the task has run."));
+        }
+    }
+    groups
+}
+
 /// Writes a submitted form into the document.
 pub(crate) fn apply(groups: &[Group], document: &mut Document, params: &Params) {
-    let fields = || groups.iter().flat_map(|group| &group.fields);
-    fields().for_each(|field| field.apply(document, params));
-    let mut sections: Vec<_> = fields().map(|field| parent(&field.path)).collect();
-    sections.dedup();
-    sections.into_iter().for_each(|section| document.prune(section));
+    groups.iter().flat_map(|group| &group.fields).for_each(|field| field.apply(document, params));
 }

@@ -15,14 +15,23 @@ fn submit(document: &mut Document, fields: &[Field], form: &[(&str, &str)]) -> S
 }
 
 #[test]
-fn defaults_and_keys_that_no_longer_apply_are_removed() {
+fn keys_that_do_not_apply_are_hidden_but_return_with_their_choice() {
     let mut document = Document::new("postgres_to_kafka");
     document.set("format", json!({"type": "debezium_json", "decimal": "string", "key": "none"}));
     document.set("atomic", true);
     let fields = [field("format.type", "", Cards), field("atomic", "", Checkbox)];
     submit(&mut document, &fields, &[("format.type", "dts_avro")]);
-    assert_eq!(document.get("format"), Some(&json!({"key": "none"})));
+    assert_eq!(document.pruned().get("format"), Some(&json!({"key": "none"})));
     assert_eq!(document.get("atomic"), None);
+    submit(&mut document, &fields, &[("format.type", "debezium_json")]);
+    assert_eq!(document.pruned().text("format.decimal"), "string");
+}
+
+#[test]
+fn typed_value_is_stored_even_if_it_equals_the_default() {
+    let (mut document, path) = (Document::new("postgres_to_kafka"), "source.walBudget.warn");
+    submit(&mut document, &[field(path, "", Text)], &[(path, "10GiB")]);
+    assert_eq!(document.text(path), "10GiB");
 }
 
 #[test]
@@ -68,10 +77,14 @@ fn problems_appear_at_their_fields_and_secrets_are_not_echoed() {
 }
 
 #[test]
-fn redacted_secret_survives_an_edit_of_other_fields() {
+fn secret_is_removed_only_on_request() {
     let mut document = Document::new("postgres_connection");
     document.set("password.value", "***");
-    let fields = [field("user", "", Text), field("password", "", Secret)];
-    submit(&mut document, &fields, &[("user", "app"), ("password", "value")]);
-    assert_eq!((document.text("user"), document.text("password.value")), ("app", "***"));
+    let fields = [field("password", "", Secret)];
+    for choice in ["value", NEW_SECRET, "env"] {
+        submit(&mut document, &fields, &[("password", choice)]);
+        assert_eq!(document.text("password.value"), "***");
+    }
+    submit(&mut document, &fields, &[("password", "none")]);
+    assert_eq!(document.get("password"), None);
 }

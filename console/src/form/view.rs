@@ -5,7 +5,7 @@ use askama::filters::HtmlSafe;
 use serde_json::Value;
 use tidewire_document::{Key, Problem};
 
-use super::input::{INLINE, Input, NEW_SECRET, OFFSETS, is_redacted};
+use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS};
 use super::{Control, Field, Group};
 use crate::document::{Document, is_within, join, parent};
 use crate::format::Text;
@@ -109,7 +109,7 @@ impl FieldView {
         let key = document.key(&field.path);
         let key = key.as_ref();
         let hint = match key.and_then(Key::default) {
-            _ if is_redacted(&field, document) => "Unchanged".to_owned(),
+            _ if field.is_secret() && document.get(&field.path).is_some() => "Unchanged".to_owned(),
             _ if field.control == Control::Map => "name=value".to_owned(),
             _ if field.control == Control::Select => String::new(),
             Some(Value::String(default)) => default,
@@ -182,7 +182,8 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
                 let is_hidden = [NEW_SECRET, INLINE].contains(&value);
                 option(value, label, description, if is_hidden { "password" } else { "text" })
             };
-            SECRET_SOURCES.map(source).into()
+            let none = (!field.required).then(|| option(NO_SECRET, "None", "", ""));
+            SECRET_SOURCES.map(source).into_iter().chain(none).collect()
         }
         _ => {
             let variants = key.map(Key::variants).unwrap_or_default();

@@ -15,7 +15,7 @@ use super::confirm::Confirmation;
 use super::task::{self, Status};
 use super::tasks;
 use crate::context::{Context, Page, redirect};
-use crate::document::Document;
+use crate::document::{Document, check_digest, digest};
 use crate::form::{self, Control, Form, Group, field, group};
 use crate::format::{Moment, Text};
 use crate::paging::Paged;
@@ -47,7 +47,9 @@ struct RuleEditor<'a> {
     task: &'a str,
     /// The rule's path in the document, with which the field names start.
     path: &'a str,
-    is_new: bool,
+    digest: String,
+    /// The name under which the rule is stored, or an empty string for a new rule.
+    stored_name: &'a str,
     form: Form,
     failure: Option<Failure>,
 }
@@ -57,9 +59,10 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
     cx.require("ApplyTask")?;
     let task = Status::fetch(&cx, cx.params.get("task")).await?;
     let mut document = Document::of(&task.spec()?);
-    let rules = document.list("alerts");
-    let existing = rules.iter().position(|rule| rule["name"] == cx.params.get("rule"));
+    let (rules, rule) = (document.list("alerts"), cx.params.get("rule"));
+    let existing = rules.iter().position(|it| it["name"] == rule);
     let path = format!("alerts[{}]", existing.unwrap_or(rules.len()));
+    let digest = digest(document.get(&path));
     if existing.is_none() {
         document.set(&path, json!({}));
     }
@@ -67,13 +70,23 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
     let groups = rule_fields(&path, channels.map(|it| (it.name.clone(), it.name)).collect(), &task);
     let (mut problems, mut failure) = (Vec::new(), None);
     if cx.is_post {
-        // The position of the rule may have changed since the form was shown.
-        form::apply(&groups, &mut document, &cx.params.renamed(cx.params.get("path"), &path));
-        if document.get(&format!("{path}.when")).is_none() {
-            document.set(&format!("{path}.when"), json!({}));
-        }
+        check_digest(&cx.params, &digest)?;
         if cx.params.has("delete") {
+            let confirmation =
+                Confirmation::new(&cx, "Delete rule", "/alerts").subject(rule.to_owned());
+            if !confirmation.is_given() {
+                let fields = ["task", "rule", "digest", "delete"];
+                return confirmation
+                    .repeating(fields)
+                    .ask(["The rule sends no further notifications."]);
+            }
             document.remove(&path);
+        } else {
+            // The position of the rule may have changed since the form was shown.
+            form::apply(&groups, &mut document, &cx.params.renamed(cx.params.get("path"), &path));
+            if document.get(&format!("{path}.when")).is_none() {
+                document.set(&format!("{path}.when"), json!({}));
+            }
         }
         match document.parse() {
             Ok(Resource::Task(spec)) => {
@@ -90,8 +103,11 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
         }
     }
     let form = Form::new(groups, &document, &cx.params, &problems);
-    let is_new = existing.is_none();
-    cx.render("Alert rule", &RuleEditor { task: &task.name, path: &path, is_new, form, failure })
+    let stored_name = existing.map_or("", |_| rule);
+    cx.render(
+        "Alert rule",
+        &RuleEditor { task: &task.name, path: &path, digest, stored_name, form, failure },
+    )
 }
 
 fn rule_fields(rule: &str, channels: Vec<(String, String)>, task: &Status) -> Vec<Group> {

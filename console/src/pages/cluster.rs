@@ -26,7 +26,8 @@ struct Overview<'a> {
 
 pub(crate) async fn overview(cx: Arc<Context>) -> Page {
     let request = pb::ClusterStatusRequest {};
-    let status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    let mut status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    status.members.sort_by(|a, b| a.id.cmp(&b.id));
     let tasks = tasks::fetch(&cx).await?.tasks;
     let mut placement = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
     for task in &tasks {

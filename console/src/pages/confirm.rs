@@ -49,6 +49,13 @@ impl<'a> Confirmation<'a> {
         self
     }
 
+    /// Sends these parameters of the request again.
+    pub(super) fn repeating(self, names: impl IntoIterator<Item = &'static str>) -> Self {
+        let params = &self.cx.params;
+        let given = names.into_iter().filter(|name| params.has(name));
+        given.fold(self, |page, name| page.with_field(name, params.get(name)))
+    }
+
     /// Whether the request is this page's form, filled in correctly.
     pub(super) fn is_given(&self) -> bool {
         self.is_submitted() && (!self.asks_for_name || self.cx.params.get("confirm") == self.name)

@@ -52,6 +52,10 @@ impl TestResult {
         }
     }
 
+    pub(super) fn passed(&self) -> bool {
+        self.result.as_ref().is_ok_and(ConnectionTest::passed)
+    }
+
     fn is_missing_privileges(&self) -> bool {
         self.result.iter().flat_map(|test| &test.rights).any(|right| !right.granted)
     }

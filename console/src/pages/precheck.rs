@@ -12,6 +12,8 @@ use crate::params::Params;
 #[derive(Template)]
 #[template(path = "precheck.html")]
 pub(super) struct Report {
+    /// Distinguishes the reports on one page.
+    id: &'static str,
     at_ms: i64,
     pub(super) passed: bool,
     /// Failures, then warnings.
@@ -23,22 +25,25 @@ pub(super) struct Report {
 impl HtmlSafe for Report {}
 
 /// What the user can do about a finding.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waivers {
     None,
     /// A task stores its waivers for good.
     Permanent,
-    /// A draft can withdraw a waiver.
-    Reversible,
+    /// A draft can withdraw these waivers, which it has not stored yet.
+    Reversible(Waive),
 }
 
 impl Report {
+    pub(super) fn with_id(self, id: &'static str) -> Self {
+        Self { id, ..self }
+    }
+
     pub(super) fn new(report: PrecheckReport, waivers: Waivers) -> Self {
         let passed = report.passed();
         let (passes, mut findings): (_, Vec<_>) =
             report.items.into_iter().partition(|item| item.result == CheckResult::Pass);
         findings.sort_by_key(|item| std::cmp::Reverse(item.result));
-        Self { at_ms: report.at_ms, passed, findings, passes, waivers }
+        Self { id: "report", at_ms: report.at_ms, passed, findings, passes, waivers }
     }
 
     fn blocking(&self) -> usize {
@@ -56,9 +61,11 @@ impl Report {
 
     /// Returns the name of the button that an item gets, if any.
     fn button(&self, item: &CheckItem) -> Option<&'static str> {
-        match (self.waivers, &item.waiver, item.result) {
+        match (&self.waivers, &item.waiver, item.result) {
             (Waivers::None, ..) | (Waivers::Permanent, Some(_), _) => None,
-            (Waivers::Reversible, Some(_), _) => Some("undo"),
+            (Waivers::Reversible(own), Some(_), _) => (own.ignore.contains(&item.name)
+                || own.r#override.contains(&item.name))
+            .then_some("undo"),
             (_, None, CheckResult::Fail) => item.overridable.then_some("override"),
             (_, None, _) => Some("ignore"),
         }

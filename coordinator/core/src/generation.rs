@@ -92,7 +92,7 @@ impl Task {
     }
 
     /// Returns whether the task may already have created anything at the source or target.
-    pub(crate) fn has_run(&self) -> bool {
+    pub fn has_run(&self) -> bool {
         !self.retired.is_empty() || self.generation_has_run()
     }
 

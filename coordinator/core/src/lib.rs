@@ -73,6 +73,7 @@ pub use outcome::{Outcome, Rejection, RejectionCode};
 pub use reconcile::{Action, Directive, reconcile};
 pub use revision::{
     Change, Draft, Revision, RevisionVerdict, TaskHistoryEntry, changed_immutable_key, difference,
+    immutable_keys,
 };
 pub use state::{
     Assignment, AuditEntry, ClusterState, Failure, Leftovers, Node, PrecheckState, RemovedTask,

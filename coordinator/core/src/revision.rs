@@ -18,7 +18,7 @@ use tidewire_shared::precheck::PrecheckReport;
 use crate::ring::Ring;
 
 pub use difference::{Change, difference};
-pub use rules::{Mutability, changed_immutable_key, mutability};
+pub use rules::{Mutability, changed_immutable_key, immutable_keys, mutability};
 
 /// Maximum number of revisions in a task's history.
 pub const MAX_REVISIONS: usize = 100;

@@ -2,7 +2,7 @@
 
 use tidewire_coordinator_core::{
     ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, allowed_actions,
-    node_state, phase_of, settled_phase,
+    immutable_keys, node_state, phase_of, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
@@ -53,9 +53,12 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes the tables in the shard reports.
+/// Like [`task()`], but includes the immutable keys, and the tables in the shard reports.
 pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task(state, stored, term);
+    if stored.has_run() {
+        view.immutable_keys = immutable_keys().map(str::to_owned).collect();
+    }
     let table = |table: &TableReport| {
         let fault = table.fault.clone().map(|fault| fault.of_task(stored.name()));
         TableReport { fault, ..table.clone() }.into()
@@ -129,6 +132,7 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
         actions: actions(task, phase),
+        immutable_keys: Vec::new(),
         shards,
         alerts: task_alerts(state, task, term),
     }

@@ -160,7 +160,7 @@ impl Client {
         let result = self.try_endpoints(&routing, deadline, kind, object, message, send).await;
         if result.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable) {
             // The first endpoint may have frozen, and would time out every later call too.
-            *self.routing.lock().await = None;
+            self.routing.lock().await.iter_mut().for_each(|routing| routing.is_outdated = true);
         }
         result
     }

@@ -29,7 +29,7 @@ pub struct Format {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FormatKind {
-    /// DTS Avro.
+    /// The Avro records of Alibaba Cloud DTS.
     #[default]
     DtsAvro,
     /// SharePlex JSON as DTS writes it.

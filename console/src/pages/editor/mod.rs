@@ -12,12 +12,13 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::{test_channel_request, test_connection_request};
 use tidewire_proto::alert::v1::Push;
 use tidewire_proto::convert::required;
+use tidewire_shared::connection::REDACTED;
 use tidewire_shared::{Channel, Connection};
 
 use super::connections::TestResult;
 use super::{alerts, found, secrets, wizard};
 use crate::context::{Context, Page, redirect};
-use crate::document::{Document, problem};
+use crate::document::{Document, check_digest, digest, problem};
 use crate::form::{self, Form, Group, NEW_SECRET};
 use crate::format::Text;
 
@@ -26,6 +27,7 @@ use crate::format::Text;
 struct Editor<'a> {
     title: &'a str,
     back: &'a str,
+    digest: String,
     form: Form,
     outcome: Outcome,
 }
@@ -37,6 +39,8 @@ struct Outcome {
     failure: Option<Failure>,
     test: Option<TestResult>,
     push: Option<Push>,
+    /// The tasks that use a connection that was not saved because its test failed.
+    affected: Vec<String>,
 }
 
 pub(crate) async fn create(cx: Arc<Context>) -> Page {
@@ -71,10 +75,12 @@ async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
     let (product, noun) = kind.split_once('_').unwrap_or_default();
     cx.require(if noun == "connection" { "ApplyConnection" } else { "ApplyChannel" })?;
     let back = wizard::return_path(cx).unwrap_or_else(|| format!("/{noun}s"));
+    let (stored, digest) = ((!is_new).then(|| document.clone()), digest(&document));
     let mut outcome = Outcome::default();
     if cx.is_post {
+        check_digest(&cx.params, &digest)?;
         form::apply(&groups, &mut document, &cx.params);
-        match submit(cx, &groups, &document, is_new).await {
+        match submit(cx, &groups, &document.pruned(), stored.as_ref()).await {
             Ok(None) => {
                 wizard::adopt_connection(cx, document.text("name")).await;
                 return redirect(&format!("{back}?done=saved"));
@@ -84,11 +90,11 @@ async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
         }
     }
     let title = match is_new {
-        true => format!("New {} {noun}", product.label()),
-        false => format!("{} {}", noun.sentence(), document.text("name")),
+        true => format!("{} {noun}", product.label()),
+        false => format!("{} {noun} {}", product.label(), document.text("name")),
     };
     let form = Form::new(groups, &document, &cx.params, &outcome.problems);
-    cx.render(&title, &Editor { title: &title, back: &back, form, outcome })
+    cx.render(&title, &Editor { title: &title, back: &back, digest, form, outcome })
 }
 
 /// Tests or saves the document. Returns `None` if it was saved.
@@ -96,30 +102,65 @@ async fn submit(
     cx: &Context,
     groups: &[Group],
     document: &Document,
-    is_new: bool,
+    stored: Option<&Document>,
 ) -> Result<Option<Outcome>, Failure> {
     let mut outcome = Outcome::default();
     let name = document.text("name");
+    // A redacted secret can be tested only under the name of the stored object.
+    let is_stored = stored == Some(document);
     match document.parse() {
         Err(problems) => outcome.problems = problems,
         Ok(Resource::Connection(connection)) if cx.params.has("test") => {
-            let subject = test_connection_request::Subject::Connection(connection.into());
+            use test_connection_request::Subject;
+            let subject = if is_stored {
+                Subject::Name(name.to_owned())
+            } else {
+                Subject::Connection(connection.into())
+            };
             outcome.test = Some(TestResult::of(cx, name, subject).await);
         }
         Ok(Resource::Channel(channel)) if cx.params.has("test") => {
-            let subject = test_channel_request::Subject::Channel(channel.into());
+            use test_channel_request::Subject;
+            let subject = if is_stored {
+                Subject::Name(name.to_owned())
+            } else {
+                Subject::Channel(channel.into())
+            };
             outcome.push = Some(alerts::test_channel(cx, subject).await?);
         }
         Ok(resource) => {
             let is_connection = matches!(resource, Resource::Connection(_));
+            if let Resource::Connection(connection) = resource
+                && stored.is_some()
+                && !is_stored
+                && !cx.params.has("force")
+                && let Some(failed) = test_for_tasks(cx, connection).await?
+            {
+                return Ok(Some(failed));
+            }
             // The API would replace the existing object.
-            if !is_new || found(fetch(cx, is_connection, name.to_owned()).await)?.is_none() {
+            if stored.is_some() || found(fetch(cx, is_connection, name.to_owned()).await)?.is_none()
+            {
                 return save(cx, groups, document.clone()).await.map(|()| None);
             }
             outcome.problems.push(problem("name", "is already in use", "choose another name"));
         }
     }
     Ok(Some(outcome))
+}
+
+/// Tests a changed connection if tasks use it. Returns the outcome if the test fails.
+async fn test_for_tasks(cx: &Context, connection: Connection) -> Result<Option<Outcome>, Failure> {
+    let name = connection.name.to_string();
+    let request = pb::GetConnectionRequest { name: name.clone() };
+    let stored = cx.reader().call("connection", request, Admin::get_connection).await?;
+    let affected = stored.connection.unwrap_or_default().tasks;
+    if affected.is_empty() {
+        return Ok(None);
+    }
+    let subject = test_connection_request::Subject::Connection(connection.into());
+    let test = TestResult::of(cx, &name, subject).await;
+    Ok((!test.passed()).then(|| Outcome { test: Some(test), affected, ..Outcome::default() }))
 }
 
 /// Stores the typed secret values, then the document that refers to them. Each value gets an unused
@@ -145,7 +186,7 @@ async fn store_secrets(
 ) -> Result<(), Failure> {
     for field in groups.iter().flat_map(|group| &group.fields) {
         let (path, value) = (&field.path, document.text(&format!("{}.value", field.path)));
-        if cx.params.get(path) == NEW_SECRET && !value.is_empty() {
+        if cx.params.get(path) == NEW_SECRET && !["", REDACTED].contains(&value) {
             let key = path.rsplit('.').next().unwrap_or(path);
             let name = secrets::unused_name(cx, document.text("name"), key).await?;
             secrets::set(cx, &name, value).await?;

@@ -27,9 +27,10 @@ struct Shards<'a> {
 }
 
 impl Shards<'_> {
-    fn phase(shard: &pb::Shard) -> &'static str {
+    fn phase(&self, shard: &pb::Shard) -> &'static str {
         match shard.report.as_ref().map(|report| report.phase()) {
             None if shard.node.is_empty() => "unassigned",
+            Some(ShardPhase::Synchronizing) if self.page.task.is_silent() => "unknown",
             None | Some(ShardPhase::Unspecified) => "unknown",
             Some(ShardPhase::Initializing) => "Initializing",
             Some(ShardPhase::Synchronizing) => "Synchronizing",

@@ -21,6 +21,7 @@ pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
 pub(crate) use self::status::Status;
 pub(crate) use self::verify::{Verification, verify};
+use super::confirm::Confirmation;
 use super::precheck::{Report, Waivers, update_waivers};
 use crate::context::{Context, Page, redirect};
 use crate::document::Document;
@@ -113,6 +114,13 @@ struct Precheck<'a> {
 pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
     let page = &Header::fetch(&cx).await?;
     if cx.is_post {
+        let item = cx.params.get("override");
+        let confirmation =
+            Confirmation::new(&cx, "Override check", cx.uri.path()).subject(item.into());
+        if !item.is_empty() && !confirmation.is_given() {
+            let effect = "From now on the task starts despite this failure. This cannot be undone.";
+            return confirmation.repeating(["override"]).ask([effect]);
+        }
         let mut waive = pb::Waive::default();
         update_waivers(&mut waive, &cx.params);
         let subject = Some(Subject::Name(cx.name()));
@@ -126,7 +134,8 @@ pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
     page.render(&Precheck {
         page,
         report: report.map(|it| Report::new(it, waivers)),
-        refused: optional("task.modification", refused)?.map(|it| Report::new(it, Waivers::None)),
+        refused: optional("task.modification", refused)?
+            .map(|it| Report::new(it, Waivers::None).with_id("refused")),
     })
 }
 

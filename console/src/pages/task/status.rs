@@ -55,7 +55,13 @@ impl Status {
         matches!(self.health.parse(), Ok(Health::Failed | Health::Degraded))
             || self.error.is_some()
             || self.is(Phase::Retrying)
+            || self.is_silent()
             || self.alerts.iter().any(|alert| alert.state == "firing")
+    }
+
+    /// Whether the task was synchronizing at its last report, but that report is outdated.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is(Phase::Synchronizing) && !self.is_reporting()
     }
 
     /// Whether the shard reports are current. Those of a stopped task or a silent node are not.

@@ -12,6 +12,16 @@ use crate::context::Context;
 use crate::document::Document;
 use crate::params::Params;
 
+/// The columns of the table whose rule is being edited.
+#[derive(Debug)]
+pub(super) struct ColumnList {
+    table: String,
+    found: Vec<ColumnRow>,
+    /// Whether the rule had an `include` list, which also leaves out the columns that are added later.
+    /// The document cannot record this while every column is cleared.
+    pub(super) includes: bool,
+}
+
 /// One row of the table.
 pub(super) struct Column {
     /// The type is empty for a column that the rule names but the source does not have.
@@ -28,11 +38,12 @@ pub(super) async fn list(
     entries: &[String],
 ) -> Vec<Column> {
     let ([entry], false) = (entries, draft.is_copy()) else { return Vec::new() };
-    if draft.columns.as_ref().is_none_or(|(table, _)| table != entry) {
+    if draft.columns.as_ref().is_none_or(|list| list.table != *entry) {
         let found = discover(cx, &draft.document, entry).await.unwrap_or_default();
-        draft.columns = Some((entry.clone(), found));
+        let includes = !draft.document.list(&paths(rule)[0]).is_empty();
+        draft.columns = Some(ColumnList { table: entry.clone(), found, includes });
     }
-    let found = draft.columns.iter().flat_map(|(_, columns)| columns.clone()).collect();
+    let found = draft.columns.iter().flat_map(|list| list.found.clone()).collect();
     rows(&draft.document, rule, found)
 }
 
@@ -73,13 +84,12 @@ fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Colu
     found.into_iter().map(row).collect()
 }
 
-/// Writes the submitted table into a rule. A rule with an `include` list keeps that form, which also
-/// leaves out the columns that are added later.
-pub(super) fn apply(document: &mut Document, rule: usize, params: &Params) {
+/// Writes the submitted table into a rule, as an `include` list if `includes` is set.
+pub(super) fn apply(document: &mut Document, rule: usize, includes: bool, params: &Params) {
     let [include, exclude, aliases] = paths(rule);
     let (names, replicated) = (params.all("column"), params.all("replicate"));
     // An empty `include` list would select every column.
-    let includes = !document.list(&include).is_empty() && !replicated.is_empty();
+    let includes = (includes || !document.list(&include).is_empty()) && !replicated.is_empty();
     let listed = names.iter().filter(|name| replicated.contains(name) == includes);
     let listed: Vec<_> = listed.map(|name| quote_identifier(name)).collect();
     let renamed =
@@ -102,22 +112,24 @@ mod tests {
 
     #[test]
     fn cleared_column_is_never_replicated() {
-        let submit = |columns: Value, form: &str| {
+        let submit = |columns: Value, includes, form: &str| {
             let (mut document, mut params) = (Document::new(super::super::CDC), Params::default());
             document.set("objects[0].columns", columns);
             params.add_encoded(
                 format!("column=id&alias=&column=Card+No&alias=+card&{form}").as_bytes(),
             );
-            apply(&mut document, 0, &params);
+            apply(&mut document, 0, includes, &params);
             assert_eq!(
                 document.get("objects[0].rename.columns"),
                 Some(&json!({"Card No": "card"}))
             );
             document.get("objects[0].columns").cloned().unwrap()
         };
-        assert_eq!(submit(json!({}), "replicate=id"), json!({"exclude": ["\"Card No\""]}));
+        assert_eq!(submit(json!({}), false, "replicate=id"), json!({"exclude": ["\"Card No\""]}));
         let both = || json!({"include": ["id", "\"Card No\""]});
-        assert_eq!(submit(both(), "replicate=id"), json!({"include": ["id"]}));
-        assert_eq!(submit(both(), ""), json!({"exclude": ["id", "\"Card No\""]}));
+        assert_eq!(submit(both(), true, "replicate=id"), json!({"include": ["id"]}));
+        let none = submit(both(), true, "");
+        assert_eq!(none, json!({"exclude": ["id", "\"Card No\""]}));
+        assert_eq!(submit(none, true, "replicate=id"), json!({"include": ["id"]}));
     }
 }

@@ -4,6 +4,7 @@ use askama::Template;
 use tidewire_client::Failure;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_shared::TaskName;
+use tidewire_shared::connection::Endpoint;
 
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
@@ -54,7 +55,7 @@ fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<V
     let connection = field(path, label, Control::OneOf(choices.collect())).required();
     let database =
         (kind == "postgres").then(|| field("source.database", "Database", Control::Text));
-    Some(vec![group("", [connection].into_iter().chain(database))])
+    Some(form::lock(vec![group("", [connection].into_iter().chain(database))], &draft.immutable))
 }
 
 pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
@@ -81,7 +82,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     draft.forget_discoveries();
     if let Some(side) = SIDES.into_iter().find(|side| *side == cx.params.get("create")) {
         let (kind, id) = (kind(draft, side), cx.name());
-        return Ok(Some(format!("/connections/new/{kind}_connection?draft={id}&side={side}")));
+        return Ok(Some(format!("/new-connection/{kind}_connection?draft={id}&side={side}")));
     }
     if cx.params.has("test") {
         for side in SIDES {
@@ -93,6 +94,11 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
             }
         }
     }
+    let source = draft.document.text("source.connection");
+    draft.needs_database = connections::fetch(cx).await?.iter().any(|it| {
+        it.connection.name.as_str() == source
+            && matches!(&it.connection.endpoint, Endpoint::Postgres(it) if it.database.is_none())
+    });
     if cx.params.get("go") == "next" {
         check_name(cx, draft).await?;
     }

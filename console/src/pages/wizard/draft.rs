@@ -1,18 +1,18 @@
 //! The state of a wizard, and its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use tidewire_client::{Admin, Failure};
 use tidewire_document::Problem;
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::connection::v1::{ColumnRow, Discovery};
+use tidewire_proto::connection::v1::Discovery;
 use tidewire_shared::precheck::PrecheckReport;
 
+use super::columns::ColumnList;
 use super::selection::Selection;
 use crate::context::Context;
-use crate::document::{Document, is_within, problem};
+use crate::document::{Document, digest, is_within, problem};
 use crate::format::Text;
 use crate::pages::connections::TestResult;
 
@@ -88,17 +88,22 @@ pub(crate) struct Draft {
     pub(super) document: Document,
     /// The ID and revision of the task that the draft modifies.
     pub(super) base: Option<(String, u64)>,
+    /// The document with which the draft was opened.
+    pub(super) original: Document,
     /// The steps from which the user has tried to continue.
     pub(super) validated: BTreeSet<Step>,
     /// A name that another task was found to have.
     pub(super) taken_name: Option<String>,
+    /// Whether the source connection has no default database.
+    pub(super) needs_database: bool,
     /// Connection tests, until they have been shown.
     pub(super) tests: Vec<TestResult>,
     pub(super) search: String,
     /// The pages of the available and the selected objects.
     pub(super) pages: [Option<usize>; 2],
-    /// The columns that the page of a rule lists, with their table.
-    pub(super) columns: Option<(String, Vec<ColumnRow>)>,
+    pub(super) columns: Option<ColumnList>,
+    /// The keys that the task no longer lets users change.
+    pub(super) immutable: Vec<String>,
     pub(super) waive: pb::Waive,
     /// The last precheck, with the document that it applies to.
     pub(super) precheck: Option<(Document, Result<PrecheckReport, Failure>)>,
@@ -119,14 +124,17 @@ impl Draft {
             document.set(rules, serde_json::json!([]));
         }
         Self {
+            original: document.clone(),
             document,
             base,
             validated: BTreeSet::new(),
             taken_name: None,
+            needs_database: false,
             tests: Vec::new(),
             search: String::new(),
             pages: [None; 2],
             columns: None,
+            immutable: Vec::new(),
             waive: pb::Waive::default(),
             precheck: None,
             discoveries: BTreeMap::new(),
@@ -144,8 +152,7 @@ impl Draft {
 
     /// Returns a digest of the entries of every rule.
     pub(super) fn layout(&self) -> String {
-        let entries = Selection::of(&self.document).entries(&self.document);
-        BuildHasherDefault::<DefaultHasher>::new().hash_one(entries).to_string()
+        digest(Selection::of(&self.document).entries(&self.document))
     }
 
     /// Returns the problems of one step. The last step has those of all.
@@ -153,6 +160,10 @@ impl Draft {
         let mut problems = self.document.parse().err().unwrap_or_default();
         if self.taken_name.as_deref() == Some(self.document.text("name")) {
             problems.push(problem("name", "a task with this name exists", "choose another name"));
+        }
+        if self.needs_database && self.document.text("source.database").is_empty() {
+            let cause = "is required, because the connection has no database";
+            problems.push(problem("source.database", cause, "enter the database to replicate"));
         }
         problems.retain(|it| step == Step::Precheck || Step::of_key(&it.path) == step);
         problems

@@ -8,7 +8,7 @@ use super::columns::{self, Column};
 use super::selection::{Selection, is_pattern};
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::document::is_within;
+use crate::document::{check_digest, is_within};
 use crate::form::{self, Control, Field, Form, Group, field, group};
 use crate::format::Quantity;
 
@@ -159,17 +159,12 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
 
 pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
     // Rules are addressed by position, which another tab or the browser's Back button can outdate.
-    if cx.params.get("layout") != draft.layout() {
-        return Err(Failure::refused(
-            "this page",
-            "is out of date, because the selection has changed",
-        )
-        .remedy("reload the page"));
-    }
+    check_digest(&cx.params, &draft.layout())?;
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
         let lists_columns = cx.params.has("column");
         if lists_columns {
-            columns::apply(&mut draft.document, rule, &cx.params);
+            let includes = draft.columns.as_ref().is_some_and(|list| list.includes);
+            columns::apply(&mut draft.document, rule, includes, &cx.params);
         }
         let groups = rule_fields(draft, rule, &entries, lists_columns);
         form::apply(&groups, &mut draft.document, &cx.params);

@@ -5,6 +5,7 @@
 
 mod columns;
 mod connections;
+mod coverage;
 mod draft;
 mod mapping;
 mod objects;
@@ -82,7 +83,9 @@ pub(crate) async fn modify(cx: Arc<Context>) -> Page {
     cx.require("ApplyTask")?;
     let task = Status::fetch(&cx, &cx.name()).await?;
     let base = Some((task.id.clone(), task.revision));
-    open(&cx, Draft::new(Document::of(&task.spec()?), base), Step::Objects)
+    let mut draft = Draft::new(Document::of(&task.spec()?), base);
+    draft.immutable = task.0.immutable_keys;
+    open(&cx, draft, Step::Objects)
 }
 
 fn open(cx: &Context, draft: Draft, step: Step) -> Page {

@@ -7,6 +7,7 @@ use tidewire_client::Failure;
 use tidewire_document::quote_identifier;
 use tidewire_proto::connection::v1::{Discovery, TableRow, TopicRow};
 
+use super::coverage::{Coverage, Patterns};
 use super::selection::{ALL_TOPICS, Selection, is_pattern};
 use super::{Draft, Frame, Step, mapping};
 use crate::context::{Context, Page};
@@ -23,6 +24,7 @@ struct View<'a> {
     available: Result<Paged<Object>, Failure>,
     is_truncated: bool,
     entries: BTreeSet<&'a str>,
+    patterns: Patterns,
     selected: Paged<&'a str>,
 }
 
@@ -77,6 +79,7 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
         is_truncated: found.as_ref().is_ok_and(|found| found.truncated),
         available: found.map(|found| Paged::new(matching(&found, &draft.search), draft.pages[0])),
         entries,
+        patterns: Selection::of(&draft.document).patterns(&draft.document),
         selected: Paged::new(selected, draft.pages[1]),
     })
 }
@@ -93,19 +96,23 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
         draft.forget_discoveries();
     }
     let mut added = params.all("add");
-    // A pattern that is still being typed is not saved.
-    if params.get("go") != "save" {
+    if matches!(params.get("go"), "stay" | "next") {
         added.push(params.get("pattern").to_owned());
     }
     if params.has("add-matches")
         && let Ok(found) = draft.discover(cx, "source").await
     {
-        added.extend(matching(&found, &draft.search).into_iter().map(|object| object.entry));
+        let patterns = selection.patterns(&draft.document);
+        let names = matching(&found, &draft.search).into_iter().map(|object| object.entry);
+        added.extend(names.filter(|name| patterns.coverage(name) == Coverage::Unmatched));
     }
     selection.add(&mut draft.document, added);
-    let search = Some(Search::new(&draft.search)).filter(|_| params.has("remove-matches"));
-    selection.remove(&mut draft.document, |entry| {
-        entry == params.raw("remove") || search.as_ref().is_some_and(|it| it.matches(&[entry]))
-    });
+    let mut removed = BTreeSet::from_iter(params.all("remove"));
+    if params.has("remove-matches") {
+        let (entries, search) =
+            (selection.entries(&draft.document).concat(), Search::new(&draft.search));
+        removed.extend(entries.into_iter().filter(|it| search.matches(&[it])).map(str::to_owned));
+    }
+    selection.remove(&mut draft.document, &removed);
     mapping::customize(cx, draft)
 }

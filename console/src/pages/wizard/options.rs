@@ -37,7 +37,7 @@ fn groups(draft: &Draft) -> Vec<Group> {
         )
         .advanced(),
     );
-    groups
+    form::lock(groups, &draft.immutable)
 }
 
 /// Returns the main groups and the advanced one.

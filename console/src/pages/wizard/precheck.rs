@@ -1,12 +1,16 @@
 //! The last step: prechecks the draft, and creates or modifies the task.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
+use similar::{ChangeTag, TextDiff};
 use tidewire_client::{Admin, Failure, request_id};
 use tidewire_document::{Problem, Resource};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::TaskSpec;
+use tidewire_shared::precheck::PrecheckReport;
 
 use super::{Draft, Frame, Step, connections};
 use crate::context::{Context, Page};
@@ -21,6 +25,10 @@ struct View<'a> {
     problems: Vec<Problem>,
     /// Absent until the current document has been checked.
     report: Option<Result<Report, Failure>>,
+    /// The keys that the failed checks name.
+    keys: BTreeSet<&'a str>,
+    /// The YAML lines that a modification changes, with their context.
+    changes: Vec<(ChangeTag, String)>,
 }
 
 impl View<'_> {
@@ -32,9 +40,30 @@ impl View<'_> {
 pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
     draft.validated.extend(Step::ALL);
     let wizard = &Frame::new(cx, draft, Step::Precheck)?;
-    let current = draft.precheck.clone().filter(|(checked, _)| *checked == draft.document);
-    let report = current.map(|(_, result)| result.map(|it| Report::new(it, Waivers::Reversible)));
-    wizard.render(&View { wizard, problems: wizard.problems.clone(), report })
+    let current = draft.precheck.as_ref().filter(|(checked, _)| *checked == draft.document);
+    let current = current.map(|(_, result)| result);
+    let keys = current.into_iter().flatten().flat_map(|it| named_keys(draft, it)).collect();
+    let report = current
+        .cloned()
+        .map(|result| result.map(|it| Report::new(it, Waivers::Reversible(draft.waive.clone()))));
+    let changes = changed_lines(&draft.original.yaml()?, &wizard.yaml);
+    wizard.render(&View { wizard, problems: wizard.problems.clone(), report, keys, changes })
+}
+
+fn named_keys<'a>(draft: &'a Draft, report: &'a PrecheckReport) -> impl Iterator<Item = &'a str> {
+    let blocking = report.items.iter().filter(|item| item.blocks());
+    let texts = blocking.flat_map(|item| [&item.message, &item.remedy]);
+    let words = texts.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
+    words
+        .map(|word| word.trim_matches('.'))
+        .filter(|word| word.contains('.') && draft.document.key(word).is_some())
+}
+
+fn changed_lines(old: &str, new: &str) -> Vec<(ChangeTag, String)> {
+    let diff = TextDiff::from_lines(old, new);
+    let hunks = diff.grouped_ops(2).concat();
+    let changes = hunks.iter().flat_map(|hunk| diff.iter_changes(hunk));
+    changes.map(|change| (change.tag(), change.value().trim_end().to_owned())).collect()
 }
 
 pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use tidewire_document::parse_table_reference;
 
+use super::coverage::{Coverage, Patterns};
 use crate::document::Document;
 
 /// The entry that stands for a copy rule with `all: true`.
@@ -57,39 +58,101 @@ impl Selection {
         keys.filter(is_set).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Adds entries to a rule that has no settings and gives each its own topic, so that they do not
-    /// inherit what was meant for others.
+    pub(super) fn patterns(self, document: &Document) -> Patterns {
+        let rules = document.list(self.rules).iter().enumerate().filter_map(|(index, rule)| {
+            let mut rule = self.restricted(rule, is_pattern)?;
+            rule.as_object_mut()?
+                .retain(|key, _| [self.entries, "all", "exclude"].contains(&key.as_str()));
+            Some((index, rule))
+        });
+        Patterns::new(document.kind(), self.rules, rules)
+    }
+
+    /// Adds entries without changing how anything already selected is delivered. A name takes
+    /// precedence over patterns and their filters, so one that a pattern selects is not added.
     pub(super) fn add(self, document: &mut Document, new: Vec<String>) {
-        let rules = self.entries(document);
-        let mut known: BTreeSet<_> = rules.iter().flatten().map(|it| (*it).to_owned()).collect();
-        let new: Vec<_> =
-            new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())).collect();
+        let known = self.entries(document).concat().into_iter().map(str::to_owned);
+        let mut known: BTreeSet<_> = known.collect();
+        let (patterns, mut unmatched) = (self.patterns(document), Vec::new());
+        for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
+            match patterns.coverage(&entry) {
+                _ if is_pattern(&entry) => self.append(document, vec![entry]),
+                Coverage::Unmatched => unmatched.push(entry),
+                Coverage::Selected(_) => {}
+                Coverage::Excluded(rule) => self.include_again(document, rule, &entry),
+            }
+        }
+        self.append(document, unmatched);
+    }
+
+    /// Adds entries to the last rule, because an earlier one could take objects from later patterns.
+    /// Starts a new rule if they would inherit settings or a topic that were meant for others.
+    fn append(self, document: &mut Document, entries: Vec<String>) {
+        let count = document.list(self.rules).len();
         let is_general = |rule: &usize| {
             let topic = document.text(&format!("{}.{}", self.path(*rule), self.topic));
             (topic.is_empty() || topic.contains("{table}") || topic.contains("{topic}"))
                 && document.get(&format!("{}.all", self.path(*rule))).is_none()
                 && self.settings(document, *rule).is_empty()
         };
-        let rule = (0..rules.len()).find(is_general).unwrap_or(rules.len());
-        let path = format!("{}.{}", self.path(rule), self.entries);
-        let mut entries = document.list(&path).to_vec();
-        entries.extend(new.into_iter().map(Value::from));
+        let rule = count.checked_sub(1).filter(is_general).unwrap_or(count);
         if !entries.is_empty() {
-            document.set(&path, entries);
+            document.extend(&format!("{}.{}", self.path(rule), self.entries), entries);
         }
     }
 
-    /// Removes the entries for which `is_removed` holds, and the rules that become empty.
-    pub(super) fn remove(self, document: &mut Document, is_removed: impl Fn(&str) -> bool) {
-        let rules = document.list(self.rules).iter();
-        let rules: Vec<_> =
-            rules.filter_map(|rule| self.restricted(rule, |it| !is_removed(it))).collect();
-        document.set(self.rules, rules);
+    /// Selects a name that a rule excludes, with the settings of that rule.
+    fn include_again(self, document: &mut Document, rule: usize, name: &str) {
+        let path = format!("{}.exclude", self.path(rule));
+        match document.list(&path).iter().position(|entry| entry == name) {
+            Some(_) if document.list(&path).len() == 1 => document.remove(&path),
+            Some(index) => document.remove(&format!("{path}[{index}]")),
+            None => {}
+        }
+        if self.patterns(document).coverage(name) == Coverage::Excluded(rule) {
+            self.copy_rule(document, rule, name);
+        }
     }
 
-    /// Moves an entry into its own rule with the same settings, and returns that rule.
+    /// Appends a rule for one name with the settings of another rule, and returns it.
+    fn copy_rule(self, document: &mut Document, rule: usize, name: &str) -> usize {
+        let rules = document.list(self.rules);
+        let (index, mut copy) = (rules.len(), rules[rule].as_object().cloned().unwrap_or_default());
+        copy.retain(|key, _| key != "all" && key != "exclude");
+        copy.insert(self.entries.to_owned(), json!([name]));
+        document.set(&self.path(index), copy);
+        index
+    }
+
+    /// Removes entries, and excludes their names from the patterns that would still select them.
+    pub(super) fn remove(self, document: &mut Document, entries: &BTreeSet<String>) {
+        let rules = document.list(self.rules).iter();
+        let rules = rules.filter_map(|rule| self.restricted(rule, |it| !entries.contains(it)));
+        document.set(self.rules, rules.collect::<Vec<_>>());
+        let mut names: Vec<_> = entries.iter().filter(|entry| !is_pattern(entry)).collect();
+        // Each round excludes a name from one rule, after which a later rule may select it.
+        for _ in 0..document.list(self.rules).len() {
+            let patterns = self.patterns(document);
+            names.retain(|name| {
+                let Coverage::Selected(rule) = patterns.coverage(name) else { return false };
+                document.extend(&format!("{}.exclude", self.path(rule)), [name.as_str()]);
+                true
+            });
+            if names.is_empty() {
+                break;
+            }
+        }
+    }
+
+    /// Gives an entry, or a name that a pattern selects, its own rule with the same settings. Returns
+    /// that rule.
     pub(super) fn isolate(self, document: &mut Document, entry: &str) -> Option<usize> {
-        let index = self.entries(document).iter().position(|entries| entries.contains(&entry))?;
+        let Some(index) = self.entries(document).iter().position(|it| it.contains(&entry)) else {
+            let Coverage::Selected(rule) = self.patterns(document).coverage(entry) else {
+                return None;
+            };
+            return Some(self.copy_rule(document, rule, entry));
+        };
         let mut rules = document.list(self.rules).to_vec();
         let parts =
             [true, false].map(|own| self.restricted(&rules[index], |it| (it == entry) == own));
@@ -154,11 +217,28 @@ mod tests {
     }
 
     #[test]
-    fn rule_for_all_topics_is_one_entry() {
-        let (mut document, selection) = document(super::super::COPY, json!([{"all": true}]));
-        selection.add(&mut document, vec!["orders".into()]);
-        assert_eq!(selection.entries(&document), [[ALL_TOPICS], ["orders"]]);
-        selection.remove(&mut document, |entry| entry == ALL_TOPICS);
-        assert_eq!(document.list("topics"), [json!({"match": ["orders"]})]);
+    fn names_never_bypass_the_filters_of_a_pattern() {
+        let rule = json!({"tables": ["s.*"], "exclude": ["s.tmp*"], "where": "x > 1"});
+        let (mut document, selection) = document(super::super::CDC, json!([rule]));
+        selection.add(&mut document, vec!["s.a".into(), "s.tmp1".into()]);
+        assert_eq!(selection.isolate(&mut document, "s.b"), Some(2));
+        let own = |table| json!({"tables": [table], "where": "x > 1"});
+        assert_eq!(document.list("objects"), [rule.clone(), own("s.tmp1"), own("s.b")]);
+
+        selection.remove(&mut document, &["s.b".into(), "s.tmp1".into()].into());
+        assert_eq!(selection.patterns(&document).coverage("s.b"), Coverage::Excluded(0));
+        selection.add(&mut document, vec!["s.b".into()]);
+        assert_eq!(document.list("objects"), [rule]);
+    }
+
+    #[test]
+    fn removed_topic_is_excluded_from_every_pattern() {
+        let rules = json!([{"match": ["o*"]}, {"all": true}]);
+        let (mut document, selection) = document(super::super::COPY, rules);
+        assert_eq!(selection.entries(&document), [["o*"], [ALL_TOPICS]]);
+        selection.remove(&mut document, &["orders".into()].into());
+        assert_eq!(selection.patterns(&document).coverage("orders"), Coverage::Excluded(0));
+        selection.remove(&mut document, &["o*".into()].into());
+        assert_eq!(document.list("topics"), [json!({"all": true, "exclude": ["orders"]})]);
     }
 }

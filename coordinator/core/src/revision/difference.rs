@@ -182,6 +182,10 @@ fn format_value(path: &str, value: &Value) -> Option<String> {
             }
             items.join(", ")
         }
+        Value::Object(flags) if path.ends_with("].operations") => {
+            let selected = flags.iter().filter(|(_, is_on)| **is_on == true);
+            selected.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+        }
         Value::Object(fields) => format_fields(path, fields),
     };
     Some(if text.chars().count() > TEXT_MAX {
@@ -208,7 +212,7 @@ fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
     }
     let rendered = fields.iter().filter_map(|(key, value)| {
         let child_path = format!("{path}.{key}");
-        let value = format_value(&child_path, value)?;
+        let value = format_value(&child_path, value).filter(|text| !text.is_empty())?;
         let rendered = document_path(&child_path);
         let key = rendered.strip_prefix(path).and_then(|it| it.strip_prefix('.')).unwrap_or(key);
         Some(format!("{key}: {value}"))
@@ -299,9 +303,8 @@ mod tests {
             ..ObjectRule::default()
         };
         let changes = lines(|spec| spec.objects.push(rule));
-        assert_eq!(changes.len(), 1);
-        assert!(changes[0].starts_with("objects[1]: - → "), "{changes:?}");
-        assert!(changes[0].contains("tables: public.audit"), "{changes:?}");
+        let rule = "operations: delete, insert, update; tables: public.audit; topic: audit";
+        assert_eq!(changes, [format!("objects[1]: - → {rule}")]);
     }
 
     #[test]

@@ -94,6 +94,11 @@ pub fn mutability(path: &str) -> Option<Mutability> {
         .map(|(_, mutability)| *mutability)
 }
 
+/// Returns the keys that are immutable after a task has run, apart from their mutable subkeys.
+pub fn immutable_keys() -> impl Iterator<Item = &'static str> {
+    RULES.iter().filter(|(_, mutability)| *mutability != Mutable).map(|(key, _)| *key)
+}
+
 /// Returns the first changed key that is immutable after a task has run, with the reason.
 #[must_use]
 pub fn changed_immutable_key(old: &TaskSpec, new: &TaskSpec) -> Option<(String, &'static str)> {

@@ -31,6 +31,8 @@ pub(super) struct Routing {
     pub(super) cluster: Option<ClusterId>,
     /// Endpoints that answered come first, so that a frozen one does not delay every call.
     pub(super) channels: Vec<Channel>,
+    /// Whether the endpoints must be ordered again. The cluster stays the same.
+    pub(super) is_outdated: bool,
 }
 
 impl Client {
@@ -42,10 +44,12 @@ impl Client {
 
     pub(super) async fn routing(&self) -> Result<Routing, Failure> {
         let mut known = self.routing.lock().await;
-        match &*known {
-            Some(routing) => Ok(routing.clone()),
-            None => Ok(known.insert(self.check_endpoints().await?).clone()),
+        if let Some(routing) = known.as_ref().filter(|routing| !routing.is_outdated) {
+            return Ok(routing.clone());
         }
+        let mut routing = self.check_endpoints().await?;
+        routing.cluster = known.take().and_then(|earlier| earlier.cluster).or(routing.cluster);
+        Ok(known.insert(routing).clone())
     }
 
     /// Compares the cluster IDs of the endpoints, and fails if they differ.
@@ -69,7 +73,7 @@ impl Client {
         })?;
         endpoints.sort_by_key(|(endpoint, _)| !clusters.contains(endpoint));
         let channels = endpoints.into_iter().map(|(_, channel)| channel).collect();
-        Ok(Routing { cluster: cluster.cloned(), channels })
+        Ok(Routing { cluster: cluster.cloned(), channels, is_outdated: false })
     }
 
     /// Resolves once no endpoint can reach a quorum, with an error that names who is down.

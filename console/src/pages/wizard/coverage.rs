@@ -1,0 +1,73 @@
+//! Finds the rule whose pattern selects a table or topic, as a node would.
+
+use serde_json::{Value, json};
+use tidewire_document::{Resource, parse_table_reference};
+use tidewire_shared::TaskSpec;
+use tidewire_shared::spec::{TableName, TopicRule};
+
+use crate::document::Document;
+
+/// How the patterns of a task treat one name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coverage {
+    Unmatched,
+    /// This rule is the first that selects it.
+    Selected(usize),
+    /// This rule matches but excludes it, and no other selects it.
+    Excluded(usize),
+}
+
+impl Coverage {
+    pub(super) fn is_selected(self) -> bool {
+        matches!(self, Self::Selected(_))
+    }
+}
+
+/// The valid rules that have patterns, each with its index and as a task of its own.
+pub(super) struct Patterns(Vec<(usize, TaskSpec)>);
+
+impl Patterns {
+    /// Parses each rule alone, because the rest of a draft may be invalid. `list` is the key of a task's
+    /// rules.
+    pub(super) fn new(kind: &str, list: &str, rules: impl Iterator<Item = (usize, Value)>) -> Self {
+        let parse = |(index, rule)| {
+            let mut task = Document::new(kind);
+            for path in ["name", "source.connection", "target.connection"] {
+                task.set(path, "any");
+            }
+            task.set(list, json!([rule]));
+            if let Ok(Resource::Task(spec)) = task.parse() { Some((index, spec)) } else { None }
+        };
+        Self(rules.filter_map(parse).collect())
+    }
+
+    pub(super) fn coverage(&self, name: &str) -> Coverage {
+        let mut coverage = Coverage::Unmatched;
+        for (index, task) in &self.0 {
+            match (selects(task, name), coverage) {
+                (Some(true), _) => return Coverage::Selected(*index),
+                (Some(false), Coverage::Unmatched) => coverage = Coverage::Excluded(*index),
+                _ => {}
+            }
+        }
+        coverage
+    }
+}
+
+/// Returns whether the task's only rule selects a name, or `None` if no pattern matches it.
+fn selects(task: &TaskSpec, name: &str) -> Option<bool> {
+    match task {
+        TaskSpec::PostgresToKafka(task) => {
+            let (rule, (schema, table)) =
+                (task.objects.first()?, parse_table_reference(name).ok()?);
+            let table = TableName { schema: schema?, table };
+            let matches = rule.patterns.iter().any(|pattern| pattern.matches(&table));
+            matches.then(|| !rule.exclude.iter().any(|pattern| pattern.matches(&table)))
+        }
+        TaskSpec::KafkaToKafka(task) => {
+            let rule = task.topics.first()?;
+            let without_exclusions = TopicRule { exclude: Vec::new(), ..rule.clone() };
+            without_exclusions.selects(name).then(|| rule.selects(name))
+        }
+    }
+}
