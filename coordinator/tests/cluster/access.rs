@@ -44,7 +44,9 @@ fn permitted(path: &str) -> Option<&'static [&'static str]> {
         }
         ("MemberService", _) => &["viewer", "operator", "admin", NODE, COORDINATOR],
         (_, "RemoveNode" | "FinalizeUpgrade" | "AuditLog") => &["admin"],
-        ("AdminService" | "DrillService" | "ServerReflection", _) if reads_status => {
+        ("AdminService" | "CallerService" | "DrillService" | "ServerReflection", _)
+            if reads_status =>
+        {
             &["viewer", "operator", "admin"]
         }
         ("AdminService", _) => &["operator", "admin"],
