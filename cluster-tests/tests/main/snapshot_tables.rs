@@ -160,18 +160,18 @@ fn filters_apply_to_snapshot_rows_and_an_unreadable_table_waits() {
          INSERT INTO keyless SELECT g, 'x' FROM generate_series(1, 500) g;";
     let policy = "ALTER TABLE guarded ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;";
     let schema = [&create("guarded", 9), policy, keyless].concat();
-    let mut task = task("filtered", postgres(), &schema, "{mode: initial}");
+    let mut task = task("screened", postgres(), &schema, "{mode: initial}");
     task.edit("{table}'", "{table}'\n    where: id > 2\n    rename: {columns: {note: remark}}");
     task.assert_precheck("snapshot", "fail", &["guarded", "BYPASSRLS"]);
     task.start(&["--override", "snapshot"]);
     task.wait_for_table("guarded", &["waiting", "BYPASSRLS"]);
     task.wait_for_table("keyless", &["streaming"]);
-    task.sql("RESET ROLE; ALTER ROLE filtered BYPASSRLS");
+    task.sql("RESET ROLE; ALTER ROLE screened BYPASSRLS");
     task.assert_precheck("snapshot", "warn", &["keyless", "has no key"]);
     cluster().wait(task.name, "caught-up", TIMEOUT).unwrap();
     for table in ["guarded", "keyless"] {
         let query = format!("SELECT id, note AS remark FROM {table} WHERE id > 2");
-        assert_folds_to(Format::CanalJson, &format!("filtered.{table}"), &mut task.client, &query);
+        assert_folds_to(Format::CanalJson, &format!("screened.{table}"), &mut task.client, &query);
     }
 }
 

@@ -212,7 +212,7 @@ fn fails_over_twice_and_rewinds_after_timeline_divergence() {
 #[test]
 fn restore_from_backup_is_detected_after_wal_advances() {
     let mut server = dedicated_server(V17, &[]);
-    let mut task = Task::start("restored", &server);
+    let mut task = Task::start("backdated", &server);
     task.insert(1..=100);
     task.delivered();
     server.take_snapshot().unwrap();
