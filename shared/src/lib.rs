@@ -12,6 +12,7 @@ pub mod fault;
 pub mod filter;
 pub mod health;
 pub mod id;
+pub mod key_path;
 pub mod lsn;
 pub mod phase;
 pub mod position;

@@ -9,10 +9,12 @@ mod input;
 mod tests;
 mod view;
 
+use tidewire_shared::key_path::is_within;
+
 use self::input::Input;
 pub(crate) use self::input::NEW_SECRET;
 pub(crate) use self::view::Form;
-use crate::document::{Document, is_within};
+use crate::document::Document;
 use crate::params::Params;
 
 /// How a key is edited.

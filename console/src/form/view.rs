@@ -4,10 +4,11 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use serde_json::Value;
 use tidewire_document::{Key, Problem};
+use tidewire_shared::key_path::is_within;
 
 use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS};
 use super::{Control, Field, Group};
-use crate::document::{Document, is_within, join, parent};
+use crate::document::{Document, join, parent};
 use crate::format::Text;
 use crate::params::Params;
 

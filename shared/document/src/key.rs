@@ -32,8 +32,7 @@ impl Key {
     }
 
     /// Looks up a key of this mapping, or of the entries of this list.
-    #[must_use]
-    pub fn child(&self, name: &str) -> Option<Self> {
+    fn child(&self, name: &str) -> Option<Self> {
         let mut children = self.contents().into_iter().flat_map(keys);
         children.find(|(key, _)| *key == name).map(|(_, schema)| Self(schema.clone()))
     }

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use tidewire_client::task::caught_up;
+use tidewire_client::task::{caught_up, reports};
 use tidewire_client::{Admin, Client};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
@@ -109,10 +109,6 @@ async fn read_end(
     let answer = tokio::time::timeout_at(deadline.into(), call).await;
     let answer = answer.map_err(|_| "the request timed out")?.map_err(|failure| failure.message)?;
     answer.map_err(|status| status.message().to_owned())
-}
-
-fn reports(task: &pb::Task) -> impl Iterator<Item = &ShardReport> {
-    task.shards.iter().filter_map(|shard| shard.report.as_ref())
 }
 
 /// Returns end offset minus durable offset for each partition. An unreported partition is at offset 0.

@@ -57,15 +57,22 @@ pub(crate) async fn channel(cx: Arc<Context>) -> Page {
 
 async fn fetch(cx: &Context, is_connection: bool, name: String) -> Result<Document, Failure> {
     Ok(if is_connection {
-        let request = pb::GetConnectionRequest { name };
-        let stored = cx.reader().call("connection", request, Admin::get_connection).await?;
-        let stored = stored.connection.and_then(|it| it.connection);
+        let stored = stored_connection(cx, name).await?.connection;
         Document::of(&required::<_, Connection>("connection", stored)?)
     } else {
         let request = pb::GetChannelRequest { name };
         let stored = cx.reader().call("channel", request, Admin::get_channel).await?;
         Document::of(&required::<_, Channel>("channel", stored.channel.and_then(|it| it.channel))?)
     })
+}
+
+async fn stored_connection(
+    cx: &Context,
+    name: String,
+) -> Result<pb::RegisteredConnection, Failure> {
+    let request = pb::GetConnectionRequest { name };
+    let response = cx.reader().call("connection", request, Admin::get_connection).await?;
+    Ok(response.connection.unwrap_or_default())
 }
 
 async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
@@ -152,9 +159,7 @@ async fn submit(
 /// Tests a changed connection if tasks use it. Returns the outcome if the test fails.
 async fn test_for_tasks(cx: &Context, connection: Connection) -> Result<Option<Outcome>, Failure> {
     let name = connection.name.to_string();
-    let request = pb::GetConnectionRequest { name: name.clone() };
-    let stored = cx.reader().call("connection", request, Admin::get_connection).await?;
-    let affected = stored.connection.unwrap_or_default().tasks;
+    let affected = stored_connection(cx, name.clone()).await?.tasks;
     if affected.is_empty() {
         return Ok(None);
     }

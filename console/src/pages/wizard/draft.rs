@@ -7,12 +7,13 @@ use tidewire_client::{Admin, Failure};
 use tidewire_document::Problem;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::connection::v1::Discovery;
+use tidewire_shared::key_path::is_within;
 use tidewire_shared::precheck::PrecheckReport;
 
 use super::columns::ColumnList;
 use super::selection::Selection;
 use crate::context::Context;
-use crate::document::{Document, digest, is_within, problem};
+use crate::document::{Document, digest, problem};
 use crate::format::Text;
 use crate::pages::connections::TestResult;
 

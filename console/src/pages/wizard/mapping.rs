@@ -3,12 +3,13 @@
 use askama::Template;
 use tidewire_client::Failure;
 use tidewire_document::Problem;
+use tidewire_shared::key_path::is_within;
 
 use super::columns::{self, Column};
 use super::selection::{Selection, is_pattern};
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::document::{check_digest, is_within};
+use crate::document::check_digest;
 use crate::form::{self, Control, Field, Form, Group, field, group};
 use crate::format::Quantity;
 

@@ -49,8 +49,8 @@ struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     fn new(cx: &'a Context, draft: &'a Draft, step: Step) -> Result<Self, Failure> {
-        let mut problems = draft.problems(step);
-        problems.retain(|_| draft.validated.contains(&step));
+        let problems =
+            if draft.validated.contains(&step) { draft.problems(step) } else { Vec::new() };
         Ok(Self { cx, draft, step, problems, yaml: draft.document.yaml()? })
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use askama::Template;
 use similar::{ChangeTag, TextDiff};
 use tidewire_client::{Admin, Failure, request_id};
-use tidewire_document::{Problem, Resource};
+use tidewire_document::Resource;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
@@ -22,7 +22,6 @@ use crate::pages::task::{self, Status};
 #[template(path = "wizard/precheck.html")]
 struct View<'a> {
     wizard: &'a Frame<'a>,
-    problems: Vec<Problem>,
     /// Absent until the current document has been checked.
     report: Option<Result<Report, Failure>>,
     /// The keys that the failed checks name.
@@ -33,7 +32,7 @@ struct View<'a> {
 
 impl View<'_> {
     fn has_passed(&self) -> bool {
-        self.problems.is_empty() && matches!(&self.report, Some(Ok(report)) if report.passed)
+        self.wizard.problems.is_empty() && matches!(&self.report, Some(Ok(report)) if report.passed)
     }
 }
 
@@ -47,7 +46,7 @@ pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
         .cloned()
         .map(|result| result.map(|it| Report::new(it, Waivers::Reversible(draft.waive.clone()))));
     let changes = changed_lines(&draft.original.yaml()?, &wizard.yaml);
-    wizard.render(&View { wizard, problems: wizard.problems.clone(), report, keys, changes })
+    wizard.render(&View { wizard, report, keys, changes })
 }
 
 fn named_keys<'a>(draft: &'a Draft, report: &'a PrecheckReport) -> impl Iterator<Item = &'a str> {

@@ -2,6 +2,7 @@
 //! not.
 
 use tidewire_shared::TaskSpec;
+use tidewire_shared::key_path::is_within;
 #[cfg(test)]
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName, TablePattern};
@@ -84,12 +85,9 @@ const RULES: &[(&str, Mutability)] = &[
 /// rule.
 #[must_use]
 pub fn mutability(path: &str) -> Option<Mutability> {
-    let matches_key = |key: &str| {
-        path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-    };
     RULES
         .iter()
-        .filter(|(key, _)| matches_key(key))
+        .filter(|(key, _)| is_within(path, key))
         .max_by_key(|(key, _)| key.len())
         .map(|(_, mutability)| *mutability)
 }
