@@ -45,7 +45,9 @@ pub use position::{
     Clearing, InTransaction, KafkaPosition, PartitionPosition, PgPosition, TopicPosition,
 };
 pub use publication_mark::{CatalogRow, PublicationMark};
-pub use report::{Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport};
+pub use report::{
+    Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport, TopicProblem,
+};
 pub use rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;

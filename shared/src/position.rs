@@ -1,6 +1,6 @@
 //! Durable source positions from which shards resume.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,17 @@ pub struct TopicPosition {
     pub target: Option<String>,
     /// Positions by partition number.
     pub partitions: BTreeMap<u32, PartitionPosition>,
+    /// Partitions whose log was found not to continue from their position. Only a rewind clears
+    /// this, because a truncated log can grow past the position again.
+    #[serde(default)]
+    pub diverged: BTreeSet<u32>,
+    /// A time at which the partitions held no more than the position covers, in Unix milliseconds;
+    /// 0 if unknown.
+    #[serde(default)]
+    pub complete_at_ms: i64,
+    /// Whether compaction may have removed tombstones before they were copied.
+    #[serde(default)]
+    pub missed_tombstones: bool,
 }
 
 /// The position in one source partition.

@@ -52,6 +52,8 @@ pub struct ShardReport {
     pub tables: Vec<TableReport>,
     /// ID of the last snapshot request that `tables` reflects, or 0.
     pub snapshot_request: u64,
+    /// Empty unless this is a copy shard.
+    pub topic_problems: Vec<TopicProblem>,
 }
 
 impl ShardReport {
@@ -79,6 +81,7 @@ impl ShardReport {
             partitions: Vec::new(),
             tables: Vec::new(),
             snapshot_request: 0,
+            topic_problems: Vec::new(),
         }
     }
 }
@@ -94,6 +97,19 @@ pub struct PartitionProgress {
     pub source: i64,
     /// All records below this source offset are durable at the target.
     pub durable: i64,
+}
+
+/// An error or a warning that concerns one topic of a copy task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicProblem {
+    /// Source topic.
+    pub topic: String,
+    /// Set if the topic's other partitions are not affected.
+    pub partition: Option<u32>,
+    /// Whether copying has stopped. Otherwise this is a warning.
+    pub blocked: bool,
+    /// The cause and the fix.
+    pub fault: Fault,
 }
 
 /// The phase of a shard's pipeline.
@@ -163,7 +179,7 @@ pub struct Counters {
     pub truncate: u64,
     /// Source transactions.
     pub transactions: u64,
-    /// Changes excluded by the task's filters.
+    /// Changes excluded by the task's filters, or records that a copy task skipped.
     pub filtered: u64,
     /// Changes that went to the dead-letter topic.
     #[serde(default)]

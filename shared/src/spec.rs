@@ -25,8 +25,8 @@ pub use format::{
     RecordKey, TimeMode, TimestampUnit,
 };
 pub use kafka_task::{
-    ExistingData, KafkaSource, KafkaStart, KafkaTask, Shards, StartOffset, SyncConfigs, SyncGroups,
-    TopicRule, is_internal,
+    BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
+    StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal,
 };
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
@@ -224,7 +224,8 @@ impl Default for Retry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
-    /// Largest record (key and value) that is written.
+    /// Largest record (key and value) that is written. A copy task ignores the default, and copies
+    /// records of any size.
     #[schemars(transform = between((ByteSize(1), Limits::MAX_RECORD_BYTES)))]
     pub record_bytes: ByteSize,
     /// Maximum bytes of keys and values per second. Zero means unlimited.

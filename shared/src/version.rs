@@ -52,6 +52,9 @@ impl Feature {
     pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
     /// The `health` condition of an alert rule.
     pub const HEALTH_ALERTS: Self = Self { version: 2, name: "alerting on health" };
+    /// The keys of these names in a copy task.
+    pub const COPY_OPTIONS: Self =
+        Self { version: 2, name: "`newTopics` or `onBadRecord` in a copy" };
 }
 
 impl fmt::Display for Feature {
@@ -68,7 +71,10 @@ impl TaskSpec {
             Self::PostgresToKafka(task) => {
                 (!task.snapshot.is_default()).then_some(Feature::SNAPSHOTS)
             }
-            Self::KafkaToKafka(task) => of_kafka(&task.source.security),
+            Self::KafkaToKafka(task) => {
+                let has_options = !task.new_topics.is_default() || !task.on_bad_record.is_default();
+                of_kafka(&task.source.security).max(has_options.then_some(Feature::COPY_OPTIONS))
+            }
         };
         let selects_health = self.alerts().iter().any(|rule| !rule.when.health.is_empty());
         let alerts = selects_health.then_some(Feature::HEALTH_ALERTS);

@@ -7,10 +7,11 @@ use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{WalBudget, WalState};
-use tidewire_shared::{Counters, Fault, Health, Phase, TaskSpec};
+use tidewire_shared::{Counters, Fault, Health, Phase, TaskSpec, TopicProblem};
 
 mod position;
 pub(crate) mod tables;
+mod topics;
 
 use std::collections::BTreeSet;
 
@@ -55,6 +56,9 @@ pub(crate) struct TaskView {
     /// Absent in a list of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Vec<TableView>>,
+    /// Absent in a list of tasks, and for a PostgreSQL source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic_problems: Option<Vec<TopicProblem>>,
 }
 
 /// A pending or rejected revision.
@@ -146,10 +150,14 @@ struct CountersView {
 }
 
 impl CountersView {
-    /// Returns a line each for dead-lettered and restamped records, if there are any.
-    fn lines(&self) -> impl Iterator<Item = String> {
+    /// Returns a line each for dead-lettered, skipped and restamped records, if there are any.
+    fn lines(&self, is_copy: bool) -> impl Iterator<Item = String> {
         let counts = [
             (self.dead_letters, "changes went to the dead-letter topic"),
+            (
+                if is_copy { self.filtered } else { 0 },
+                "records could not be written and were skipped",
+            ),
             (
                 self.restamped,
                 "records had timestamp 0, which was replaced with the time of copying",
@@ -188,6 +196,8 @@ impl TryFrom<pb::Task> for TaskView {
         let delivery = spec.as_ref().map(TaskSpec::delivery).unwrap_or_default();
         let tables = tidewire_client::task::tables(&task)?.into_iter();
         let tables = tables.map(|table| TableView::new(table, &task.name, delivery)).collect();
+        let is_copy = matches!(spec, Some(TaskSpec::KafkaToKafka(_)));
+        let topic_problems = is_copy.then_some(tidewire_client::task::topic_problems(&task)?);
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
         Ok(Self {
             delay_ms: delay_ms(&task),
@@ -223,6 +233,7 @@ impl TryFrom<pb::Task> for TaskView {
             modification,
             alerts: alerts.collect::<Result<_, _>>()?,
             tables: Some(tables),
+            topic_problems,
         })
     }
 }
@@ -325,6 +336,10 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     if let Some(tables) = task.tables.as_ref().and_then(|it| tables::render(it, &task.name)) {
         text.push_str(&format!("\n\n{tables}"));
     }
+    for paragraph in topics::render(task.topic_problems.as_deref().unwrap_or_default(), &task.name)
+    {
+        text.push_str(&format!("\n\n{paragraph}"));
+    }
     if task.shards.len() > 1 {
         text.push_str(&format!("\n\n{}", shard_table(&task.shards)));
     }
@@ -336,7 +351,7 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     for line in task.alerts.iter().filter_map(AlertView::line) {
         text.push_str(&format!("\n\n{line}"));
     }
-    for line in task.counters.lines() {
+    for line in task.counters.lines(task.is_copy()) {
         text.push_str(&format!("\n\n{line}"));
     }
     if let Some(line) = task.wal.line() {
@@ -369,7 +384,7 @@ fn shard_table(shards: &[ShardView]) -> String {
 impl TaskView {
     /// Converts an item of a task list, for which the coordinator sends no tables.
     pub(crate) fn listed(task: pb::Task) -> Result<Self, ConvertError> {
-        Ok(Self { tables: None, ..task.try_into()? })
+        Ok(Self { tables: None, topic_problems: None, ..task.try_into()? })
     }
 
     fn is_copy(&self) -> bool {

@@ -101,7 +101,7 @@ fn mailed(mails: &mut MailServer, state: &str) -> bool {
     mails.received().unwrap().iter().any(|mail| mail.text.contains(&subject))
 }
 
-/// A rate limit makes the task lag, then a size limit on the target fails it. An alert resolves a
+/// A rate limit makes the task lag, then a size limit on the target blocks it. An alert resolves a
 /// minute after its condition clears; testing both together shares that wait.
 #[test]
 #[ignore = "long"]
@@ -112,7 +112,8 @@ fn delay_and_failure_alerts_fire_and_resolve() {
     for channel in channels(&ops.address, &mails.address()) {
         apply(&fixture, "alert", &channel);
     }
-    fixture.copy(&format!("shards: 1\nlimits: {{rowsPerSecond: 500}}\n{ALERTS}")).unwrap();
+    let lines = "shards: 1\nlimits: {rowsPerSecond: 500}\nsyncConfigs: {enabled: false}";
+    fixture.copy(&format!("{lines}\n{ALERTS}")).unwrap();
     let mut writer = Writer::start(&fixture.source, "none", None).unwrap();
     for _ in 0..20 {
         writer.send("orders", &vec![ProducerRecord::value("x".repeat(1 << 10)); 1_000]).unwrap();
@@ -125,7 +126,7 @@ fn delay_and_failure_alerts_fire_and_resolve() {
         fixture.target.alter_topic_config("orders", &[("max.message.bytes", bytes)]).unwrap();
     };
     set_max_bytes(Some("1000"));
-    fixture.cluster.wait(COPY, "Failed", Duration::from_secs(60)).unwrap();
+    crate::copy_problems::problem(&fixture.cluster, COPY, "max.message.bytes 1000");
     until("the failure alert fires", || {
         ops.received("broken", "fired") && mailed(&mut mails, "FIRED")
     });
@@ -139,7 +140,6 @@ fn delay_and_failure_alerts_fire_and_resolve() {
 
     set_max_bytes(None);
     apply(&fixture, "task", &fixture.document(&format!("shards: 1\n{ALERTS}")));
-    fixture.cluster.cli_ok(&["task", "resume", COPY]).unwrap();
     assert_eq!(fixture.prove(&["orders"], str::to_owned).unwrap(), 20_000);
     until("both alerts resolve", || {
         let resolved = ["late", "broken"].iter().all(|alert| ops.received(alert, "resolved"));

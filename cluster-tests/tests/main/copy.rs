@@ -129,14 +129,7 @@ fn copies_compacted_topics_and_large_records() {
         ..ProducerRecord::value(vec![9; size])
     };
     writer.send("large", &[ProducerRecord::value("small"), large.clone(), large]).unwrap();
-    // With the default record size limit, the precheck fails and suggests a higher one.
-    let file = fixture.cluster.document("task", &fixture.document("")).unwrap();
-    let refused =
-        fixture.cluster.cli(&["task", "apply", "-f", file.to_str().unwrap(), "--start"]).unwrap();
-    let output = format!("{}{}", refused.stdout, refused.stderr);
-    assert!(refused.code == 5 && output.contains("set limits.recordBytes: 6MiB"), "{output}");
-
-    fixture.copy("limits: {recordBytes: 6MiB}").unwrap();
+    fixture.copy("").unwrap();
     let copied = fixture.prove(&["gaps", "large"], str::to_owned).unwrap();
     writer.send("gaps", &edge_case_records(1)).unwrap();
     assert_eq!(fixture.prove(&["gaps", "large"], str::to_owned).unwrap(), copied + 9);
@@ -159,7 +152,7 @@ fn copies_compacted_topics_and_large_records() {
 #[ignore = "long"]
 fn syncs_topic_configs_except_excluded_keys() {
     let fixture = CopyFixture::start(1, 1).unwrap();
-    let initial = [("segment.ms", "777000"), ("retention.ms", "700000000")];
+    let initial = [("segment.ms", "777000"), ("retention.ms", "500000000")];
     fixture.source.create_topic("orders", 1, &initial).unwrap();
     fixture
         .copy("syncConfigs: {exclude: [retention.ms, message.timestamp.type, segment.bytes]}")
@@ -453,7 +446,7 @@ fn honors_start_and_existing_data_options() {
 
 #[test]
 #[ignore = "long"]
-fn copies_added_partitions_and_fails_on_recreated_source_topic() {
+fn copies_added_partitions_and_blocks_recreated_source_topic() {
     let fixture = CopyFixture::start(1, 1).unwrap();
     fixture.source.create_topic("orders", 2, &[]).unwrap();
     let mut writer = Writer::start(&fixture.source, "none", None).unwrap();
@@ -466,8 +459,6 @@ fn copies_added_partitions_and_fails_on_recreated_source_topic() {
 
     fixture.source.delete_topic("orders").unwrap();
     fixture.source.create_topic("orders", 5, &[]).unwrap();
-    fixture.cluster.wait(COPY, "Failed", Duration::from_secs(60)).unwrap();
-    let task = fixture.cluster.task(COPY).unwrap();
-    let error = task["error"].to_string();
+    let error = crate::copy_problems::pause_when_blocked(&fixture);
     assert!(error.contains("source topic orders") && error.contains("deleted"), "{error}");
 }

@@ -111,4 +111,18 @@ fn consumer_group_resumes_on_target_at_translated_offsets() {
     read("app-late", true, 3);
     until("the next synchronization has run", || !target_offsets("app-late").is_empty());
     assert_eq!(target_offsets("app-done"), end);
+
+    // Nor may a group skip them if it drains the source only afterwards.
+    read("app-late", false, written + more - 3);
+    let unread = || {
+        let offsets = target_offsets("app-late");
+        let records = Reader::all(&fixture.target, &["dr.orders"]).unwrap().into_iter();
+        values(
+            &records
+                .filter(|it| offsets.get(&it.partition).is_none_or(|next| it.offset >= *next))
+                .collect::<Vec<_>>(),
+        )
+    };
+    until("the group has read all copied records", || unread().len() <= 2);
+    assert_eq!(unread(), [(0, b"new".to_vec()), (1, b"new".to_vec())]);
 }

@@ -14,6 +14,7 @@ use tidewire_testbed::reader::Reader;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::copy_options::until;
+use crate::copy_problems::pause_when_blocked;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,12 +47,6 @@ fn resume(fixture: &CopyFixture) {
     fixture.cluster.cli_ok(&["task", "resume", COPY]).unwrap();
 }
 
-/// Waits for the task to fail and returns its error.
-fn wait_for_failure(fixture: &CopyFixture) -> String {
-    fixture.cluster.wait(COPY, "Failed", TIMEOUT).unwrap();
-    fixture.cluster.task(COPY).unwrap()["error"].to_string()
-}
-
 fn check_rewinds(delivery: &str) -> CopyFixture {
     let fixture = CopyFixture::start(1, 1).unwrap();
     fixture.source.create_topic("orders", 2, &[]).unwrap();
@@ -67,7 +62,7 @@ fn check_rewinds(delivery: &str) -> CopyFixture {
     writer.send("orders", &numbered(0, 10..30)).unwrap();
     fixture.source.delete_records("orders", 0, 20).unwrap();
     resume(&fixture);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("10 to 19 were not copied yet"), "{error}");
     assert!(error.contains("tidewire task rewind mirror --to orders/0=earliest --yes"), "{error}");
     assert_eq!(
@@ -101,7 +96,7 @@ fn check_rewinds(delivery: &str) -> CopyFixture {
     fixture.source.delete_topic("orders").unwrap();
     fixture.source.create_topic("orders", 2, &[]).unwrap();
     writer.send("orders", &numbered(0, 50..55)).unwrap();
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("source topic orders"), "{error}");
     let part = rewind(&fixture, "orders/0=earliest");
     assert!(part.stderr.contains("--to orders=earliest"), "{}", part.stderr);
@@ -133,7 +128,7 @@ fn detects_source_or_target_topic_deleted_while_paused() {
     pause(&fixture);
     fixture.source.delete_topic("clicks").unwrap();
     resume(&fixture);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("source topic clicks") && error.contains("was deleted"), "{error}");
     apply(&fixture, &format!("{lines}\ntopics: [{{all: true, exclude: [clicks]}}]"));
     resume(&fixture);
@@ -143,13 +138,13 @@ fn detects_source_or_target_topic_deleted_while_paused() {
     pause(&fixture);
     fixture.target.delete_topic("orders").unwrap();
     resume(&fixture);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("topic orders") && error.contains("does not exist any more"), "{error}");
     assert!(error.contains("tidewire task rewind mirror --to TOPIC=earliest --yes"), "{error}");
     // Resharding must not clear the error.
     apply(&fixture, "shards: 3\ntopics: [{all: true, exclude: [clicks]}]");
     resume(&fixture);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("topic orders") && error.contains("does not exist any more"), "{error}");
     let moved = rewind(&fixture, "orders=earliest");
     assert_eq!(moved.code, 0, "{}", moved.stderr);
@@ -218,6 +213,6 @@ fn detects_source_log_truncation_after_log_regrows() {
     write(100..120);
     assert_eq!(fixture.source.end_offsets("orders").unwrap().stable[&0], 30);
     resume(&fixture);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("log truncation removed"), "{error}");
 }

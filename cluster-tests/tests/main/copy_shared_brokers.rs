@@ -11,6 +11,7 @@ use tidewire_testbed::task::CopyDocument;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::copy_options::until;
+use crate::copy_problems::problem;
 use crate::error_reporting::{assert_cli_fails, assert_precheck_fails};
 use crate::source_options::start;
 use crate::target_failures::acl_broker;
@@ -99,7 +100,7 @@ fn source_fetch_properties_reach_the_consumer() {
 
 /// A compacted target topic rejects records without a key.
 #[test]
-fn rejected_records_fail_task_until_target_is_repaired() {
+fn rejected_record_blocks_partition_until_target_is_repaired() {
     let name = "refusing";
     kafka().create_topic(name, 1, &[]).unwrap();
     let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());
@@ -108,13 +109,10 @@ fn rejected_records_fail_task_until_target_is_repaired() {
     acl_broker().alter_topic_config(name, &[("cleanup.policy", Some("compact"))]).unwrap();
     let mut writer = Writer::start(kafka(), "none", None).unwrap();
     let written = writer.send(name, &[ProducerRecord::value("no key")]).unwrap().len();
-    cluster().wait(name, "Failed", TIMEOUT).unwrap();
-    let error = cluster().task(name).unwrap()["error"].to_string();
-    for fragment in ["cleanup.policy", "task resume refusing"] {
-        assert!(error.contains(fragment), "{fragment:?} is not in {error}");
-    }
+    let blocked = problem(cluster(), name, "the record at offset 0 has no key").to_string();
+    assert!(blocked.contains("set cleanup.policy=delete"), "{blocked}");
+    assert_eq!(cluster().task(name).unwrap()["health"], "degraded");
     acl_broker().alter_topic_config(name, &[("cleanup.policy", None)]).unwrap();
-    cluster().cli_ok(&["task", "resume", name]).unwrap();
     cluster().wait(name, "caught-up", TIMEOUT).unwrap();
     assert_eq!(Reader::all(acl_broker(), &[name]).unwrap().len(), written);
     cluster().cli_ok(&["task", "delete", name]).unwrap();

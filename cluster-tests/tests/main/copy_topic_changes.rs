@@ -9,6 +9,8 @@ use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
+use crate::copy_problems::pause_when_blocked;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a record with the value `<prefix> <number>` for each number, and returns the values.
@@ -76,7 +78,7 @@ fn check_existing_data_for_new_topics(delivery: &str) {
     write(&fixture.target, "clicks-a", "of the past", 0..3);
     fixture.source.create_topic("clicks-a", 1, &[]).unwrap();
     let clicks = write(&fixture.source, "clicks-a", "click", 0..10);
-    let error = wait_for_failure(&fixture);
+    let error = pause_when_blocked(&fixture);
     assert!(error.contains("topic clicks-a") && error.contains("up to 3 records"), "{error}");
     assert_eq!(
         values(&fixture.target, "clicks-a").len(),

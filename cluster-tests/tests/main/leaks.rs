@@ -175,7 +175,8 @@ fn plant_kafka_records(recorder: &mut Recorder) {
     kafka().create_topic("copy-leaks-dead", 1, &[]).unwrap();
     recorder.apply("kafka_to_kafka", "leaks-copy", &keys);
     recorder.run("task start leaks-copy --override message_size", 0);
-    recorder.cluster.wait("leaks-copy", "Failed", TIMEOUT).unwrap();
+    crate::copy_problems::problem(&recorder.cluster, "leaks-copy", "limits.recordBytes is 2048");
+    recorder.run("task get leaks-copy", 0);
     recorder.run("task logs leaks-copy", 0);
 }
 

@@ -22,6 +22,8 @@ mod copy_first_start;
 mod copy_groups;
 mod copy_lifecycle;
 mod copy_options;
+mod copy_problems;
+mod copy_records;
 mod copy_rewind;
 mod copy_shared_brokers;
 mod copy_topic_changes;

@@ -12,6 +12,8 @@ use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::task::CopyDocument;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
+use crate::copy_problems::problem;
+
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default message size limit of old brokers is just under 1 MiB.
 const LIMITS: &str = "limits: {recordBytes: 800KiB}";
@@ -152,8 +154,9 @@ fn check_both_directions(version: &str) {
     let file = tasks.0.document("divided", &document.yaml()).unwrap();
     tasks.0.cli_ok(&["task", "apply", "-f", file.to_str().unwrap()]).unwrap();
     done("resume");
-    tasks.0.wait("to-old", "Failed", TIMEOUT).unwrap();
-    let error = tasks.0.task("to-old").unwrap()["error"].to_string();
+    let error = problem(&tasks.0, "to-old", "\"blocked\":true").to_string();
+    done("pause");
+    tasks.0.wait("to-old", "Paused", TIMEOUT).unwrap();
     assert!(error.contains("topic none") && error.contains("does not exist any more"), "{error}");
     let rewind = ["task", "rewind", "to-old", "--to", "none=earliest", "--yes"];
     tasks.0.cli_ok(&rewind).unwrap();
@@ -193,7 +196,7 @@ fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
     assert_eq!(code, 0, "{items:?}");
     let warned = item(&items, "target_version");
     assert_eq!((&warned["result"], &warned["found"]), (&"warn".into(), &"older than 0.11".into()));
-    assert!(warned["message"].as_str().unwrap().contains("stops the task"), "{warned}");
+    assert!(warned["message"].as_str().unwrap().contains("blocks its partition"), "{warned}");
     tasks.copy("to-old", (&new_brokers, &old_brokers), &lines);
     let originals = Reader::all(&new, &["to-old"]).unwrap();
     assert_identical("to-old", &originals, &old.records(&["to-old"]).unwrap(), 2 * 7);
@@ -208,16 +211,15 @@ fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
         reported(tasks.0.cli_ok(&logs).unwrap())
     }));
 
-    // The task must stop before the record with headers.
+    // The partition must stop before the record with headers.
     let headed = with_headers(1).pop().unwrap();
     let plain = |value| ProducerRecord { partition: 1, ..ProducerRecord::value(value) };
     writer.send("to-old", &[plain("before"), headed, plain("behind")]).unwrap();
-    tasks.0.wait("to-old", "Failed", TIMEOUT).unwrap();
-    let error = tasks.0.task("to-old").unwrap()["error"].clone();
+    let error = problem(&tasks.0, "to-old", "\"blocked\":true")["fault"].clone();
     assert_eq!(error["kind"], "Encode", "{error}");
-    assert_eq!(error["object"], "record at offset 8 of topic to-old, partition 1", "{error}");
-    assert!(error["message"].as_str().unwrap().contains("has headers"), "{error}");
-    assert!(error["remedy"].as_str().unwrap().contains("tidewire task apply"), "{error}");
+    assert_eq!(error["object"], "source topic to-old, partition 1", "{error}");
+    assert!(error["message"].as_str().unwrap().contains("offset 8 has headers"), "{error}");
+    assert!(error["remedy"].as_str().unwrap().contains("onBadRecord"), "{error}");
     let stored = old.records(&["to-old"]).unwrap();
     let values: Vec<_> = stored.iter().filter_map(|record| record.value.as_deref()).collect();
     assert!(!values.contains(&&b"with headers"[..]) && !values.contains(&&b"behind"[..]));

@@ -196,7 +196,7 @@ fn reshard_while_paused_keeps_positions() {
     copy.prove().unwrap();
 
     // A recreated target topic has lost the old shards' records. A rewind must refill it, even
-    // though no new shard has started yet.
+    // though no new shard has copied to it.
     cluster(&copy, "pause");
     copy.fixture.cluster.wait(COPY, "Paused", TIMEOUT).unwrap();
     copy.fixture.target.delete_topic("clicks").unwrap();
@@ -204,8 +204,7 @@ fn reshard_while_paused_keeps_positions() {
     copy.apply(2).unwrap();
     copy.wait_for_shards(10..12).unwrap();
     cluster(&copy, "resume");
-    copy.fixture.cluster.wait(COPY, "Failed", TIMEOUT).unwrap();
-    let error = copy.fixture.cluster.task(COPY).unwrap()["error"].to_string();
+    let error = crate::copy_problems::pause_when_blocked(&copy.fixture);
     assert!(error.contains("topic clicks") && error.contains("deleted and recreated"), "{error}");
     let rewind = ["task", "rewind", COPY, "--to", "clicks=earliest", "--yes"];
     copy.fixture.cluster.cli_ok(&rewind).unwrap();

@@ -79,5 +79,5 @@ pub use state::{
     Assignment, AuditEntry, ClusterState, Failure, Leftovers, Node, PrecheckState, RemovedTask,
     Shard, Task,
 };
-pub use task_health::TableFault;
+pub use task_health::ObjectFault;
 pub use vault::{Sealed, SecretUsers};

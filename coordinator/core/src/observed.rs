@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TableReport, TaskId};
+use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TableReport, TaskId, TopicProblem};
 
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::health::ShardHealth;
@@ -58,6 +58,8 @@ pub struct ShardObservation {
     pub record: Vec<u8>,
     /// The state of each table. Empty unless this is a CDC shard.
     pub tables: Vec<TableReport>,
+    /// Empty unless this is a copy shard.
+    pub topic_problems: Vec<TopicProblem>,
 }
 
 /// A node's open or recently closed control stream to the leader.

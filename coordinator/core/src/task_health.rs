@@ -1,6 +1,8 @@
-//! Derives a task's [`Health`] from its phase and the tables that its owner reports.
+//! Derives a task's [`Health`] from its phase and the tables or topics that its owners report.
 
-use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport};
+use std::collections::BTreeSet;
+
+use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
 
 use crate::lifecycle::phase_of;
 use crate::observed::Observed;
@@ -8,8 +10,8 @@ use crate::state::Task;
 
 /// The error that makes a task degraded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableFault {
-    /// The error of one table. It names the table and counts the other tables with errors.
+pub struct ObjectFault {
+    /// The error of one table or topic. It names that object and counts the others with errors.
     pub fault: Fault,
     /// Whether alerts on the phase `Failed` apply, because release 0.1.0 failed the task for it.
     pub counts_as_failure: bool,
@@ -27,12 +29,25 @@ impl Observed {
         report.map_or(&[], |report| report.tables.as_slice())
     }
 
+    /// Returns the topic problems in the current reports of a running task's live owners.
+    pub fn topic_problems<'a>(
+        &'a self,
+        task: &'a Task,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &'a TopicProblem> {
+        task.shards()
+            .filter(move |(_, shard)| task.may_run() && self.has_live_owner(shard, now_ms))
+            .filter_map(|(id, shard)| self.owner_report(&id, shard))
+            .flat_map(|report| &report.topic_problems)
+    }
+
     /// Returns the health of a task.
     #[must_use]
     pub fn task_health(&self, task: &Task, now_ms: u64) -> Health {
         match phase_of(task, self) {
             Phase::Failed | Phase::PrecheckFailed => Health::Failed,
             _ if self.tables(task, now_ms).iter().any(|it| it.fault.is_some()) => Health::Degraded,
+            _ if self.topic_problems(task, now_ms).any(|it| it.blocked) => Health::Degraded,
             Phase::Synchronizing if task.may_run() && self.is_streaming(task, now_ms) => {
                 Health::Healthy
             }
@@ -40,9 +55,23 @@ impl Observed {
         }
     }
 
-    /// Returns the most serious table error of a degraded task.
+    /// Returns the most serious error of a degraded task.
     #[must_use]
-    pub fn table_fault(&self, task: &Task, now_ms: u64) -> Option<TableFault> {
+    pub fn object_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+        self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))
+    }
+
+    fn topic_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+        let blocked: Vec<_> = self.topic_problems(task, now_ms).filter(|it| it.blocked).collect();
+        let mut fault = blocked.first()?.fault.clone();
+        let count = blocked.iter().map(|it| &it.topic).collect::<BTreeSet<_>>().len();
+        if count > 1 {
+            fault.message = format!("{} ({count} topics have errors)", fault.message);
+        }
+        Some(ObjectFault { fault, counts_as_failure: true })
+    }
+
+    fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
         let tables = self.tables(task, now_ms).iter();
         let faults = tables.filter_map(|table| Some((table, table.fault.as_ref()?)));
         let (table, fault) =
@@ -55,7 +84,7 @@ impl Observed {
         if count > 1 {
             named.message = format!("{} ({count} tables have errors)", named.message);
         }
-        Some(TableFault { fault: named, counts_as_failure: counts_as_failure(table, fault) })
+        Some(ObjectFault { fault: named, counts_as_failure: counts_as_failure(table, fault) })
     }
 }
 

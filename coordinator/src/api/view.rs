@@ -53,7 +53,8 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes the immutable keys, and the tables in the shard reports.
+/// Like [`task()`], but includes the immutable keys, and the tables and topic problems in the shard
+/// reports.
 pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task(state, stored, term);
     if stored.has_run() {
@@ -67,6 +68,8 @@ pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term)
         let observed = term.observed.owner_report(&id, shard);
         if let Some((report, observed)) = view.report.as_mut().zip(observed) {
             report.tables = observed.tables.iter().map(table).collect();
+            report.topic_problems =
+                observed.topic_problems.iter().cloned().map(Into::into).collect();
         }
     }
     view

@@ -31,6 +31,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
         hint,
         record: report.record,
         tables: report.tables,
+        topic_problems: report.topic_problems,
     }
 }
 

@@ -8,7 +8,7 @@ use tidewire_coordinator_core::alert::facts;
 use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;
-use tidewire_shared::{Desired, Health, TableReport, TableState};
+use tidewire_shared::{Desired, Health, TableReport, TableState, TopicProblem};
 
 use crate::leader::Term;
 
@@ -39,8 +39,11 @@ pub(super) fn collect(
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
     }
-    if source.is_some() && matches!(facts.health, Health::Healthy | Health::Degraded) {
-        collect_tables(scrape, name, term.observed.tables(task, now.mono_ms));
+    if matches!(facts.health, Health::Healthy | Health::Degraded) {
+        match source {
+            Some(_) => collect_tables(scrape, name, term.observed.tables(task, now.mono_ms)),
+            None => collect_topics(scrape, name, term.observed.topic_problems(task, now.mono_ms)),
+        }
     }
     if !awaits_first_heartbeat(task, term, now) {
         collect_totals(scrape, task, term.activity.task_totals(task.id()));
@@ -74,17 +77,31 @@ fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
     }
 }
 
+fn collect_topics<'a>(
+    scrape: &mut Scrape,
+    task: &str,
+    problems: impl Iterator<Item = &'a TopicProblem>,
+) {
+    let topics: BTreeSet<_> = problems.map(|it| (it.blocked, &it.topic)).collect();
+    for (blocked, problem) in [(true, "blocked"), (false, "warning")] {
+        let count = topics.iter().filter(|it| it.0 == blocked).count();
+        scrape.add(leader::TASK_TOPIC_PROBLEMS, [task, problem], count);
+    }
+}
+
 fn collect_totals(scrape: &mut Scrape, task: &Task, totals: Totals) {
     let (name, counters) = (task.name().as_str(), totals.counters);
     scrape.add(leader::TASK_RECORDS, [name], counters.records);
     scrape.add(leader::TASK_BYTES, [name], counters.bytes);
     scrape.add(leader::TASK_ERRORS, [name], totals.errors);
     scrape.add(leader::TASK_FAILOVERS, [name], totals.failovers);
+    scrape.add(leader::TASK_DEAD_LETTERS, [name], counters.dead_letters);
     if task.spec().as_postgres().is_some() {
-        scrape.add(leader::TASK_DEAD_LETTERS, [name], counters.dead_letters);
         scrape.add(leader::TASK_CHANGES, [name, "insert"], counters.insert);
         scrape.add(leader::TASK_CHANGES, [name, "update"], counters.update);
         scrape.add(leader::TASK_CHANGES, [name, "delete"], counters.delete);
         scrape.add(leader::TASK_CHANGES, [name, "truncate"], counters.truncate);
+    } else {
+        scrape.add(leader::TASK_SKIPPED, [name], counters.filtered);
     }
 }

@@ -5,7 +5,9 @@
 //! record order. This module does no I/O; the node queries the brokers and acts on the results.
 
 mod acls;
+mod blocks;
 mod configs;
+mod dead_letter;
 pub mod facts;
 mod groups;
 mod layout;
@@ -16,22 +18,33 @@ mod predecessors;
 mod progress;
 mod rewind;
 mod start;
+mod target_limits;
+mod tombstones;
 
 pub use acls::{MissingAcls, TopicAcl, missing_acls};
-pub use configs::{config_changes, is_synced_config, synced_configs};
-pub use groups::{RecordFingerprint, TranslatedOffset, TranslationBounds, UnreadSample};
+pub use blocks::Blocks;
+pub use configs::{
+    config_changes, defer_compaction, is_synced_config, may_relax, new_topic_configs,
+    replication_factor, synced_configs,
+};
+pub use dead_letter::RejectedRecord;
+pub use groups::{
+    RecordFingerprint, TailSearch, TranslatedOffset, TranslationBounds, UnreadSample,
+};
 pub use layout::{
     CopiedPartition, CopiedTopic, Layout, SourceTopic, rule_of, selected_topics, shard_of,
 };
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use open::{
     PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
-    check_same_topic, unlisted, verify_source,
+    check_same_topic, source_faults, unlisted, verify_source,
 };
 pub use predecessors::{LastPosition, PredecessorPositions};
 pub use progress::CopyProgress;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
+pub use target_limits::{RecordShape, TargetLimits, Violation};
+pub use tombstones::TombstoneWatch;
 
 #[cfg(test)]
 mod tests;

@@ -44,6 +44,8 @@ pub struct Settings {
     brokers: String,
     compression: &'static str,
     record_bytes: u64,
+    /// Upper bound of `batch.size`, whatever the task sets.
+    max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
     security: Secrets,
 }
@@ -117,6 +119,7 @@ impl Settings {
             brokers: broker_list(brokers, side)?,
             compression: "none",
             record_bytes: 1024 * 1024,
+            max_batch_bytes: u64::MAX,
             properties: BTreeMap::new(),
             security: security::properties(security, side)?,
         })
@@ -143,6 +146,21 @@ impl Settings {
     #[must_use]
     pub fn record_bytes(&self) -> u64 {
         self.record_bytes
+    }
+
+    /// Limits the batches of future producers to what a topic with this `max.message.bytes` accepts.
+    /// Returns whether they become smaller.
+    pub fn fit_batches(&mut self, max_message_bytes: u64) -> bool {
+        let before = self.batch_bytes();
+        // Compression can enlarge a batch.
+        self.max_batch_bytes =
+            (max_message_bytes - max_message_bytes / 8).clamp(1, self.max_batch_bytes);
+        self.batch_bytes() < before
+    }
+
+    fn batch_bytes(&self) -> u64 {
+        let own = self.properties.get("batch.size").and_then(|bytes| bytes.parse().ok());
+        own.unwrap_or_else(|| BATCH_BYTES.min(self.message_bytes())).min(self.max_batch_bytes)
     }
 
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
@@ -205,10 +223,13 @@ impl Settings {
         // rest. librdkafka busy-polls if a batch's linger expires while an earlier batch is in
         // flight.
         properties.set("linger.ms", "500");
-        properties.set("batch.size", BATCH_BYTES.min(self.message_bytes()).to_string());
+        properties.set("batch.size", self.batch_bytes().to_string());
         properties.set("batch.num.messages", "50000");
         properties.extend(self.base());
         self.copy_properties(PRODUCER_ONLY, &mut properties);
+        if self.batch_bytes() == self.max_batch_bytes {
+            properties.set("batch.size", self.max_batch_bytes.to_string());
+        }
         properties.set("queue.buffering.max.kbytes", queue_kib.min(2_097_151).to_string());
         properties.set("queue.buffering.max.messages", "1000000");
         properties.set("message.max.bytes", self.message_bytes().to_string());

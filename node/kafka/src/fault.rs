@@ -205,8 +205,7 @@ fn remedy_of(code: Code, side: Side) -> String {
              3.6: message.timestamp.difference.max.ms)"
         }
         Code::InvalidRecord => {
-            "a compacted topic rejects records without a key: set its cleanup.policy to delete, \
-             or remove `truncate` and tables without a key from objects"
+            "a compacted topic rejects records without a key: set its cleanup.policy to delete"
         }
         Code::AllBrokersDown | Code::BrokerTransportFailure | Code::Resolve => &format!(
             "check that {brokers} are running and reachable from the node, and that \
@@ -220,7 +219,7 @@ fn remedy_of(code: Code, side: Side) -> String {
         }
         Code::InvalidArgument | Code::InvalidConfig => &format!(
             "correct the reported value in {properties}; if it is a topic setting, add it \
-             to syncConfigs.exclude"
+             to syncConfigs.exclude or set it in newTopics.configs"
         ),
         Code::UnsupportedFeature | Code::UnsupportedVersion => {
             "exactly_once requires Kafka 2.5 or later"

@@ -148,6 +148,12 @@ impl PlainProducer {
         }
     }
 
+    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
+    #[must_use]
+    pub fn oversized(&self) -> Option<usize> {
+        self.client.failed_delivery()?.oversized()
+    }
+
     fn timeout_error(&self) -> Fault {
         let message = format!("{} records were not acknowledged", self.client.outstanding());
         match self.client.last_error() {

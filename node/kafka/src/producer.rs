@@ -299,6 +299,22 @@ impl TransactionalProducer {
         }
     }
 
+    /// Sends all queued records, and waits for their delivery for at most `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// The error of the first failed delivery.
+    pub fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
+        self.client.flush(timeout);
+        self.check_deliveries()
+    }
+
+    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
+    #[must_use]
+    pub fn oversized(&self) -> Option<usize> {
+        self.client.failed_delivery()?.oversized()
+    }
+
     /// Commits the transaction. Retries until `timeout` while the outcome is unknown, and aborts if
     /// the commit cannot succeed.
     pub fn commit(&mut self, timeout: Duration) -> EndReport {

@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::{Fetched, Headers, Item, Record, SourceRecord, Timestamp};
-use tidewire_node_core::copy::CopyProgress;
+use tidewire_node_core::copy::{CopyProgress, TombstoneWatch};
 use tidewire_node_core::delivery::pacing::Backlog;
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition};
 
+use super::admission::{Admission, Decision};
+use super::bad_records::BadRecords;
 use super::end_offsets::merge_end_offsets;
 use super::monitor::SourceIdentity;
 use crate::clock::now_ms;
@@ -24,6 +26,16 @@ const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);
 const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 /// Minimum interval between reports of per-partition progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
+/// How long to wait for the brokers to accept or reject a record that may be too large.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The components that decide on records and watch for lost ones.
+pub(super) struct Checks {
+    pub(super) source: SourceIdentity,
+    pub(super) admission: Admission,
+    pub(super) bad_records: BadRecords,
+    pub(super) tombstones: TombstoneWatch,
+}
 
 /// A batch from the reader thread.
 pub(crate) struct CopyBatch {
@@ -43,17 +55,21 @@ pub(crate) struct CopyBatchWriter {
     /// Slots that have not reached the end of their partition.
     behind: usize,
     behind_since: Option<Instant>,
-    source: SourceIdentity,
+    /// The shard's blocked partitions, which are reported but not read.
+    blocked: Vec<PartitionProgress>,
+    checks: Checks,
+    /// When the tombstone watch was last updated, in Unix milliseconds.
+    watched_ms: i64,
+    /// The error of a bad record. It ends the pipeline once the earlier records are committed.
+    stopped_by: Option<Fault>,
     /// The metadata request count up to which the source topic IDs have been verified.
     verified: u64,
     /// The highest metadata request count of any batch.
     requests: u64,
     meter: Meter,
-    /// Whether the target brokers support headers. If not, librdkafka drops headers silently.
-    supports_headers: bool,
     pending: Pending,
-    /// The latest timestamp that is plausible as a write time.
-    max_plausible_ms: i64,
+    /// When the current batch arrived, in Unix milliseconds.
+    batch_ms: i64,
     /// Whether the warning about replaced timestamps has been logged.
     logged_restamped: bool,
     /// Whether any partition's offsets have changed since the last report.
@@ -87,28 +103,30 @@ struct Pending {
 }
 
 impl CopyBatchWriter {
-    pub(crate) fn new(
+    pub(super) fn new(
         progress: CopyProgress,
         slots: Vec<PartitionSlot>,
-        source: SourceIdentity,
+        blocked: Vec<PartitionProgress>,
+        checks: Checks,
         meter: Meter,
-        supports_headers: bool,
     ) -> Self {
         let behind = slots.len();
         let behind_since = (behind > 0).then(Instant::now);
         let pending = Pending::default();
-        let batch_writer = Self {
+        let mut batch_writer = Self {
             progress,
             slots,
             behind,
             behind_since,
-            source,
+            blocked,
+            checks,
+            watched_ms: 0,
+            stopped_by: None,
             verified: 0,
             requests: 0,
             meter,
-            supports_headers,
             pending,
-            max_plausible_ms: 0,
+            batch_ms: 0,
             progress_changed: false,
             logged_restamped: false,
             last_report: Instant::now(),
@@ -116,6 +134,8 @@ impl CopyBatchWriter {
         // Startup has just read the end offsets, so discard those reported earlier.
         batch_writer.meter.update(|report| report.partitions.clear());
         batch_writer.report_partitions();
+        batch_writer.watch_tombstones();
+        batch_writer.report_tombstones();
         batch_writer
     }
 
@@ -123,15 +143,27 @@ impl CopyBatchWriter {
         // Validate before sending: without transactions, a sent record cannot be rolled back.
         self.progress.admit(record.slot, record.offset)?;
         let slot = self.slots.get_mut(record.slot).ok_or_else(unknown_slot)?;
-        if !self.supports_headers && !record.headers.is_empty() {
-            return Err(headers_unsupported(slot, record.offset));
-        }
+        let decision = self.checks.admission.check(slot, record, self.batch_ms)?;
         if std::mem::replace(&mut slot.at_end, false) {
             self.behind += 1;
             self.behind_since.get_or_insert_with(Instant::now);
         }
         slot.end = slot.end.max(record.offset + 1);
         self.progress_changed = true;
+        if let Decision::Reject(fault) = decision {
+            if self.checks.bad_records.handle(
+                (slot, record),
+                &fault,
+                writer,
+                &mut self.pending.counters,
+            )? {
+                writer.ensure_open()?;
+                self.progress.accept(record.slot, record.offset + 1, record.leader_epoch)?;
+            } else {
+                self.stopped_by = Some(fault);
+            }
+            return Ok(0);
+        }
         let stamp = record.timestamp.millis();
         let outgoing = Outgoing {
             topic: slot.target,
@@ -144,8 +176,18 @@ impl CopyBatchWriter {
             },
         };
         writer.send(&outgoing)?;
+        if matches!(decision, Decision::Probe)
+            && let Err(fault) = writer.sink.flush(PROBE_TIMEOUT)
+        {
+            if writer.sink.oversized() == Some(outgoing.record.size()) {
+                self.checks.admission.on_oversized(slot, record.offset);
+            }
+            return Err(fault);
+        }
         self.progress.accept(record.slot, record.offset + 1, record.leader_epoch)?;
-        if !matches!(record.timestamp, Timestamp::None) && stamp <= self.max_plausible_ms {
+        if !matches!(record.timestamp, Timestamp::None)
+            && stamp <= self.batch_ms + MAX_CLOCK_SKEW_MS
+        {
             self.pending.newest_ms = self.pending.newest_ms.max(stamp);
         }
         let bytes = outgoing.record.size() as u64;
@@ -168,6 +210,32 @@ impl CopyBatchWriter {
             self.behind_since = None;
         }
         Ok(())
+    }
+
+    /// Updates the tombstone watch at a limited rate, because it visits every partition.
+    fn watch_tombstones(&mut self) {
+        let now = now_ms();
+        if u128::from(now.abs_diff(self.watched_ms)) < REPORT_INTERVAL.as_millis() {
+            return;
+        }
+        self.watched_ms = now;
+        let unread = |number: usize| {
+            let (slot, next) =
+                (&self.slots[number], self.progress.next(number).unwrap_or_default());
+            next..if slot.at_end { next } else { slot.end }
+        };
+        if self.checks.tombstones.observe(now, unread) {
+            self.progress.mark_dirty();
+            self.report_tombstones();
+        }
+    }
+
+    fn report_tombstones(&self) {
+        let warnings = self.checks.tombstones.warnings().collect();
+        self.checks
+            .admission
+            .state
+            .update(&self.meter, |state| state.tombstone_warnings = warnings);
     }
 
     fn report_caught_up(&self, writer: &Writer) {
@@ -193,7 +261,7 @@ impl CopyBatchWriter {
             source: slot.end,
             durable: self.progress.durable(number).unwrap_or_default(),
         });
-        let mut partitions: Vec<_> = partitions.collect();
+        let mut partitions: Vec<_> = partitions.chain(self.blocked.iter().cloned()).collect();
         self.meter.update(|report| {
             // Keep later end offsets that were polled separately while the reader was blocked on
             // the target.
@@ -214,7 +282,7 @@ impl BatchWriter for CopyBatchWriter {
     ) -> Result<BatchOutcome, Fault> {
         let mut outcome = BatchOutcome::default();
         self.requests = self.requests.max(batch.metadata_requests);
-        self.max_plausible_ms = now_ms() + MAX_CLOCK_SKEW_MS;
+        self.batch_ms = now_ms();
         for (slot, end) in batch.end_offsets {
             if let Some(slot) = self.slots.get_mut(slot) {
                 self.progress_changed |= end > slot.end;
@@ -229,7 +297,12 @@ impl BatchWriter for CopyBatchWriter {
                 }
                 Item::EndOfPartition { slot, offset } => self.on_partition_end(slot, offset)?,
             }
+            if let Some(fault) = &self.stopped_by {
+                outcome.commit_now = self.progress.is_dirty();
+                return if outcome.commit_now { Ok(outcome) } else { Err(fault.clone()) };
+            }
         }
+        self.watch_tombstones();
         self.report_caught_up(writer);
         Ok(outcome)
     }
@@ -244,10 +317,14 @@ impl BatchWriter for CopyBatchWriter {
     fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
         // Records of a recreated topic must not be committed under the old topic's position.
         if self.requests > self.verified {
-            self.source.verify()?;
+            self.checks.source.verify()?;
             self.verified = self.requests;
         }
-        self.progress.seal()
+        let mut entry = self.progress.seal()?;
+        if let Some(entry) = &mut entry {
+            self.checks.tombstones.record(&mut entry.position);
+        }
+        Ok(entry)
     }
 
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {
@@ -270,12 +347,13 @@ impl BatchWriter for CopyBatchWriter {
         self.progress_changed = true;
         self.report_partitions_if_due();
         self.report_caught_up(writer);
-        Ok(())
+        self.stopped_by.take().map_or(Ok(()), Err)
     }
 
     /// Also commits offsets that produced no records, so that aborted or compacted ranges are not
     /// read again after every restart.
     fn idle(&mut self, writer: &Writer) -> Result<bool, Fault> {
+        self.watch_tombstones();
         self.report_partitions_if_due();
         self.report_caught_up(writer);
         Ok(writer.is_committed() && self.progress.is_dirty())
@@ -284,16 +362,4 @@ impl BatchWriter for CopyBatchWriter {
 
 fn unknown_slot() -> Fault {
     Fault::new(FaultKind::Internal, "reader", "returned records from an unassigned partition")
-}
-
-fn headers_unsupported(slot: &PartitionSlot, offset: i64) -> Fault {
-    Fault::new(
-        FaultKind::Encode,
-        format!("record at offset {offset} of topic {}, partition {}", slot.topic, slot.partition),
-        "has headers, which would be lost because target brokers before 0.11 do not support them",
-    )
-    .remedy(
-        "upgrade the target brokers to 0.11 or later, or add the topic to topics.exclude and run \
-         `tidewire task apply -f FILE`",
-    )
 }

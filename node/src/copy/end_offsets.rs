@@ -35,9 +35,12 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter) {
     }
 }
 
-/// Returns whether a shard with a backlog committed nothing between two reports.
+/// Returns whether a shard with a backlog committed nothing between two reports, or does not read
+/// some of its partitions.
 fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
-    !now.caught_up && !now.partitions.is_empty() && before.position == now.position
+    !now.caught_up
+        && !now.partitions.is_empty()
+        && (before.position == now.position || now.topic_problems.iter().any(|it| it.blocked))
 }
 
 /// A source client that is dropped on a separate thread. librdkafka joins threads that may be

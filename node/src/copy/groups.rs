@@ -4,6 +4,7 @@
 //! members, and offsets that consumers committed earlier are recognized by their commit metadata.
 
 mod search;
+mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
@@ -306,7 +307,7 @@ fn shard_offsets(layout: &Layout, offsets: Vec<GroupOffset>) -> BTreeMap<Partiti
             partition: position.partition,
             target_topic: &topic.target,
         };
-        layout.owns(at.topic, at.partition).then_some((at, position.offset))
+        layout.copies(at.topic, at.partition).then_some((at, position.offset))
     });
     copied.collect()
 }

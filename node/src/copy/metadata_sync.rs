@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::topics::{Config, Topics};
+use tidewire_node_core::copy::precheck::setting_warnings;
 use tidewire_node_core::copy::{
-    CopiedTopic, MissingAcls, config_changes, missing_acls, synced_configs,
+    CopiedTopic, MissingAcls, config_changes, defer_compaction, missing_acls, synced_configs,
 };
-use tidewire_shared::spec::SyncConfigs;
+use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
+use super::state::CopyState;
 use crate::runtime::meter::Meter;
 
 /// Timeout of one admin request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// With a longer delay, records without a key may still be waiting to be copied.
+const BACKLOG_DELAY_MS: u64 = 60_000;
 
 /// The topics of a copy task, with admin clients for both clusters.
 #[derive(Clone)]
@@ -67,6 +71,7 @@ impl SyncRunner {
 pub(crate) struct ConfigSync {
     pub(crate) copied: CopiedTopics,
     pub(crate) sync: SyncConfigs,
+    pub(crate) meter: Meter,
     /// Each source topic's configuration at the previous poll.
     pub(crate) previous: BTreeMap<String, Config>,
 }
@@ -84,13 +89,17 @@ impl MetadataSync for ConfigSync {
         let target_names: Vec<&str> = topics.iter().map(|it| it.target.as_str()).collect();
         let desired = source.config_overrides(&source_names, REQUEST_TIMEOUT)?;
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
+        let has_backlog = self.meter.report().delay_ms > BACKLOG_DELAY_MS;
         let (mut changes, mut observed) = (Vec::new(), BTreeMap::new());
         for ((name, (_, desired)), (_, present)) in target_names.iter().zip(desired).zip(present) {
             // The topic monitors report missing topics.
             let (Ok(Some(desired)), Ok(Some(present))) = (desired, present) else { continue };
             let desired = synced_configs(desired, &self.sync);
             let previous = self.previous.entry((*name).to_owned()).or_default();
-            let differing = config_changes(&desired, Some(previous), &present);
+            let mut differing = config_changes(&desired, Some(previous), &present);
+            if has_backlog {
+                defer_compaction(&mut differing, &present);
+            }
             let applied =
                 present.into_iter().filter(|(key, value)| desired.get(key) == Some(value));
             previous.extend(applied);
@@ -118,6 +127,39 @@ impl MetadataSync for ConfigSync {
         }
         self.previous.extend(observed);
         outcome
+    }
+}
+
+/// Warns about target topics whose settings would reject, alter or remove records.
+pub(crate) struct SettingsCheck {
+    pub(crate) copied: CopiedTopics,
+    pub(crate) task: KafkaTask,
+    pub(crate) state: CopyState,
+    pub(crate) meter: Meter,
+}
+
+impl MetadataSync for SettingsCheck {
+    fn failure_message(&self) -> &'static str {
+        "the settings of the target topics are not being checked"
+    }
+
+    fn synchronize(&mut self) -> Result<(), Fault> {
+        let CopiedTopics { source, target, topics } = &self.copied;
+        let source_names: Vec<&str> = topics.iter().map(|it| it.source.name.as_str()).collect();
+        let target_names: Vec<&str> = topics.iter().map(|it| it.target.as_str()).collect();
+        let settings = source
+            .settings_of(&source_names, REQUEST_TIMEOUT)?
+            .into_iter()
+            .zip(target.settings_of(&target_names, REQUEST_TIMEOUT)?);
+        let mut warnings = Vec::new();
+        for (copied, ((_, source), (_, target))) in topics.iter().zip(settings) {
+            // The topic monitors report missing topics.
+            if let Some((source, target)) = source.transpose().zip(target.transpose()) {
+                warnings.extend(setting_warnings(&self.task, copied, source, target));
+            }
+        }
+        self.state.update(&self.meter, |state| state.setting_warnings = warnings);
+        Ok(())
     }
 }
 

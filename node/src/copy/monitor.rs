@@ -10,6 +10,7 @@ use tidewire_node_core::copy::{Layout, SourceTopic, check_same_cluster, check_sa
 use tidewire_shared::{Fault, RetryClass};
 
 use super::metadata_sync::SyncRunner;
+use super::state::CopyState;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
@@ -19,6 +20,8 @@ use crate::runtime::monitor::topic_check_interval;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(8);
 /// Minimum interval between metadata synchronizations. They run with the next topic ID check.
 const METADATA_SYNC_INTERVAL: Duration = Duration::from_secs(58);
+/// A pipeline that runs for this long shows that its retried topics work, even if it has a backlog.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one metadata request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,19 +39,25 @@ impl SourceIdentity {
     /// Returns an error if a topic was deleted or recreated, the cluster ID changed, or no broker
     /// responded.
     pub(crate) fn verify(&self) -> Result<(), Fault> {
+        self.faults()?.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Like [`Self::verify`], but returns the errors of all topics.
+    pub(super) fn faults(&self) -> Result<Vec<Fault>, Fault> {
         let names: Vec<&str> = self.expected.iter().map(|(name, _)| name.as_str()).collect();
         if names.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let responses = self.topics.retry_if_stale(
             || self.topics.identify(&names, REQUEST_TIMEOUT),
             |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
         )?;
         check_same_cluster(self.cluster.as_ref(), self.topics.cluster_id().as_ref())?;
-        for ((name, expected), (_, response)) in self.expected.iter().zip(responses) {
-            check_same_topic(name, *expected, response?.map(|current| current.id))?;
-        }
-        Ok(())
+        let checked =
+            self.expected.iter().zip(responses).map(|((name, expected), (_, response))| {
+                check_same_topic(name, *expected, response?.map(|current| current.id))
+            });
+        Ok(checked.filter_map(Result::err).collect())
     }
 }
 
@@ -57,8 +66,9 @@ pub(crate) struct SourceTopicsMonitor {
     pub(crate) identity: SourceIdentity,
     /// The topics and partitions that the shard copies.
     pub(crate) layout: Layout,
-    /// Configuration and ACL synchronization. Only the first shard runs it, for the whole task.
+    /// The check of topic settings, and on the first shard, configuration and ACL synchronization.
     pub(crate) metadata_syncs: Vec<SyncRunner>,
+    pub(crate) state: CopyState,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
     /// Closed when the pipeline has ended.
@@ -74,7 +84,9 @@ impl SourceTopicsMonitor {
         // Synchronize at the first poll to record the baseline from which later removals are
         // detected.
         let mut sync_timer = Timer::immediately_then_every(METADATA_SYNC_INTERVAL);
+        let started = Instant::now();
         while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
+            self.retry_blocks(started.elapsed());
             match self.poll(&mut discovery_timer, &mut sync_timer) {
                 Err(fault) if fault.retry_class() == RetryClass::Permanent => {
                     return self.kill.trip(fault);
@@ -83,6 +95,21 @@ impl SourceTopicsMonitor {
                 Ok(()) => {}
             }
         }
+    }
+
+    /// Restarts the shard with some of its blocked topics once they are due.
+    fn retry_blocks(&self, running: Duration) {
+        let has_worked = running >= CONFIRM_TIMEOUT || self.meter.is_pipeline_caught_up();
+        if !has_worked || self.kill.is_tripped() {
+            return;
+        }
+        self.state.update(&self.meter, |state| {
+            state.blocks.confirm();
+            if state.blocks.retry_interval().is_some_and(|interval| running >= interval) {
+                state.blocks.retry();
+                self.kill.rebuild();
+            }
+        });
     }
 
     fn poll(&mut self, discovery_timer: &mut Timer, sync_timer: &mut Timer) -> Result<(), Fault> {

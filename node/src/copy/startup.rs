@@ -12,15 +12,18 @@ use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_kafka::{Idempotence, Isolation, Settings};
 use tidewire_node_core::copy::{
     FirstStart, Layout, NewPartitions, PartitionFacts, PredecessorPositions, TargetPartition,
-    adopt_cluster, check_same_targets, has_new_partitions, new_topics, unlisted, verify_source,
+    adopt_cluster, check_same_targets, has_new_partitions, new_topics, source_faults, unlisted,
+    verify_source,
 };
 use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, Verdict};
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, TopicRule};
+use tidewire_shared::spec::{Delivery, ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName};
 
+use super::admission::producer_capacity;
 use super::monitor::SourceIdentity;
 use super::pipeline::CopyParts;
+use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::meter::Meter;
@@ -48,6 +51,7 @@ pub(crate) struct KafkaStartup<'a> {
     /// The last fetched offset bounds of the shard's partitions, in layout order.
     facts: Vec<PartitionFacts>,
     log_lines: Vec<String>,
+    state: CopyState,
 }
 
 /// Admin clients for the source and target clusters.
@@ -63,6 +67,7 @@ impl<'a> KafkaStartup<'a> {
         assignment: &'a Assignment,
         cluster: &ClusterId,
         node: &NodeName,
+        state: CopyState,
     ) -> Result<Self, Fault> {
         Ok(Self {
             task,
@@ -71,11 +76,12 @@ impl<'a> KafkaStartup<'a> {
             inherited: None,
             cluster: cluster.clone(),
             source: source_settings(task)?,
-            target: TargetSide::new(assignment, cluster, node, task.limits.record_bytes)?,
+            target: TargetSide::new(assignment, cluster, node, producer_capacity(task, &state))?,
             clients: None,
             layout: Layout::default(),
             facts: Vec::new(),
             log_lines: Vec::new(),
+            state,
         })
     }
 
@@ -106,7 +112,9 @@ impl<'a> KafkaStartup<'a> {
         let cluster = self.layout.cluster().cloned();
         let topics = self.clients()?.source;
         let identity = SourceIdentity { topics, expected: Arc::new(known), cluster };
-        blocking(move || identity.verify()).await?;
+        let faults = blocking(move || identity.faults()).await?;
+        self.state.block_all(&faults);
+        faults.into_iter().next().map_or(Ok(()), Err)?;
         Err(Fault::new(
             FaultKind::SourceBusy,
             format!("source topic {name}"),
@@ -157,8 +165,10 @@ impl<'a> KafkaStartup<'a> {
     /// Deletes the target records that the claim marks for deletion, unless the task now appends.
     /// The claim fixes the end offset, so repeating this never deletes copied records.
     async fn clear(&mut self, clearing: Vec<Clearing>) -> Result<(), Fault> {
-        let clearing: Vec<_> =
-            clearing.into_iter().filter(|clearing| self.layout.clears(clearing)).collect();
+        let clearing: Vec<_> = clearing
+            .into_iter()
+            .filter(|it| self.layout.clears(it) && !self.layout.defers(it))
+            .collect();
         if clearing.is_empty() || self.task.existing_data == ExistingData::Append {
             return Ok(());
         }
@@ -238,6 +248,17 @@ fn layout(rules: &[TopicRule], source: &Topics, shard: (u32, u32)) -> Result<Lay
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
+/// Removes the blocked topics and partitions from a layout. After a denied write that named no single
+/// topic, first blocks those that the task may not write to.
+fn without_blocks(layout: Layout, state: &CopyState, target: &Topics) -> Result<Layout, Fault> {
+    state.lock().layout = Some(layout.clone());
+    if state.lock().blocks.is_rechecking() {
+        let names: Vec<&str> = layout.topics_of_shard().map(|it| it.target.as_str()).collect();
+        state.block_all(&target.write_denials(&names, REQUEST_TIMEOUT)?);
+    }
+    Ok(state.lock().blocks.apply(layout))
+}
+
 /// Returns the shard's source partitions in layout order.
 fn partitions_of(layout: &Layout) -> Vec<(&str, u32)> {
     layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect()
@@ -283,8 +304,8 @@ impl RouteStartup for KafkaStartup<'_> {
         &mut self,
         known: Option<KafkaPosition>,
     ) -> Result<Fact<KafkaPosition>, Fault> {
-        let (clients, shard, task) = (self.clients()?, self.shard, self.task);
-        let (rules, sync) = (task.topics.clone(), task.sync_configs.clone());
+        let (clients, shard, task) = (self.clients()?, self.shard, self.task.clone());
+        let state = self.state.clone();
         let inherited = match known {
             Some(_) => None,
             None => Some(self.predecessor_positions().await?),
@@ -292,14 +313,17 @@ impl RouteStartup for KafkaStartup<'_> {
         let pins = self.target.pins.clone();
         let position = known.clone();
         let (layout, described, log_lines) = blocking(move || {
-            let layout = layout(&rules, &clients.source, shard)?;
+            let mut layout = layout(&task.topics, &clients.source, shard)?;
+            if inherited.as_ref().is_none_or(|inherited| !inherited.is_empty()) {
+                layout = without_blocks(layout, &state, &clients.target)?;
+            }
             // Check first, to avoid creating target topics that the task must not write to.
             position.map_or(Ok(()), |position| check_same_targets(&layout, &position))?;
             let inherits = inherited.is_some();
             let pins = inherited.map_or(pins, |inherited| inherited.pins(&layout));
             let (source, target) = (&clients.source, &clients.target);
             let target_topics =
-                TargetTopics { source, target, sync: &sync, pins: &pins, layout: &layout };
+                TargetTopics { source, target, task: &task, pins: &pins, layout: &layout };
             let (described, log_lines) = target_topics.ensure()?;
             match described.iter().find(|(_, facts)| inherits && facts.is_none()) {
                 Some((deleted, _)) => Err(PinPolicy::Mirrored.deleted_error(deleted)),
@@ -316,6 +340,14 @@ impl RouteStartup for KafkaStartup<'_> {
         }
         self.layout = layout;
         self.log_lines.extend(log_lines);
+        let limit =
+            described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes).min();
+        if limit.is_some_and(|limit| self.target.settings.fit_batches(limit))
+            && self.task.delivery == Delivery::ExactlyOnce
+        {
+            // The transactional producer already exists, with larger batches.
+            return Ok(Fact::ProducerLost);
+        }
         let Some(known) = known else { return Ok(Fact::TopicsFetched(described)) };
         let moved = adopt_cluster(&self.layout, &known);
         if moved.is_none() && !has_new_partitions(&self.layout, &known) {
@@ -342,11 +374,15 @@ impl RouteStartup for KafkaStartup<'_> {
         &mut self,
         position: &KafkaPosition,
     ) -> Result<Fact<KafkaPosition>, Fault> {
+        // The shard has a position now, also on its first start.
+        self.state.lock().layout = Some(self.layout.clone());
         self.check_unlisted_topics(position).await?;
         self.fetch_partition_bounds().await?;
         let verdict = verify_source(&self.layout, position, &self.facts);
         if let Verdict::Stream(_) = verdict {
             self.clear(position.clearing.clone()).await?;
+        } else {
+            self.state.block_all(&source_faults(&self.layout, position, &self.facts));
         }
         Ok(Fact::SourceVerified(verdict))
     }
@@ -370,6 +406,7 @@ impl RouteStartup for KafkaStartup<'_> {
             facts: self.facts,
             start,
             meter,
+            state: self.state,
         };
         parts.build(self.target, lease).await.map(Box::new)
     }
@@ -398,11 +435,14 @@ fn target_partitions(
     for (copied, (_, response)) in
         layout.topics().iter().zip(topics.identify(&names, REQUEST_TIMEOUT)?)
     {
+        if layout.is_blocked(&copied.source.name, None) {
+            continue;
+        }
         // A topic in which this shard has no partition may not exist yet.
         let partitions = response?.map_or(0, |topic| topic.partitions);
         let source = copied.source.name.as_str();
         let owned = (0..partitions)
-            .filter(|number| layout.owns(source, *number) && include(source, *number));
+            .filter(|number| layout.copies(source, *number) && include(source, *number));
         found.extend(owned.map(|partition| (copied.target.as_str(), partition)));
     }
     let facts = bounds(topics, &found)?;

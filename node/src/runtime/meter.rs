@@ -114,7 +114,13 @@ impl Meter {
             if report.caught_up { 0 } else { state.delay_ms(ClockReading::now().monotonic_ms) };
         // The delay is that of changes, which a snapshot does not hold back.
         report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
+        report.caught_up &= !report.topic_problems.iter().any(|problem| problem.blocked);
         report
+    }
+
+    /// Returns whether everything that the pipeline reads is durable, whatever is blocked.
+    pub(crate) fn is_pipeline_caught_up(&self) -> bool {
+        self.state().report.caught_up
     }
 
     /// Applies an arbitrary change to the report.

@@ -58,6 +58,22 @@ impl Sink {
         }
     }
 
+    /// Waits for the delivery of all records sent so far, without committing them.
+    pub(crate) fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
+        match self {
+            Self::Fenced(sink) => sink.producer.flush(timeout),
+            Self::Leased(sink) => sink.producer.flush(timeout, || Ok(())),
+        }
+    }
+
+    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
+    pub(crate) fn oversized(&self) -> Option<usize> {
+        match self {
+            Self::Fenced(sink) => sink.producer.oversized(),
+            Self::Leased(sink) => sink.producer.oversized(),
+        }
+    }
+
     /// Returns the number of in-flight records in the open transaction. Always 0 for at_least_once.
     pub(crate) fn outstanding(&self) -> u32 {
         match self {

@@ -20,6 +20,7 @@ use crate::cdc::pipeline::{PostgresParts, build_postgres};
 use crate::cdc::startup::{PostgresStartup, warm_up};
 use crate::copy::pipeline::{CopyParts, build_copy};
 use crate::copy::startup::KafkaStartup;
+use crate::copy::state::CopyState;
 use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
@@ -52,6 +53,7 @@ pub(super) async fn start(
     assignment: &Assignment,
     context: &NodeContext,
     meter: &Meter,
+    copy: &CopyState,
     is_retry: bool,
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
@@ -64,7 +66,7 @@ pub(super) async fn start(
             Box::pin(driver.run(meter, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
-            let route = KafkaStartup::new(task, assignment, &cluster, node)?;
+            let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?;
             let driver = StartupDriver { assignment, context, lease, route };
             Box::pin(driver.run(meter, is_retry)).await.map(Parts::Kafka)
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tidewire_shared::report::ShardReport;
-use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, TaskSpec};
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, RetryClass, TaskSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +14,7 @@ use super::start::{self, Parts};
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
+use crate::copy::state::CopyState;
 use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
@@ -49,6 +50,8 @@ pub(crate) struct Supervisor {
     context: NodeContext,
     stop: CancellationToken,
     meter: Meter,
+    /// Stays empty unless this is a copy shard.
+    copy: CopyState,
 }
 
 /// How one attempt ended.
@@ -75,7 +78,7 @@ impl Supervisor {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
         let meter = Meter::new(assignment.spec.name().clone(), report, log);
-        Self { assignment, context, stop, meter }
+        Self { assignment, context, stop, meter, copy: CopyState::default() }
     }
 
     pub(crate) fn meter(&self) -> &Meter {
@@ -104,6 +107,12 @@ impl Supervisor {
                     self.meter.log().info("superseded by an owner with a later epoch");
                     self.context.board.remove(shard, self.assignment.epoch);
                     return;
+                }
+                AttemptOutcome::Failed { fault, .. }
+                    if fault.retry_class() == RetryClass::Permanent
+                        && self.copy.confine(&fault, &self.meter) =>
+                {
+                    backoff.reset()
                 }
                 AttemptOutcome::Failed { fault, made_progress } => {
                     if made_progress {
@@ -155,7 +164,8 @@ impl Supervisor {
 
     /// Runs the startup sequence and then the pipeline, once.
     async fn attempt(&self, is_retry: bool) -> AttemptOutcome {
-        let start = start::start(&self.assignment, &self.context, &self.meter, is_retry);
+        let start =
+            start::start(&self.assignment, &self.context, &self.meter, &self.copy, is_retry);
         let started = tokio::select! {
             // A shard that was revoked before it started must not fence its next owner.
             biased;

@@ -139,6 +139,9 @@ impl From<KafkaPosition> for pb::KafkaPosition {
             id_low: topic.id.1,
             partitions: topic.partitions.into_iter().map(partition).collect(),
             target: topic.target.unwrap_or_default(),
+            diverged: topic.diverged.into_iter().collect(),
+            complete_at_ms: topic.complete_at_ms,
+            missed_tombstones: topic.missed_tombstones,
         });
         Self {
             topics: topics.collect(),
@@ -165,7 +168,15 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
             let id = (topic.id_high, topic.id_low);
             let partitions = partitions(topic.partitions).map_err(within)?;
             let target = Some(topic.target).filter(|name| !name.is_empty());
-            if topics.insert(name, TopicPosition { id, target, partitions }).is_some() {
+            let position = TopicPosition {
+                id,
+                target,
+                partitions,
+                diverged: topic.diverged.into_iter().collect(),
+                complete_at_ms: topic.complete_at_ms,
+                missed_tombstones: topic.missed_tombstones,
+            };
+            if topics.insert(name, position).is_some() {
                 return Err(ConvertError::new(path, "is listed twice"));
             }
         }

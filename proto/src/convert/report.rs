@@ -2,7 +2,7 @@
 
 use tidewire_shared::{
     Counters, Epoch, Lsn, PartitionProgress, PositionHint, RetryWindow, ShardId, ShardPhase,
-    ShardReport,
+    ShardReport, TopicProblem,
 };
 
 use super::{ConvertError, each, enumerated, optional, parsed, required, same_variants, text};
@@ -44,6 +44,7 @@ impl From<ShardReport> for pb::ShardReport {
             partitions: report.partitions.into_iter().map(Into::into).collect(),
             tables: report.tables.into_iter().map(Into::into).collect(),
             snapshot_request: report.snapshot_request,
+            topic_problems: report.topic_problems.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -75,6 +76,7 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             partitions: each("partitions", report.partitions)?,
             tables: each("tables", report.tables)?,
             snapshot_request: report.snapshot_request,
+            topic_problems: each("topic_problems", report.topic_problems)?,
         })
     }
 }
@@ -92,6 +94,26 @@ impl TryFrom<pb::PartitionProgress> for PartitionProgress {
     fn try_from(progress: pb::PartitionProgress) -> Result<Self, Self::Error> {
         let pb::PartitionProgress { topic, partition, source, durable } = progress;
         Ok(Self { topic: text("topic", topic)?, partition, source, durable })
+    }
+}
+
+impl From<TopicProblem> for pb::TopicProblem {
+    fn from(TopicProblem { topic, partition, blocked, fault }: TopicProblem) -> Self {
+        Self { topic, partition, blocked, fault: Some(fault.into()) }
+    }
+}
+
+impl TryFrom<pb::TopicProblem> for TopicProblem {
+    type Error = ConvertError;
+
+    fn try_from(problem: pb::TopicProblem) -> Result<Self, Self::Error> {
+        let pb::TopicProblem { topic, partition, blocked, fault } = problem;
+        Ok(Self {
+            topic: text("topic", topic)?,
+            partition,
+            blocked,
+            fault: required("fault", fault)?,
+        })
     }
 }
 

@@ -8,14 +8,14 @@ use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::{
-    AtLimit, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics, DebeziumOptions,
-    DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat, HeartbeatMode,
-    HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
-    KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
-    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
-    SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode,
-    TopicChange, TopicRule, WalBudget,
+    AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics,
+    DebeziumOptions, DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat,
+    HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
+    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, Operations,
+    PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
+    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
+    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
+    TlsMode, TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -27,6 +27,7 @@ use super::mapping::{
     message_conversions,
 };
 use super::{ConvertError, enumerated, same_variants};
+use crate::task::v1::bad_record_policy::{Action, Skip};
 use crate::task::v1::kafka_start::{At, Earliest, Latest};
 use crate::{alert::v1 as alert, connection::v1 as connection, task::v1 as pb};
 
@@ -231,7 +232,7 @@ fn keyword<T: Copy + Default>(text: &str, keywords: &[(&str, T)], decoder: &mut 
 map_message!(KafkaTask => pb::KafkaTask {
     name, display_name, source, target, start, existing_data, topics,
     sync_configs = SyncConfigs::default(),
-    sync_groups, sync_acls,
+    sync_groups, sync_acls, new_topics, on_bad_record,
     shards = Shards::Auto,
     delivery, retry, limits, alerts,
 } prepare keep_compression_by_default);
@@ -265,6 +266,22 @@ map_value!(KafkaStart => Option<pb::KafkaStart>,
 map_message!(StartOffset => pb::StartOffset { topic, partition, offset });
 map_enum!(ExistingData => pb::ExistingData, [Stop, Append, Rewrite]);
 map_message!(TopicRule => pb::TopicRule { topics, exclude, rename = Self::SAME_NAME.to_owned() });
+map_message!(NewTopics => pb::NewTopics { replication_factor, configs });
+map_value!(BadCopyRecord => Option<pb::BadRecordPolicy>,
+    |policy| {
+        let action = match policy {
+            Self::Stop => None,
+            Self::Skip => Some(Action::Skip(Skip {})),
+            Self::DeadLetterTopic(topic) => Some(Action::DeadLetterTopic(topic)),
+        };
+        action.map(|action| pb::BadRecordPolicy { action: Some(action) })
+    },
+    |wire, _| Some(match wire.and_then(|policy| policy.action) {
+        None => Self::Stop,
+        Some(Action::Skip(_)) => Self::Skip,
+        Some(Action::DeadLetterTopic(topic)) => Self::DeadLetterTopic(topic),
+    })
+);
 map_message!(SyncConfigs => pb::SyncConfigs { enabled, exclude });
 // Release 0.1.0 rejects this message without groups, so it is left out when synchronization is off.
 map_value!(SyncGroups => Option<pb::SyncGroups>,

@@ -66,6 +66,7 @@ fn released_kafka_position_is_read_whole() {
         id: (-8, 9),
         target: Some("west.events".into()),
         partitions: [(0, at(100, Some(0))), (1, at(0, None)), (5, at(1 << 40, Some(4)))].into(),
+        ..TopicPosition::default()
     };
     let position = KafkaPosition {
         topics: [("events".into(), topic), ("legacy".into(), TopicPosition::default())].into(),

@@ -3,7 +3,7 @@
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::{Counters, Phase, TableReport};
+use tidewire_shared::{Counters, Phase, TableReport, TopicProblem};
 
 /// Returns the reports of the shards that have one.
 pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
@@ -52,4 +52,19 @@ pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
     let mut tables: Vec<TableReport> = each("task.tables", wire)?;
     tables.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(tables)
+}
+
+/// Returns the topic problems in a task's shard reports: blocked topics first, then by name. A problem
+/// that several shards report appears once.
+///
+/// # Errors
+/// If a report is invalid.
+pub fn topic_problems(task: &pb::Task) -> Result<Vec<TopicProblem>, ConvertError> {
+    let wire = reports(task).flat_map(|report| &report.topic_problems).cloned().collect();
+    let mut problems: Vec<TopicProblem> = each("task.topic_problems", wire)?;
+    problems.sort_by_cached_key(|it| {
+        (!it.blocked, it.topic.clone(), it.partition, it.fault.message.clone())
+    });
+    problems.dedup();
+    Ok(problems)
 }

@@ -115,6 +115,9 @@ catalog! {
         /// Number of tables that are `waiting`, `snapshotting` or `streaming`. Only for PostgreSQL
         /// sources, while the task is healthy or degraded.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
+        /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for Kafka
+        /// sources, while the task is healthy or degraded.
+        TASK_TOPIC_PROBLEMS: GAUGE "tidewire_task_topic_problems" [task, problem];
         /// Rows that the table's snapshot has read. Only while the snapshot is queued or running.
         SNAPSHOT_ROWS: GAUGE "tidewire_task_snapshot_rows" [task, table];
         /// Estimated part of the table that its snapshot has read, from 0 to 0.99.
@@ -127,8 +130,10 @@ catalog! {
         TASK_BYTES: COUNTER "tidewire_task_bytes_total" [task];
         /// Changes delivered from PostgreSQL: `insert`, `update`, `delete` or `truncate`.
         TASK_CHANGES: COUNTER "tidewire_task_changes_total" [task, operation];
-        /// Changes from PostgreSQL that went to the dead-letter topic.
+        /// Changes or records that went to the dead-letter topic.
         TASK_DEAD_LETTERS: COUNTER "tidewire_task_dead_letters_total" [task];
+        /// Records that a copy task left out under `onBadRecord: skip`.
+        TASK_SKIPPED: COUNTER "tidewire_task_skipped_records_total" [task];
         /// Errors after which a shard of the task was retried.
         TASK_ERRORS: COUNTER "tidewire_task_errors_total" [task];
         /// Shards taken over from a node that had not released them. Moves and drains do not count.

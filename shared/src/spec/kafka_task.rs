@@ -9,7 +9,7 @@ use super::{Delivery, KafkaSecurity, KafkaTarget, Limits, NamePattern, Retry};
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
 use crate::schema::{
-    Brokers, CopyTarget, Offsets, Property, Timestamp, TopicPattern, TopicRename, allowed,
+    Brokers, CopyTarget, Offsets, Property, Timestamp, Topic, TopicPattern, TopicRename, allowed,
     inline_only, non_empty,
 };
 
@@ -37,6 +37,13 @@ pub struct KafkaTask {
     /// Rules that select and rename topics.
     #[schemars(transform = non_empty())]
     pub topics: Vec<TopicRule>,
+    /// Settings of the target topics that the task creates.
+    #[serde(default, skip_serializing_if = "NewTopics::is_default")]
+    pub new_topics: NewTopics,
+    /// How to handle a record that the target topic cannot accept.
+    #[serde(default, skip_serializing_if = "BadCopyRecord::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub on_bad_record: BadCopyRecord,
     /// Synchronization of topic configurations.
     #[serde(default)]
     pub sync_configs: SyncConfigs,
@@ -63,6 +70,68 @@ pub struct KafkaTask {
     #[serde(default)]
     #[schemars(length(max = AlertRule::MAX_PER_TASK))]
     pub alerts: Vec<AlertRule>,
+}
+
+impl KafkaTask {
+    /// Returns the size above which records are not copied. The default of `limits.recordBytes`
+    /// does not apply to a copy, because the source has already limited its records.
+    #[must_use]
+    pub fn record_limit(&self) -> Option<u64> {
+        let limit = self.limits.record_bytes;
+        (limit != Limits::default().record_bytes).then_some(limit.0)
+    }
+
+    /// Returns `syncConfigs`, which also excludes the keys that `newTopics.configs` sets.
+    #[must_use]
+    pub fn effective_sync(&self) -> SyncConfigs {
+        let mut sync = self.sync_configs.clone();
+        sync.exclude.extend(self.new_topics.configs.keys().cloned());
+        sync
+    }
+}
+
+/// Settings of the target topics that a copy task creates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewTopics {
+    /// Replicas of each partition. By default, as many as the source topic has, up to the number of
+    /// target brokers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32_767))]
+    pub replication_factor: Option<u16>,
+    /// Topic configurations that replace those of the source topic, and are never synchronized.
+    #[schemars(with = "BTreeMap<String, Property>")]
+    pub configs: BTreeMap<String, String>,
+}
+
+impl NewTopics {
+    /// Whether new topics simply follow their source.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How a copy task handles a record that the target topic cannot accept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum BadCopyRecord {
+    /// Blocks the record's partition, with an error that names its offset.
+    #[default]
+    Stop,
+    /// Leaves the record out, and counts it.
+    Skip,
+    /// Writes a dead letter to this topic in the same transaction, and counts it.
+    #[schemars(with = "Topic")]
+    DeadLetterTopic(String),
+}
+
+impl BadCopyRecord {
+    /// Whether this is [`Self::Stop`].
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::Stop
+    }
 }
 
 /// Source cluster settings of a copy task.

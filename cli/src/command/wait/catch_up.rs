@@ -127,7 +127,8 @@ fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
     let covers_wal = |report: &ShardReport| {
         report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
     };
-    reports(task).any(covers_wal) && lags(task, end).iter().all(|lag| *lag <= 0)
+    let is_blocked = reports(task).flat_map(|report| &report.topic_problems).any(|it| it.blocked);
+    !is_blocked && reports(task).any(covers_wal) && lags(task, end).iter().all(|lag| *lag <= 0)
 }
 
 /// Whether a report taken before `end` was read is already past it. The source was then recreated or

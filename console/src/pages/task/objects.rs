@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_proto::task::v1::PartitionProgress;
-use tidewire_shared::{TableReport, TableState};
+use tidewire_shared::{TableReport, TableState, TopicProblem};
 
 use super::Header;
 use crate::context::{Context, Page};
@@ -43,6 +43,7 @@ pub(crate) async fn tables(cx: Arc<Context>) -> Page {
 struct Partitions<'a> {
     page: &'a Header<'a>,
     partitions: Paged<Partition<'a>>,
+    problems: Vec<TopicProblem>,
     /// The scale of the bars.
     lag_max: i64,
 }
@@ -67,5 +68,7 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     partitions.sort_by_key(|it| (Reverse(it.lag), &it.progress.topic, it.progress.partition));
     let lag_max = partitions.first().map_or(0, |it| it.lag).max(1);
     let partitions = Paged::new(partitions, cx.params.number("page"));
-    page.render(&Partitions { page, partitions, lag_max })
+    let mut problems = tidewire_client::task::topic_problems(&page.task)?;
+    problems.retain(|it| search.matches(&[&it.topic]));
+    page.render(&Partitions { page, partitions, problems, lag_max })
 }

@@ -59,6 +59,16 @@ impl Status {
             || self.alerts.iter().any(|alert| alert.state == "firing")
     }
 
+    /// Counts the topics that are blocked, or those that have warnings.
+    pub(crate) fn topics_with_problems(&self, blocked: bool) -> usize {
+        let problems = reports(self).flat_map(|report| &report.topic_problems);
+        problems
+            .filter(|it| it.blocked == blocked)
+            .map(|it| &it.topic)
+            .collect::<BTreeSet<_>>()
+            .len()
+    }
+
     /// Whether the task was synchronizing at its last report, but that report is outdated.
     pub(crate) fn is_silent(&self) -> bool {
         self.is(Phase::Synchronizing) && !self.is_reporting()

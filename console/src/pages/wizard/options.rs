@@ -4,7 +4,7 @@ use askama::Template;
 
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::form::Control::{Cards, Checkbox, List, Number, Select, Text};
+use crate::form::Control::{Cards, Checkbox, List, Map, Number, Select, Text};
 use crate::form::{self, Form, Group, field, group};
 
 #[derive(Template)]
@@ -77,9 +77,12 @@ fn copy() -> (Vec<Group>, Group) {
         field("syncGroups.exclude", "Consumer groups to skip", List),
         field("syncConfigs.enabled", "Synchronize topic configurations", Checkbox),
         field("syncAcls", "Synchronize ACLs", Checkbox),
+        field("newTopics.replicationFactor", "Replication factor of new topics", Number),
+        field("newTopics.configs", "Configurations of new topics", Map),
+        field("onBadRecord", "Records that cannot be written", Select),
         field("shards", "Shards", Number),
     ];
-    (vec![group("Start", start)], group("Consumer groups, configurations and shards", advanced))
+    (vec![group("Start", start)], group("Consumer groups, topics and shards", advanced))
 }
 
 pub(super) fn show(cx: &Context, draft: &Draft) -> Page {

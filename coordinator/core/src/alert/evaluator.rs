@@ -56,8 +56,8 @@ pub struct TaskObservation {
 
 impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
-        let Facts { phase, delay_ms, wal_bytes, fault, table_fault, .. } = facts;
-        let fault = fault.or_else(|| table_fault.map(|it| it.fault));
+        let Facts { phase, delay_ms, wal_bytes, fault, object_fault, .. } = facts;
+        let fault = fault.or_else(|| object_fault.map(|it| it.fault));
         Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
     }
 }

@@ -13,7 +13,7 @@ use crate::health::DelayBasis;
 use crate::lifecycle::{phase_of, settled_phase};
 use crate::observed::{Now, Observed, ShardPhase};
 use crate::state::Task;
-use crate::task_health::TableFault;
+use crate::task_health::ObjectFault;
 
 /// The inputs to alert conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Facts {
     /// Why the task is retrying, has failed or did not start.
     pub fault: Option<Fault>,
     /// Why the task is degraded.
-    pub table_fault: Option<TableFault>,
+    pub object_fault: Option<ObjectFault>,
 }
 
 /// Returns the bytes of WAL that a task retains at its source. `idle_wal` has measurements for
@@ -79,7 +79,7 @@ pub fn facts(
             .or_else(outage)
             .or_else(reported)
             .or_else(|| precheck_error(task)),
-        table_fault: observed.table_fault(task, now.mono_ms),
+        object_fault: observed.object_fault(task, now.mono_ms),
     }
 }
 
@@ -107,10 +107,10 @@ fn phase_is_known(task: &Task, observed: &Observed) -> bool {
 /// Evaluates a condition. Returns `None` if the result is not known yet.
 #[must_use]
 pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
-    let has_failed_table = facts.table_fault.as_ref().is_some_and(|it| it.counts_as_failure);
+    let has_failed_object = facts.object_fault.as_ref().is_some_and(|it| it.counts_as_failure);
     let phase = match when.phases.as_slice() {
         [] => Some(true),
-        phases if has_failed_table && phases.contains(&Phase::Failed) => Some(true),
+        phases if has_failed_object && phases.contains(&Phase::Failed) => Some(true),
         phases => facts.phase_is_known.then(|| phases.contains(&facts.phase)),
     };
     let health = match when.health.as_slice() {
@@ -163,7 +163,7 @@ mod tests {
             delay_is_exact,
             wal_bytes: None,
             fault: None,
-            table_fault: None,
+            object_fault: None,
         }
     }
 

@@ -58,6 +58,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("target.onTopicChange", Mutable),
     ("objects", Mutable),
     ("topics", Mutable),
+    ("newTopics", Mutable),
     ("syncConfigs", Mutable),
     ("syncGroups", Mutable),
     ("syncAcls", Mutable),
@@ -220,6 +221,11 @@ pub(super) fn copy_sample() -> KafkaTask {
             exclude: Vec::new(),
         },
         sync_acls: true,
+        new_topics: tidewire_shared::spec::NewTopics {
+            replication_factor: Some(2),
+            ..Default::default()
+        },
+        on_bad_record: tidewire_shared::spec::BadCopyRecord::Skip,
         shards: Shards::Count(3),
         delivery: tidewire_shared::spec::Delivery::default(),
         retry: tidewire_shared::spec::Retry::default(),

@@ -423,5 +423,6 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         hint: PositionHint { serial, ..PositionHint::default() },
         record: Vec::new(),
         tables: Vec::new(),
+        topic_problems: Vec::new(),
     }
 }

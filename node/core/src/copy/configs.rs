@@ -2,7 +2,104 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::SyncConfigs;
+use tidewire_shared::spec::{KafkaTask, SyncConfigs};
+
+use super::facts::TopicSettings;
+use super::layout::SourceTopic;
+
+pub(super) const POLICY: &str = "cleanup.policy";
+pub(super) const MAX_BYTES: &str = "max.message.bytes";
+pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
+pub(super) const BEFORE: &str = "message.timestamp.before.max.ms";
+pub(super) const DIFFERENCE: &str = "message.timestamp.difference.max.ms";
+const RETENTION: &str = "retention.ms";
+
+/// Settings in which a new target topic allows no less than its source, with Kafka's defaults.
+const CAPACITIES: [(&str, i64); 4] = [
+    (RETENTION, 604_800_000),
+    ("retention.bytes", i64::MAX),
+    ("delete.retention.ms", 86_400_000),
+    (MAX_BYTES, 1_048_588),
+];
+
+/// Returns the overrides of a new target topic: those of its source, and whatever else it needs under
+/// the target brokers' `defaults` to retain and accept as much as its source.
+#[must_use]
+pub fn new_topic_configs(
+    task: &KafkaTask,
+    source: &TopicSettings,
+    defaults: &TopicSettings,
+) -> BTreeMap<String, String> {
+    let sync = task.effective_sync();
+    let overrides = source.iter().filter(|(_, it)| it.is_override);
+    let mut configs = synced_configs(
+        overrides.map(|(name, it)| (name.clone(), it.value.clone())).collect(),
+        &sync,
+    );
+    for (name, kafka_default) in CAPACITIES {
+        // Excluding the retention protects copied records from a shorter one, not from a longer one.
+        let is_allowed = name == RETENTION || is_synced_config(name, &sync);
+        let Some(needed) = capacity(source, name).filter(|_| is_allowed) else { continue };
+        let default = capacity(defaults, name);
+        let value = if needed > default.unwrap_or(kafka_default) {
+            source.get(name).map(|it| it.value.clone())
+        } else {
+            // The unreported default may be shorter than Kafka's.
+            (name == RETENTION && default.is_none()).then(|| kafka_default.to_string())
+        };
+        if let Some(value) = value {
+            configs.entry(name.to_owned()).or_insert(value);
+        }
+    }
+    let default_policy = defaults.get(POLICY).map_or("delete", |it| &it.value);
+    let policy = source
+        .get(POLICY)
+        .filter(|it| it.value != default_policy && is_synced_config(POLICY, &sync));
+    configs.extend(policy.map(|it| (POLICY.to_owned(), it.value.clone())));
+    configs.extend(task.new_topics.configs.clone());
+    configs
+}
+
+/// Returns a numeric setting, in which a negative value means unlimited.
+pub(super) fn capacity(settings: &TopicSettings, name: &str) -> Option<i64> {
+    let value: i64 = settings.get(name)?.value.parse().ok()?;
+    Some(if value < 0 { i64::MAX } else { value })
+}
+
+/// Returns the replication factor of a new target topic in a cluster of `brokers` brokers.
+#[must_use]
+pub fn replication_factor(task: &KafkaTask, source: &SourceTopic, brokers: u32) -> u32 {
+    task.new_topics
+        .replication_factor
+        .map_or_else(|| source.replicas.min(brokers).max(1), u32::from)
+}
+
+/// Whether the task may change this setting of a target topic so that it accepts a record.
+#[must_use]
+pub fn may_relax(name: &str, sync: &SyncConfigs) -> bool {
+    sync.enabled && !sync.exclude.iter().any(|excluded| excluded == name)
+}
+
+/// Whether a `cleanup.policy` includes compaction.
+pub(super) fn compacts(policy: &str) -> bool {
+    policy.split(',').any(|word| word.trim() == "compact")
+}
+
+/// Removes the changes that would enable compaction again on a target topic that was relaxed for
+/// records without a key. Until then, the topic retains everything that compaction would.
+pub fn defer_compaction(
+    changes: &mut BTreeMap<String, Option<String>>,
+    present: &BTreeMap<String, String>,
+) {
+    let has = |name: &str, value: &str| present.get(name).is_some_and(|it| it == value);
+    let wanted = changes.get(POLICY).and_then(Option::as_deref).unwrap_or_default();
+    if compacts(wanted)
+        && has(POLICY, "delete")
+        && (has(RETENTION, "-1") || wanted.contains("delete"))
+    {
+        changes.retain(|name, _| name != POLICY && !name.starts_with("retention."));
+    }
+}
 
 /// Returns the source topic's overrides that are applied to the target topic, at creation and
 /// whenever they change.
@@ -17,14 +114,22 @@ pub fn synced_configs(
 
 /// Returns the changes for a target topic: sets values that differ from the source, and removes
 /// (`None`) overrides that the source dropped since the previous poll. An override that was added
-/// or changed on the target itself is not removed.
+/// or changed on the target itself is not removed. A limit on records is never lowered, because the
+/// source may hold records from before it was lowered there.
 #[must_use]
 pub fn config_changes(
     wanted: &BTreeMap<String, String>,
     before: Option<&BTreeMap<String, String>>,
     present: &BTreeMap<String, String>,
 ) -> BTreeMap<String, Option<String>> {
-    let updates = wanted.iter().filter(|(name, value)| present.get(*name) != Some(value));
+    let lowers_limit = |name: &String, value: &String| {
+        let number = |text: &String| text.parse::<i64>().ok();
+        [MAX_BYTES, AFTER, BEFORE].contains(&name.as_str())
+            && present.get(name).and_then(number) > number(value)
+    };
+    let updates = wanted
+        .iter()
+        .filter(|(name, value)| present.get(*name) != Some(value) && !lowers_limit(name, value));
     let updates = updates.map(|(name, value)| (name.clone(), Some(value.clone())));
     let is_stale = |name: &String, value: &String| {
         !wanted.contains_key(name) && present.get(name) == Some(value)
@@ -42,8 +147,7 @@ pub fn is_synced_config(name: &str, sync: &SyncConfigs) -> bool {
 
 /// Settings that Kafka 4 rejects. The first has had no effect since 3.0. The second could reject as
 /// too old a record that the source accepted.
-const OBSOLETE_CONFIGS: [&str; 2] =
-    ["message.format.version", "message.timestamp.difference.max.ms"];
+const OBSOLETE_CONFIGS: [&str; 2] = ["message.format.version", DIFFERENCE];
 
 /// Whether the setting contains broker IDs, which differ in the target cluster.
 fn is_cluster_specific(name: &str) -> bool {
@@ -54,11 +158,30 @@ fn is_cluster_specific(name: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn config(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn relaxed_settings_are_not_reverted() {
+        let wanted = config(&[
+            (MAX_BYTES, "900"),
+            (AFTER, "60"),
+            (POLICY, "compact"),
+            ("retention.bytes", "5"),
+        ]);
+        let present =
+            config(&[(MAX_BYTES, "1000"), (AFTER, "50"), (POLICY, "delete"), (RETENTION, "-1")]);
+        let mut changes = config_changes(&wanted, None, &present);
+        assert_eq!(changes.keys().collect::<Vec<_>>(), [POLICY, AFTER, "retention.bytes"]);
+        defer_compaction(&mut changes, &config(&[(POLICY, "delete")]));
+        assert_eq!(changes.len(), 3, "without compaction, this topic would lose keys");
+        defer_compaction(&mut changes, &present);
+        assert_eq!(changes.keys().collect::<Vec<_>>(), [AFTER]);
+    }
+
     #[test]
     fn dropped_override_is_removed_unless_changed_on_target() {
-        let config = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
-            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-        };
         let before =
             config(&[("cleanup.policy", "compact"), ("segment.ms", "1"), ("flush.ms", "7")]);
         let wanted = config(&[("segment.ms", "2")]);

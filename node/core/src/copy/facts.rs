@@ -49,7 +49,7 @@ impl Operation {
 pub struct Setting {
     /// The effective value.
     pub value: String,
-    /// Whether the value is a topic-level override. Only overrides are copied to the target.
+    /// Whether the value is a topic-level override.
     pub is_override: bool,
 }
 
@@ -77,6 +77,19 @@ pub struct CopyTopicFacts {
 }
 
 impl CopyTopicFacts {
+    /// Returns facts that consist only of a configuration.
+    pub(crate) fn with_settings(settings: Result<TopicSettings, Fault>) -> Self {
+        Self {
+            id: (0, 0),
+            replicas: 1,
+            health: PartitionHealth::default(),
+            operations: None,
+            settings,
+            offsets: Vec::new(),
+            at_timestamp: Vec::new(),
+        }
+    }
+
     /// Whether `operation` is authorized. Assumes so if the brokers do not report authorized
     /// operations.
     #[must_use]

@@ -91,6 +91,68 @@ impl UnreadSample {
     }
 }
 
+/// Finds the end of the copied records in a target partition, for a group that has consumed its whole
+/// source. The end of the partition would skip records that other producers have written there.
+#[derive(Clone, Debug, Default)]
+pub struct TailSearch {
+    /// The last records of the source partition, oldest first.
+    tail: Vec<RecordFingerprint>,
+    /// The target offset after the latest of them that was found.
+    after: Option<i64>,
+    /// Whether the very last one was found.
+    has_last: bool,
+    /// Whether another record follows it.
+    is_followed: bool,
+}
+
+impl TailSearch {
+    /// Number of source offsets to sample. Transaction markers and aborted records occupy some.
+    pub const OFFSETS: i64 = 64;
+
+    /// Adds the next source record.
+    pub fn push(&mut self, fingerprint: RecordFingerprint) {
+        self.tail.push(fingerprint);
+    }
+
+    /// Whether no source record was sampled.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.tail.is_empty()
+    }
+
+    /// Returns the timestamp at which the search of the target can start, if there is one.
+    #[must_use]
+    pub fn oldest_timestamp(&self) -> Option<i64> {
+        self.tail.iter().map(|it| it.millis).min().filter(|millis| *millis > 0)
+    }
+
+    /// Examines the next target record. Returns whether the search needs more.
+    pub fn visit(&mut self, offset: i64, copy: RecordFingerprint, is_restamped: bool) -> bool {
+        let matches = |it: &RecordFingerprint| {
+            it.content == copy.content
+                && (is_restamped || it.millis == 0 || it.millis == copy.millis)
+        };
+        // Without timestamps, a later match could be another producer's record.
+        if self.tail.iter().any(matches) && !(self.has_last && is_restamped) {
+            self.after = Some(offset + 1);
+            self.has_last |= self.tail.last().is_some_and(matches);
+        } else {
+            self.is_followed = self.has_last;
+        }
+        !self.is_followed
+    }
+
+    /// Returns the group's target offset, once the search needs no more or has reached `end`. `floor`
+    /// is a lower bound of that offset.
+    #[must_use]
+    pub fn offset(&self, floor: i64, end: i64) -> i64 {
+        match self.after {
+            Some(after) if self.has_last && !self.is_followed => after.max(end),
+            after => after.unwrap_or(floor).max(floor),
+        }
+    }
+}
+
 /// The offset translation that the task last committed for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TranslatedOffset {
@@ -121,21 +183,16 @@ impl TranslationBounds {
     /// Translates the source offset `group`, if that is possible without a search.
     #[must_use]
     pub fn translate(&self, group: i64, previous: Option<TranslatedOffset>) -> Option<i64> {
-        match self.if_valid(previous) {
-            Some(previous) if previous.source_offset == group => {
-                Some(previous.target_offset.max(self.low))
-            }
-            _ => self.translate_at_end(group),
-        }
+        let unmoved = self.if_valid(previous).filter(|previous| previous.source_offset == group);
+        unmoved.map(|previous| previous.target_offset.max(self.low))
     }
 
-    /// Returns the end of the target if it is fully caught up and the group, which has consumed
-    /// everything below `read`, is at the end of the source. A source that ends below the copied
-    /// offset has lost records and does not qualify.
+    /// Whether the target is fully caught up and the group, which has consumed everything below `read`,
+    /// is at the end of the source. A source that ends below the copied offset has lost records and
+    /// does not qualify.
     #[must_use]
-    pub fn translate_at_end(&self, read: i64) -> Option<i64> {
-        let caught_up = self.durable == self.source_end && self.target_end == self.high;
-        (caught_up && read >= self.source_end).then_some(self.target_end)
+    pub fn is_drained(&self, read: i64) -> bool {
+        self.durable == self.source_end && self.target_end == self.high && read >= self.source_end
     }
 
     /// Returns a lower bound for the search: the previous translation if the group has not moved
@@ -223,17 +280,29 @@ mod tests {
         TranslationBounds { durable: 100, low: 10, target_end: 70, high: 70, source_end: 100 };
 
     #[test]
-    fn caught_up_group_resumes_at_the_end() {
-        assert_eq!(BOUNDS.translate(100, None), Some(70));
-        assert_eq!(BOUNDS.translate(99, None), None);
-        // Only a transaction marker is between the group and the end.
-        assert_eq!(BOUNDS.translate_at_end(100), Some(70));
+    fn group_has_drained_the_source_only_if_everything_is_copied() {
+        assert!(BOUNDS.is_drained(100) && !BOUNDS.is_drained(99));
         // The group has consumed a record that is not copied yet.
-        assert_eq!(TranslationBounds { durable: 99, ..BOUNDS }.translate(100, None), None);
+        assert!(!TranslationBounds { durable: 99, ..BOUNDS }.is_drained(100));
         // The target has an open transaction.
-        assert_eq!(TranslationBounds { high: 75, ..BOUNDS }.translate(100, None), None);
+        assert!(!TranslationBounds { high: 75, ..BOUNDS }.is_drained(100));
         // The source lost its log, so only the target has the unread records.
-        assert_eq!(TranslationBounds { source_end: 0, ..BOUNDS }.translate(85, None), None);
+        assert!(!TranslationBounds { source_end: 0, ..BOUNDS }.is_drained(85));
+    }
+
+    #[test]
+    fn drained_group_resumes_after_the_last_copied_record() {
+        let offset = |target: &[u8]| {
+            let record = |content: &u8| fingerprint(&(0, 5, *content, true));
+            let mut search = TailSearch::default();
+            b"abc".iter().for_each(|it| search.push(record(it)));
+            (10..).zip(target).all(|(offset, it)| search.visit(offset, record(it), false));
+            search.offset(7, 99)
+        };
+        assert_eq!(offset(b"abc"), 99, "only transaction markers follow");
+        assert_eq!(offset(b"abcxy"), 13);
+        assert_eq!(offset(b"abxy"), 12, "compaction removed the last record");
+        assert_eq!(offset(b"xy"), 7);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Maps source topics to target topics and assigns their partitions to shards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{NamePattern, TopicRule};
-use tidewire_shared::{Clearing, Fault, FaultKind};
+use tidewire_shared::{Clearing, Fault, FaultKind, TopicProblem};
 
 /// Metadata of a source topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +47,8 @@ pub struct Layout {
     shards: u32,
     /// Source cluster ID, if the brokers report one.
     cluster: Option<String>,
+    /// Blocked partitions by source topic. `None` stands for all of them.
+    blocked: BTreeMap<String, BTreeSet<Option<u32>>>,
 }
 
 impl Layout {
@@ -79,13 +81,34 @@ impl Layout {
             }
         }
         topics.sort_by(|a, b| a.source.name.cmp(&b.source.name));
-        Ok(Self { rules: rules.to_vec(), topics, shard, shards, cluster: None })
+        Ok(Self {
+            rules: rules.to_vec(),
+            topics,
+            shard,
+            shards,
+            cluster: None,
+            blocked: BTreeMap::new(),
+        })
     }
 
     /// Sets the source cluster ID.
     #[must_use]
     pub fn with_cluster(self, cluster: Option<String>) -> Self {
         Self { cluster, ..self }
+    }
+
+    /// Leaves out blocked topics and partitions. The shard still owns them, and keeps their offsets.
+    pub(super) fn without(mut self, blocks: &[TopicProblem]) -> Self {
+        for block in blocks {
+            self.blocked.entry(block.topic.clone()).or_default().insert(block.partition);
+        }
+        self
+    }
+
+    /// Whether a partition is blocked, or with `None`, the whole topic.
+    #[must_use]
+    pub fn is_blocked(&self, topic: &str, partition: Option<u32>) -> bool {
+        self.blocked.get(topic).is_some_and(|it| it.contains(&None) || it.contains(&partition))
     }
 
     /// Returns the source cluster ID.
@@ -100,7 +123,7 @@ impl Layout {
     /// See [`Layout::new`].
     pub fn refreshed(&self, listed: &[SourceTopic]) -> Result<Self, Fault> {
         let result = Self::new(&self.rules, listed, (self.shard, self.shards))?;
-        Ok(result.with_cluster(self.cluster.clone()))
+        Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })
     }
 
     /// Whether the rules select this topic name, whether or not the topic exists.
@@ -143,11 +166,11 @@ impl Layout {
         self.topics.get(index)
     }
 
-    /// Returns the shard's partitions, ordered by topic and partition number.
+    /// Returns the partitions that the shard copies, ordered by topic and partition number.
     pub fn partitions(&self) -> impl Iterator<Item = CopiedPartition<'_>> {
         self.topics.iter().enumerate().flat_map(move |(topic, copied)| {
             (0..copied.source.partitions)
-                .filter(move |partition| self.owns(&copied.source.name, *partition))
+                .filter(move |partition| self.copies(&copied.source.name, *partition))
                 .map(move |partition| CopiedPartition { topic, copied, partition })
         })
     }
@@ -203,19 +226,37 @@ impl Layout {
         shard_of(topic, partition, self.shards) == self.shard
     }
 
-    /// Whether a pending deletion is for a target partition that this shard writes to. Returns
+    /// Whether the partition is assigned to this shard and not blocked.
+    #[must_use]
+    pub fn copies(&self, topic: &str, partition: u32) -> bool {
+        self.owns(topic, partition) && !self.is_blocked(topic, Some(partition))
+    }
+
+    /// Returns the name of the source topic that is copied to `target`.
+    #[must_use]
+    pub fn source_of(&self, target: &str) -> Option<&str> {
+        self.topics.iter().find(|it| it.target == target).map(|it| it.source.name.as_str())
+    }
+
+    /// Whether a pending deletion is for a target partition that is assigned to this shard. Returns
     /// `false` for topics that have since been excluded.
     #[must_use]
     pub fn clears(&self, clearing: &Clearing) -> bool {
-        let copied = self.topics.iter().find(|it| it.target == clearing.topic);
-        copied.is_some_and(|it| self.owns(&it.source.name, clearing.partition))
+        self.source_of(&clearing.topic).is_some_and(|it| self.owns(it, clearing.partition))
     }
 
-    /// Returns the topics with at least one partition assigned to this shard.
+    /// Whether a pending deletion must wait, because its partition is blocked.
+    #[must_use]
+    pub fn defers(&self, clearing: &Clearing) -> bool {
+        self.source_of(&clearing.topic)
+            .is_some_and(|it| self.is_blocked(it, Some(clearing.partition)))
+    }
+
+    /// Returns the topics of which the shard copies at least one partition.
     pub fn topics_of_shard(&self) -> impl Iterator<Item = &CopiedTopic> {
         self.topics.iter().filter(|copied| {
             let mut partitions = 0..copied.source.partitions;
-            partitions.any(|partition| self.owns(&copied.source.name, partition))
+            partitions.any(|partition| self.copies(&copied.source.name, partition))
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Verifies that a copy can resume from its recorded position. If a source topic was replaced, or
-//! has lost records that were not copied yet, the task stops with an error that identifies the gap.
+//! has lost records that were not copied yet, the error identifies the gap.
 
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicPosition};
 
@@ -39,7 +39,7 @@ impl SourcePosition for KafkaPosition {
 /// order of [`Layout::partitions`].
 ///
 /// A partition without a recorded offset was added later and starts at its earliest record. A
-/// selected topic that no longer exists stops the task, as it would while running.
+/// selected topic that no longer exists is an error, as it would be while running.
 #[must_use]
 pub fn verify_source(
     layout: &Layout,
@@ -56,6 +56,20 @@ pub fn verify_source(
     }
 }
 
+/// Returns the errors of all topics and partitions, of which [`verify_source`] reports the first.
+#[must_use]
+pub fn source_faults(
+    layout: &Layout,
+    position: &KafkaPosition,
+    facts: &[PartitionFacts],
+) -> Vec<Fault> {
+    let topics = recorded_topics(layout, position)
+        .filter_map(|(name, it)| check_topic(layout, name, it).err());
+    let partitions =
+        layout.partitions().zip(facts).filter_map(|(at, facts)| start(at, position, *facts).err());
+    topics.chain(partitions).collect()
+}
+
 /// Returns the previously copied, still selected topics that are missing from the source's listing.
 /// The cause may be briefly stale broker metadata.
 pub fn unlisted<'a>(
@@ -67,8 +81,17 @@ pub fn unlisted<'a>(
         .map(|(name, recorded)| (name, recorded.id))
 }
 
-/// Returns the selected topics for which this shard has recorded offsets.
+/// Like [`owned_topics`], but without those whose recorded partitions are all blocked.
 fn recorded_topics<'a>(
+    layout: &'a Layout,
+    position: &'a KafkaPosition,
+) -> impl Iterator<Item = (&'a str, &'a TopicPosition)> {
+    owned_topics(layout, position)
+        .filter(|(name, recorded)| recorded.partitions.keys().any(|it| layout.copies(name, *it)))
+}
+
+/// Returns the selected topics for which this shard has recorded offsets.
+fn owned_topics<'a>(
     layout: &'a Layout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = (&'a str, &'a TopicPosition)> {
@@ -83,7 +106,7 @@ fn recorded_topics<'a>(
 /// are no topic IDs to reveal the change.
 fn check_cluster(layout: &Layout, position: &KafkaPosition) -> Result<(), Fault> {
     // A shard without recorded offsets can use any cluster.
-    if recorded_topics(layout, position).next().is_none() {
+    if owned_topics(layout, position).next().is_none() {
         return Ok(());
     }
     check_same_cluster(position.cluster.as_ref(), layout.cluster())
@@ -94,7 +117,7 @@ fn check_cluster(layout: &Layout, position: &KafkaPosition) -> Result<(), Fault>
 #[must_use]
 pub fn adopt_cluster(layout: &Layout, position: &KafkaPosition) -> Option<KafkaPosition> {
     let cluster_changed = clusters_differ(position.cluster.as_ref(), layout.cluster());
-    (cluster_changed && recorded_topics(layout, position).next().is_none()).then(|| {
+    (cluster_changed && owned_topics(layout, position).next().is_none()).then(|| {
         let mut adopted = position.clone();
         adopted.topics.retain(|name, _| layout.selects(name));
         adopted.cluster = layout.cluster().cloned();
@@ -238,6 +261,9 @@ fn start(
         None => Ok(open(facts.low, None)),
         Some(PartitionPosition { next, leader_epoch }) => {
             check_no_gap(&topic.name, at.partition, *next, facts)?;
+            if recorded.is_some_and(|recorded| recorded.diverged.contains(&at.partition)) {
+                return Err(diverged_error(&topic.name, at.partition, *next));
+            }
             Ok(open(*next, *leader_epoch))
         }
     }
@@ -276,6 +302,18 @@ fn recreated_remedy(name: &str) -> String {
         "any records that were not copied from the old topic are lost; to append the new topic \
          to the same target topic, run `tidewire task rewind <task> --to {name}=earliest --yes`",
     )
+}
+
+fn diverged_error(topic: &str, partition: u32, next: i64) -> Fault {
+    Fault::new(
+        FaultKind::SourceHistory,
+        format!("source topic {topic}, partition {partition}"),
+        format!("was truncated or recreated after the task had copied up to offset {next}, so new records may reuse offsets that were already copied"),
+    )
+    .remedy(format!(
+        "investigate which records the source brokers lost, then run `tidewire task rewind <task> \
+         --to {topic}/{partition}=OFFSET --yes`"
+    ))
 }
 
 fn check_no_gap(

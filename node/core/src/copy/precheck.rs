@@ -24,6 +24,7 @@ use crate::facts::OtherTask;
 use crate::precheck::exactly_once::{ExactlyOnceFacts, TopicId};
 use crate::precheck::{Finding, auth, lines, listed, topics};
 
+pub use configs::setting_warnings;
 pub use earlier_position::CopySuccessor;
 
 /// Maps each previously copied source topic to its target topic, if that was recorded.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::{Clearing, KafkaPosition};
 
-use super::layout::{Layout, shard_of};
+use super::layout::{CopiedTopic, Layout, shard_of};
 use super::open::clusters_differ;
 use crate::delivery::takeover::{PositionEntry, TopicPin};
 
@@ -90,6 +90,10 @@ impl PredecessorPositions {
                 topic.target.clone_from(&known.target);
             }
             topic.partitions.insert(partition, *at);
+            topic.diverged.extend(known.diverged.get(&partition));
+            topic.missed_tombstones |= known.missed_tombstones;
+            let times = [topic.complete_at_ms, known.complete_at_ms];
+            topic.complete_at_ms = times.into_iter().filter(|ms| *ms > 0).min().unwrap_or(0);
         }
         position
     }
@@ -98,11 +102,11 @@ impl PredecessorPositions {
     /// write to.
     #[must_use]
     pub fn pins(&self, layout: &Layout) -> Vec<TopicPin> {
-        let mut others: BTreeSet<&str> =
-            layout.topics().iter().map(|copied| copied.target.as_str()).collect();
-        for copied in layout.topics_of_shard() {
-            others.remove(copied.target.as_str());
-        }
+        let is_others = |copied: &&CopiedTopic| {
+            !(0..copied.source.partitions).any(|it| layout.owns(&copied.source.name, it))
+        };
+        let others: BTreeSet<&str> =
+            layout.topics().iter().filter(is_others).map(|it| it.target.as_str()).collect();
         let pins = self.records().flat_map(|record| &record.topics);
         pins.filter(|pin| !others.contains(pin.name.as_str())).cloned().collect()
     }

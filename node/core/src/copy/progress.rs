@@ -55,7 +55,8 @@ impl CopyProgress {
         };
         let mut durable = claim.position.clone();
         // Pending deletions complete before copying starts.
-        let cleared = !std::mem::take(&mut durable.clearing).is_empty();
+        durable.clearing.retain(|clearing| layout.defers(clearing));
+        let cleared = durable.clearing.len() < claim.position.clearing.len();
         // Earlier releases did not record the target name.
         let unrecorded =
             starts.iter().any(|start| {
@@ -77,6 +78,17 @@ impl CopyProgress {
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         self.dirty
+    }
+
+    /// Causes a position record even though no offset has changed.
+    pub fn mark_dirty(&mut self) {
+        self.dirty = true;
+    }
+
+    /// Returns the offset of the slot's next record.
+    #[must_use]
+    pub fn next(&self, slot: usize) -> Option<i64> {
+        self.slots.get(slot).map(|slot| slot.at.next)
     }
 
     /// Checks that the record at `offset` may be passed to the producer.

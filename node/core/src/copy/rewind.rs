@@ -167,6 +167,7 @@ pub fn rewound(
         let copy = rule.renamed(&requested.topic);
         if let Some(topic) = position.topics.get_mut(&requested.topic) {
             topic.target = Some(copy.clone());
+            (topic.complete_at_ms, topic.missed_tombstones) = (0, false);
         }
         reset_targets.insert(copy);
     }
@@ -190,6 +191,7 @@ impl PartitionMove {
     fn apply(&self, known: &mut TopicPosition, id: (i64, i64)) -> Result<String, Fault> {
         let (topic, partition) = (&self.topic, self.partition);
         let before = known.partitions.get(&partition).map_or(0, |known| known.next);
+        known.diverged.remove(&partition);
         let Some(found) = self.found else {
             known.partitions.remove(&partition);
             return Ok(format!(
@@ -259,7 +261,7 @@ mod tests {
         };
         let topic = |(name, partitions): &(&str, &[(u32, i64)])| {
             let partitions = partitions.iter().map(partition).collect();
-            ((*name).to_owned(), TopicPosition { id: OLD, target: None, partitions })
+            ((*name).to_owned(), TopicPosition { id: OLD, partitions, ..Default::default() })
         };
         KafkaPosition { topics: topics.iter().map(topic).collect(), ..Default::default() }
     }

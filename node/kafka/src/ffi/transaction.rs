@@ -35,6 +35,11 @@ impl FailedDelivery {
         matches!(self.error.code, Code::PurgeQueue | Code::PurgeInflight)
     }
 
+    /// Returns the size of the largest record, if the brokers rejected its batch as too large.
+    pub(crate) fn oversized(&self) -> Option<usize> {
+        (self.error.code == Code::MessageSizeTooLarge).then_some(self.size)
+    }
+
     /// Returns whether a later failure is more informative: a root cause supersedes a purge, and
     /// the largest record represents an oversized batch.
     fn is_superseded_by(&self, error: &KafkaError, size: usize) -> bool {

@@ -9,7 +9,8 @@ use tidewire_node_core::copy::facts::{
     AclFacts, CopyPrecheck, CopyTopicFacts, EndpointFacts, GroupSyncFacts, TopicSettings,
 };
 use tidewire_node_core::copy::{
-    CopiedTopic, PartitionFacts, SourceTopic, TopicAcl, selected_topics, synced_configs,
+    CopiedTopic, PartitionFacts, SourceTopic, TopicAcl, new_topic_configs, replication_factor,
+    selected_topics,
 };
 use tidewire_node_core::facts::{ClusterFacts, Release, TopicFacts};
 use tidewire_shared::spec::{Delivery, KafkaStart, KafkaTask, NamePattern};
@@ -42,7 +43,10 @@ pub fn inspect(
     });
     let copies = selected_topics(&task.topics, source.listed.as_deref().unwrap_or_default());
     let topics = target.topics(&copies, deadline);
-    target.validate_changes(&copies, &topics, &source.facts, task, deadline);
+    let creates_topics = copies.iter().any(|copied| topics.is_missing(&copied.target));
+    let defaults =
+        if creates_topics { target.defaults(&copies, deadline) } else { TopicSettings::new() };
+    target.validate_changes(&copies, &topics, (&source.facts, &defaults), task, deadline);
     let same_name_topics = target.same_name_topics(&copies, &source.facts, deadline);
     let acls =
         task.sync_acls.then(|| AclFacts { source: source.acls, target: target.acls(deadline) });
@@ -50,9 +54,6 @@ pub fn inspect(
         let hidden = target.hidden_groups(&source.groups, task, deadline);
         GroupSyncFacts { listed: source.groups, hidden }
     });
-    let creates_topics = copies.iter().any(|copied| topics.is_missing(&copied.target));
-    let defaults =
-        if creates_topics { target.defaults(&copies, deadline) } else { TopicSettings::new() };
     CopyPrecheck {
         acls,
         groups,
@@ -188,12 +189,7 @@ impl Target {
     fn defaults(&self, copies: &[CopiedTopic], deadline: Instant) -> TopicSettings {
         let Some(topics) = &self.client else { return TopicSettings::new() };
         let copies = copies.iter().take(SAMPLE_SIZE).map(|copied| copied.target.as_str());
-        let names: Vec<_> =
-            [positions::TOPIC, "__consumer_offsets"].into_iter().chain(copies).collect();
-        let reported = topics.settings_of(&names, remaining(deadline));
-        let settings =
-            reported.unwrap_or_default().into_iter().filter_map(|(_, result)| result.ok()?);
-        settings.flatten().filter(|(_, setting)| !setting.is_override).collect()
+        topics.default_settings(&copies.collect::<Vec<_>>(), remaining(deadline))
     }
 
     fn acls(&self, deadline: Instant) -> Result<Vec<TopicAcl>, Fault> {
@@ -243,7 +239,7 @@ impl Target {
         &mut self,
         copies: &[CopiedTopic],
         inspected: &EndpointFacts,
-        source: &EndpointFacts,
+        (source, defaults): (&EndpointFacts, &TopicSettings),
         task: &KafkaTask,
         deadline: Instant,
     ) {
@@ -252,7 +248,9 @@ impl Target {
         let plans: Vec<NewTopic> = copies
             .iter()
             .filter(|copied| inspected.is_missing(&copied.target))
-            .map(|copied| plan(copied, source.topic(&copied.source.name), brokers.max(1), task))
+            .map(|copied| {
+                plan(copied, source.topic(&copied.source.name), (brokers, defaults), task)
+            })
             .collect();
         let names = plans.iter().map(|plan| plan.name.clone());
         self.creatable = match topics.validate_create(&plans, remaining(deadline)) {
@@ -282,18 +280,15 @@ impl Target {
 fn plan(
     copied: &CopiedTopic,
     original: Option<&CopyTopicFacts>,
-    brokers: u32,
+    (brokers, defaults): (u32, &TopicSettings),
     task: &KafkaTask,
 ) -> NewTopic {
     let settings = original.and_then(|it| it.settings.as_ref().ok());
-    let overrides = settings.into_iter().flatten().filter(|(_, setting)| setting.is_override);
-    let overrides =
-        overrides.map(|(name, setting)| (name.clone(), setting.value.clone())).collect();
     NewTopic {
         name: copied.target.clone(),
         partitions: copied.source.partitions,
-        replicas: Some(copied.source.replicas.clamp(1, brokers)),
-        configs: synced_configs(overrides, &task.sync_configs),
+        replicas: Some(replication_factor(task, &copied.source, brokers)),
+        configs: new_topic_configs(task, settings.unwrap_or(&TopicSettings::new()), defaults),
     }
 }
 

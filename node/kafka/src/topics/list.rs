@@ -101,6 +101,35 @@ impl Topics {
         self.configs(names, |_| true, timeout)
     }
 
+    /// Infers the brokers' default topic settings from `names` and from topics that are likely to
+    /// exist. Omits those that none of them reveals.
+    #[must_use]
+    pub fn default_settings(&self, names: &[&str], timeout: Duration) -> TopicSettings {
+        let names: BTreeSet<_> =
+            names.iter().copied().chain([crate::positions::TOPIC, "__consumer_offsets"]).collect();
+        let reported = self.settings_of(&Vec::from_iter(names), timeout).unwrap_or_default();
+        let settings = reported.into_iter().filter_map(|(_, result)| result.ok()?);
+        settings.flatten().filter(|(_, setting)| !setting.is_override).collect()
+    }
+
+    /// Returns an error for each topic to which the brokers say that the user may not write.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::config_overrides`].
+    pub fn write_denials(&self, names: &[&str], timeout: Duration) -> Result<Vec<Fault>, Fault> {
+        let described =
+            self.descriptions(names, timeout)?.into_iter().filter_map(|(_, it)| it.ok()?);
+        let denied = described.filter(|it| {
+            !it.operations.is_empty() && !it.operations.contains(&super::Operation::Write)
+        });
+        let error = crate::fault::KafkaError {
+            code: Code::TopicAuthorizationFailed,
+            text: "the task's user may not write to it".to_owned(),
+        };
+        Ok(denied.map(|topic| error.fault(format!("topic {}", topic.name))).collect())
+    }
+
     fn configs(
         &self,
         names: &[&str],
@@ -116,7 +145,11 @@ impl Topics {
     }
 
     /// Returns all settings of each topic, and whether each is a topic-level override.
-    pub(crate) fn settings_of(
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::config_overrides`].
+    pub fn settings_of(
         &self,
         names: &[&str],
         timeout: Duration,

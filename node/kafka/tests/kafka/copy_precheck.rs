@@ -52,6 +52,8 @@ fn task(source: &str, target: &str, rules: &[TopicRule]) -> KafkaTask {
         sync_configs: SyncConfigs::default(),
         sync_groups: SyncGroups::default(),
         sync_acls: false,
+        new_topics: tidewire_shared::spec::NewTopics::default(),
+        on_bad_record: tidewire_shared::spec::BadCopyRecord::Stop,
         shards: Shards::default(),
         delivery: Delivery::ExactlyOnce,
         retry: Retry::default(),

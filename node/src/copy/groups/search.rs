@@ -14,7 +14,7 @@ use tidewire_shared::Fault;
 use super::{PartitionPair, REQUEST_TIMEOUT};
 
 /// Time limit for reading from one cluster. An unfinished search continues at the next poll.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds the target offsets that correspond to source offsets.
 pub(crate) struct OffsetSearch {
@@ -69,6 +69,8 @@ const RESTAMPED: &str = "the target topic uses LogAppendTime, so offsets can be 
 struct PartitionSearch<'o, 'l> {
     request: &'o SearchRequest<'l>,
     unread: UnreadSample,
+    /// Whether the group has consumed the whole partition, and all of it is copied.
+    is_drained: bool,
     outcome: SearchOutcome,
 }
 
@@ -85,6 +87,11 @@ impl OffsetSearch {
         }
         let mut search = self.read_unconsumed(request, is_cancelled)?;
         self.find(&mut search, is_cancelled)?;
+        let drained: Vec<_> = search.iter_mut().filter(|it| it.is_drained).collect();
+        let requests: Vec<_> = drained.iter().map(|it| it.request).collect();
+        for (search, end) in drained.into_iter().zip(self.find_ends(&requests, is_cancelled)?) {
+            search.outcome = end.map_or(search.outcome, SearchOutcome::Found);
+        }
         Ok(search.into_iter().map(|search| (search.request, search.outcome)).collect())
     }
 
@@ -103,7 +110,12 @@ impl OffsetSearch {
                 true => SearchOutcome::Untranslatable(DELETED),
                 false => SearchOutcome::Pending(request.progress(request.searched)),
             };
-            search.push(PartitionSearch { request, unread: UnreadSample::default(), outcome });
+            search.push(PartitionSearch {
+                request,
+                unread: UnreadSample::default(),
+                is_drained: false,
+                outcome,
+            });
         }
         let from = search.iter().enumerate().filter(|(_, search)| search.is_pending());
         let from = from.map(|(number, search)| {
@@ -113,7 +125,8 @@ impl OffsetSearch {
         let (numbers, from): (Vec<usize>, Vec<_>) = from.unzip();
         let source = &self.source.settings;
         let read = scan(source, &from, READ_TIMEOUT, is_cancelled, |position, item| {
-            let PartitionSearch { request, unread, outcome } = &mut search[numbers[position]];
+            let PartitionSearch { request, unread, is_drained, .. } =
+                &mut search[numbers[position]];
             match item {
                 // Stop at the known end offset, because a busy partition never reports its end.
                 Item::Record(record) => {
@@ -121,9 +134,7 @@ impl OffsetSearch {
                         && record.offset + 1 < request.bounds.source_end
                 }
                 Item::EndOfPartition { offset, .. } => {
-                    let position =
-                        request.bounds.translate_at_end(offset).filter(|_| unread.is_empty());
-                    *outcome = position.map_or(*outcome, SearchOutcome::Found);
+                    *is_drained = unread.is_empty() && request.bounds.is_drained(offset);
                     false
                 }
             }
@@ -169,7 +180,7 @@ impl OffsetSearch {
             from.push(partition(request.at.target_topic, request.at.partition, start));
         }
         scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
-            let PartitionSearch { request, unread, outcome } = &mut *search[position];
+            let PartitionSearch { request, unread, outcome, .. } = &mut *search[position];
             let (until, is_end) = match item {
                 Item::Record(SourceRecord { timestamp: Timestamp::LogAppend(_), .. }) => {
                     *outcome = SearchOutcome::Untranslatable(RESTAMPED);
@@ -207,11 +218,11 @@ impl PartitionSearch<'_, '_> {
     }
 }
 
-fn partition(topic: &str, partition: u32, offset: i64) -> SourcePartition {
+pub(super) fn partition(topic: &str, partition: u32, offset: i64) -> SourcePartition {
     SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
 }
 
-fn fingerprint(record: &SourceRecord<'_>) -> RecordFingerprint {
+pub(super) fn fingerprint(record: &SourceRecord<'_>) -> RecordFingerprint {
     RecordFingerprint::new(
         record.timestamp.millis(),
         record.key,

@@ -1,24 +1,31 @@
 //! Builds the pipeline components of a copy shard from the results of its startup sequence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use tidewire_kafka::topics::{Config, Topics};
 use tidewire_kafka::{BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, codec};
-use tidewire_node_core::copy::{CopyProgress, Layout, PartitionFacts};
+use tidewire_node_core::copy::{
+    CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
+};
 use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
-use tidewire_shared::spec::{Compression, KafkaTask, Limits};
-use tidewire_shared::{Fault, KafkaPosition};
+use tidewire_shared::spec::{BadCopyRecord, Compression, KafkaTask, Limits};
+use tidewire_shared::{Fault, KafkaPosition, PartitionProgress};
 
 use super::Clients;
-use crate::copy::delivery::{CopyBatchWriter, PartitionSlot};
+use crate::clock::now_ms;
+use crate::copy::admission::{Admission, TargetTopic};
+use crate::copy::bad_records::BadRecords;
+use crate::copy::delivery::{Checks, CopyBatchWriter, PartitionSlot};
 use crate::copy::groups::{ClusterClient, GroupSync, OffsetSearch};
-use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SyncRunner};
+use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
 use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
 use crate::copy::read::Reader;
+use crate::copy::state::CopyState;
 use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::delivery::Delivery;
@@ -35,30 +42,46 @@ pub(super) struct PipelineBuilder<'a> {
     pub(super) facts: Vec<PartitionFacts>,
     pub(super) start: Start<KafkaPosition>,
     pub(super) meter: &'a Meter,
+    pub(super) state: CopyState,
 }
 
 impl PipelineBuilder<'_> {
     /// Opens the consumer and returns all pipeline components.
     pub(super) async fn build(
-        self,
+        mut self,
         mut target: TargetSide,
         lease: Lease,
     ) -> Result<CopyParts, Fault> {
         let kill = KillSwitch::new();
         let codecs = self.codecs().await?;
-        let topics = self.sink_topics(&codecs);
+        let mut topics = self.sink_topics(&codecs);
+        let checks = self.checks(&topics, &target, &kill).await?;
+        if let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record {
+            topics.push(SinkTopic { name: name.clone(), compression: None });
+        }
         let serial = self.start.claim.serial;
         let sink = target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill))?;
         let slots = self.slots(&topics)?;
         let consumer = self.open().await?;
         let identity = self.identity();
-        let progress = CopyProgress::resume(&self.start.claim, &self.layout, &self.start.params);
+        let has_diverged = self.state.lock().blocks.mark_diverged(&mut self.start.claim.position);
+        let mut progress =
+            CopyProgress::resume(&self.start.claim, &self.layout, &self.start.params);
+        if has_diverged {
+            progress.mark_dirty();
+        }
         let count = slots.len();
-        self.meter.log().info(format!("copying {count} partitions of {} topics", topics.len()));
-        let supports_headers = target.idempotence == Idempotence::On;
-        let meter = self.meter.clone();
-        let batch_writer =
-            CopyBatchWriter::new(progress, slots, identity.clone(), meter, supports_headers);
+        self.meter.log().info(format!(
+            "copying {count} partitions of {} topics",
+            checks.admission.topics.len()
+        ));
+        let batch_writer = CopyBatchWriter::new(
+            progress,
+            slots,
+            self.blocked_partitions(),
+            checks,
+            self.meter.clone(),
+        );
         let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
         let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
         let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
@@ -88,12 +111,76 @@ impl PipelineBuilder<'_> {
                 metadata_syncs: self.metadata_syncs(),
                 meter: self.meter.clone(),
                 layout: self.layout,
+                state: self.state,
                 kill,
                 ended: source_ended,
             },
             group_sync,
             monitor_guards: vec![target_guard, source_guard, groups_guard],
         })
+    }
+
+    async fn checks(
+        &self,
+        sink_topics: &[SinkTopic],
+        target: &TargetSide,
+        kill: &KillSwitch,
+    ) -> Result<Checks, Fault> {
+        let copied: Vec<_> = self.layout.topics_of_shard().cloned().collect();
+        let (clients, listed) = (self.clients.clone(), copied.clone());
+        let (of_source, of_target) = blocking(move || {
+            let of_source = configs(&clients.source, &listed, |it| &it.source.name)?;
+            Ok((of_source, configs(&clients.target, &listed, |it| &it.target)?))
+        })
+        .await?;
+        let topics = copied.into_iter().zip(sink_topics).map(|(copied, topic)| TargetTopic {
+            limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&Config::new())),
+            is_compressed: topic.compression.unwrap_or(self.task.target.compression)
+                != Compression::None,
+            fixed: BTreeSet::new(),
+            copied,
+        });
+        let admission = Admission {
+            topics: topics.collect(),
+            source: Arc::clone(&self.clients.source),
+            target: Arc::clone(&self.clients.target),
+            sync: self.task.effective_sync(),
+            record_limit: self.task.record_limit(),
+            capacity: target.settings.record_bytes(),
+            supports_headers: target.idempotence == Idempotence::On,
+            counts_headers: self.state.lock().blocks.is_rechecking(),
+            state: self.state.clone(),
+            meter: self.meter.clone(),
+            kill: kill.clone(),
+        };
+        let bad_records = BadRecords {
+            policy: self.task.on_bad_record.clone(),
+            dead_letter_topic: sink_topics.len(),
+            count: 0,
+            meter: self.meter.clone(),
+        };
+        let Start { claim, params } = &self.start;
+        let tombstones =
+            TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, now_ms());
+        Ok(Checks { source: self.identity(), admission, bad_records, tombstones })
+    }
+
+    /// Returns the recorded offsets of the blocked partitions, so that their lag is still reported.
+    fn blocked_partitions(&self) -> Vec<PartitionProgress> {
+        let mut blocked = Vec::new();
+        for (topic, recorded) in &self.start.claim.position.topics {
+            let partitions = recorded
+                .partitions
+                .iter()
+                .filter(|(it, _)| self.layout.is_blocked(topic, Some(**it)));
+            blocked.extend(partitions.map(|(partition, at)| PartitionProgress {
+                topic: topic.clone(),
+                partition: *partition,
+                source: at.next,
+                durable: at.next,
+            }));
+        }
+        blocked
     }
 
     /// Detects each source topic's compression codec if the task is configured to keep it.
@@ -183,28 +270,57 @@ impl PipelineBuilder<'_> {
         })
     }
 
-    /// Returns the configuration and ACL synchronization. Only the first shard runs it, for the
-    /// whole task.
+    /// Returns the configuration and ACL synchronization, which only the first shard runs, and the
+    /// check of the settings of those topics whose first partition the shard copies.
     fn metadata_syncs(&self) -> Vec<SyncRunner> {
-        if !self.layout.is_first() {
-            return Vec::new();
-        }
-        let copied = CopiedTopics {
+        let topics = |is_wanted: &dyn Fn(&str) -> bool| CopiedTopics {
             source: Arc::clone(&self.clients.source),
             target: Arc::clone(&self.clients.target),
-            topics: self.layout.topics().to_vec(),
+            topics: self
+                .layout
+                .topics()
+                .iter()
+                .filter(|it| is_wanted(&it.source.name))
+                .cloned()
+                .collect(),
         };
+        let check = SyncRunner::new(SettingsCheck {
+            copied: topics(&|name| self.layout.copies(name, 0)),
+            task: self.task.clone(),
+            state: self.state.clone(),
+            meter: self.meter.clone(),
+        });
+        if !self.layout.is_first() {
+            return vec![check];
+        }
+        let copied = topics(&|name| !self.layout.is_blocked(name, None));
         let configs = self.task.sync_configs.enabled.then(|| {
-            let sync = self.task.sync_configs.clone();
-            SyncRunner::new(ConfigSync { copied: copied.clone(), sync, previous: BTreeMap::new() })
+            let (sync, meter) = (self.task.effective_sync(), self.meter.clone());
+            SyncRunner::new(ConfigSync {
+                copied: copied.clone(),
+                sync,
+                meter,
+                previous: BTreeMap::new(),
+            })
         });
         let principal = self.task.target.security.principal();
         let acls = self
             .task
             .sync_acls
             .then(|| SyncRunner::new(AclSync { copied: copied.clone(), principal }));
-        configs.into_iter().chain(acls).collect()
+        configs.into_iter().chain(acls).chain([check]).collect()
     }
+}
+
+/// Returns the effective configuration of those topics that report one.
+fn configs(
+    cluster: &Topics,
+    topics: &[CopiedTopic],
+    name: fn(&CopiedTopic) -> &str,
+) -> Result<BTreeMap<String, Config>, Fault> {
+    let reported =
+        cluster.all_configs(&topics.iter().map(name).collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
+    Ok(reported.into_iter().filter_map(|(name, config)| Some((name, config.ok()??))).collect())
 }
 
 /// Caps the batch size at one second of the task's rate limits, because the throttle cannot split a

@@ -16,6 +16,7 @@ use tidewire_shared::{
 };
 
 use super::{KafkaStartup, bounds, layout, source_settings};
+use crate::copy::state::CopyState;
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 
@@ -43,7 +44,7 @@ pub(crate) async fn rewind(
 ) -> Result<pb::RewindDone, Fault> {
     let (mut stopped, mut inherited) = (Vec::new(), None);
     for assignment in shards {
-        let mut route = KafkaStartup::new(task, assignment, cluster, node)?;
+        let mut route = KafkaStartup::new(task, assignment, cluster, node, CopyState::default())?;
         (route.predecessors, route.inherited) = (predecessors, inherited);
         let latest = match route.target.stopped_position(task.delivery, assignment).await? {
             Some(latest) => Some(latest),

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{NewTopic, Topics};
-use tidewire_node_core::copy::{CopiedTopic, Layout, synced_configs};
+use tidewire_node_core::copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
 use tidewire_node_core::delivery::takeover::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::spec::SyncConfigs;
+use tidewire_shared::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::runtime::target::REQUEST_TIMEOUT;
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct TargetTopics<'a> {
     pub(super) source: &'a Topics,
     pub(super) target: &'a Topics,
-    pub(super) sync: &'a SyncConfigs,
+    pub(super) task: &'a KafkaTask,
     /// Target topics that this shard or a predecessor has written to. If one is missing, it is
     /// reported, not recreated.
     pub(super) pins: &'a [TopicPin],
@@ -43,6 +43,7 @@ impl TargetTopics<'_> {
             |described| described.iter().any(|it| self.was_deleted(it) || self.has_shrunk(it)),
         )?;
         self.reject_loop(&described)?;
+        self.ensure_dead_letter_topic()?;
         let mut changed = self.create_missing(topics, &described, &mut log_lines)?;
         changed |= self.add_partitions(topics, &described, &mut log_lines)?;
         if !changed {
@@ -119,24 +120,54 @@ impl TargetTopics<'_> {
             return Ok(false);
         }
         let names: Vec<&str> = missing.iter().map(|topic| topic.source.name.as_str()).collect();
-        let configs = self.source.config_overrides(&names, REQUEST_TIMEOUT)?;
+        let configs = self.source.settings_of(&names, REQUEST_TIMEOUT)?;
+        let defaults = self.target.default_settings(&[], REQUEST_TIMEOUT);
         let brokers = self.target.count_brokers(REQUEST_TIMEOUT)?.max(1);
         let mut plans = Vec::with_capacity(missing.len());
         for (topic, (_, configs)) in missing.iter().zip(configs) {
             plans.push(NewTopic {
                 name: topic.target.clone(),
                 partitions: topic.source.partitions,
-                replicas: Some(topic.source.replicas.clamp(1, brokers)),
+                replicas: Some(replication_factor(self.task, &topic.source, brokers)),
                 // If the source topic has just been deleted, the next check reports it.
-                configs: synced_configs(configs?.unwrap_or_default(), self.sync),
+                configs: new_topic_configs(self.task, &configs?.unwrap_or_default(), &defaults),
             });
         }
         for (name, created) in self.target.create(&plans, REQUEST_TIMEOUT)? {
-            if created? {
+            // The brokers refuse this topic, which need not stop the others.
+            let refused = |fault: Fault| match fault.kind {
+                FaultKind::Configuration => Fault { kind: FaultKind::TargetDenied, ..fault },
+                _ => fault,
+            };
+            if created.map_err(refused)? {
                 log_lines.push(format!("created target topic {name}"));
             }
         }
         Ok(true)
+    }
+
+    fn ensure_dead_letter_topic(&self) -> Result<(), Fault> {
+        let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record else { return Ok(()) };
+        if let Some(source) = self.layout.source_of(name) {
+            let message = format!("is also the target of topic {source}");
+            return Err(Fault::new(
+                FaultKind::Configuration,
+                "onBadRecord.deadLetterTopic",
+                message,
+            )
+            .remedy("use a separate topic for dead letters"));
+        }
+        if matches!(self.target.identify(&[name], REQUEST_TIMEOUT)?.pop(), Some((_, Ok(Some(_))))) {
+            return Ok(());
+        }
+        let default = self.target.count_brokers(REQUEST_TIMEOUT)?.clamp(1, 3);
+        let replicas = Some(self.task.new_topics.replication_factor.map_or(default, u32::from));
+        let plan =
+            NewTopic { name: name.clone(), partitions: 1, replicas, configs: BTreeMap::new() };
+        self.target
+            .create(&[plan], REQUEST_TIMEOUT)?
+            .into_iter()
+            .try_for_each(|(_, it)| it.map(drop))
     }
 
     fn add_partitions(

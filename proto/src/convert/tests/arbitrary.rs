@@ -10,20 +10,20 @@ use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind};
 use tidewire_shared::spec::{
-    AtLimit, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics, DebeziumOptions,
-    DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat, HeartbeatMode,
-    HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
-    KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
-    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
-    SyncConfigs, SyncGroups, TableName, TablePattern, TaskSpec, TimeMode, TimestampUnit, Tls,
-    TlsMode, TopicChange, TopicRule, WalBudget,
+    AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics,
+    DebeziumOptions, DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat,
+    HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
+    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, Operations,
+    PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
+    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
+    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TaskSpec, TimeMode,
+    TimestampUnit, Tls, TlsMode, TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertRule, ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind, Health,
     InTransaction, KafkaPosition, Lsn, PartitionPosition, PartitionProgress, Period, PgPosition,
     Phase, PositionHint, PublicationMark, RetryWindow, SecretRef, ShardId, ShardPhase, ShardReport,
-    SnapshotProgress, TableReport, TableState, TopicPosition,
+    SnapshotProgress, TableReport, TableState, TopicPosition, TopicProblem,
 };
 
 fn word() -> impl Strategy<Value = String> {
@@ -385,6 +385,20 @@ prop_compose! {
 }
 
 prop_compose! {
+    fn copy_options()(
+        replication_factor in proptest::option::of(1..9_u16),
+        configs in btree_map("[a-z]{1,6}\\.ms", "[a-z]{1,6}", 0..3),
+        on_bad_record in prop_oneof![
+            Just(BadCopyRecord::Stop),
+            Just(BadCopyRecord::Skip),
+            word().prop_map(BadCopyRecord::DeadLetterTopic),
+        ],
+    ) -> (NewTopics, BadCopyRecord) {
+        (NewTopics { replication_factor, configs }, on_bad_record)
+    }
+}
+
+prop_compose! {
     fn kafka_task()(
         name in "[a-z0-9]{1,30}",
         display_name in ".{0,20}",
@@ -395,7 +409,8 @@ prop_compose! {
             one(&[ExistingData::Stop, ExistingData::Append, ExistingData::Rewrite]),
         topics in vec(topic_rule(), 1..3),
         (enabled, exclude) in (any::<bool>(), vec(word(), 0..3)),
-        (sync_groups, sync_acls) in (sync_groups(), any::<bool>()),
+        (sync_groups, sync_acls, (new_topics, on_bad_record)) in
+            (sync_groups(), any::<bool>(), copy_options()),
         shards in
             prop_oneof![Just(Shards::Auto), (1..=Shards::MAX).prop_map(Shards::Count)],
         delivery in one(&[Delivery::ExactlyOnce, Delivery::AtLeastOnce]),
@@ -405,7 +420,7 @@ prop_compose! {
             name: name.parse().expect("a task name"),
             display_name, source, target, start, existing_data, topics,
             sync_configs: SyncConfigs { enabled, exclude },
-            sync_groups, sync_acls, shards, delivery, retry, limits, alerts,
+            sync_groups, sync_acls, new_topics, on_bad_record, shards, delivery, retry, limits, alerts,
         }
     }
 }
@@ -546,8 +561,10 @@ prop_compose! {
             }),
             0..4,
         ),
+        (diverged, complete_at_ms, missed_tombstones) in any::<(Option<u32>, i64, bool)>(),
     ) -> TopicPosition {
-        TopicPosition { id, target, partitions }
+        let diverged = diverged.into_iter().collect();
+        TopicPosition { id, target, partitions, diverged, complete_at_ms, missed_tombstones }
     }
 }
 
@@ -614,6 +631,16 @@ prop_compose! {
 }
 
 prop_compose! {
+    fn topic_problem()(
+        topic in word(),
+        (partition, blocked) in any::<(Option<u32>, bool)>(),
+        fault in fault(),
+    ) -> TopicProblem {
+        TopicProblem { topic, partition, blocked, fault }
+    }
+}
+
+prop_compose! {
     fn table_report()(
         (oid, published, incomplete) in any::<(u32, bool, bool)>(),
         name in word(),
@@ -645,7 +672,7 @@ prop_compose! {
         counters in counters(),
         records_per_second in 0.0..1e12_f64,
         (wal_retained_bytes, predicted_failover_ms) in any::<(u64, u64)>(),
-        partitions in vec(partition_progress(), 0..3),
+        (partitions, topic_problems) in (vec(partition_progress(), 0..3), vec(topic_problem(), 0..3)),
         (tables, snapshot_request) in (vec(table_report(), 0..3), any::<u64>()),
     ) -> ShardReport {
         ShardReport {
@@ -657,7 +684,7 @@ prop_compose! {
             confirmed_lsn: Lsn(confirmed),
             position, record, caught_up, delay_ms, counters, records_per_second,
             wal_retained_bytes, predicted_failover_ms, restarts, partitions, tables,
-            snapshot_request,
+            snapshot_request, topic_problems,
         }
     }
 }

@@ -5,14 +5,14 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::alert::{AlertRule, When};
 use tidewire_shared::spec::{
-    AtLimit, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics, DebeziumOptions,
-    DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat, HeartbeatMode,
-    HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
-    KeyChange, Limits, Managed, NamePattern, ObjectRule, Operations, PartitionPolicy,
-    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism, SecurityProtocol,
-    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset,
-    SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode,
-    TopicChange, TopicRule, WalBudget,
+    AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics,
+    DebeziumOptions, DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat,
+    HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
+    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, Operations,
+    PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
+    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
+    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
+    TlsMode, TopicChange, TopicRule, WalBudget,
 };
 use tidewire_shared::{ByteSize, Health, Lsn, Period, Phase, SecretRef, TaskSpec};
 
@@ -560,6 +560,20 @@ fn sync_groups() -> impl Strategy<Value = SyncGroups> {
 }
 
 prop_compose! {
+    fn copy_options()(
+        replication_factor in proptest::option::of(1..9_u16),
+        configs in btree_map("[a-z]{1,6}\\.ms", "[a-z]{1,6}", 0..3),
+        on_bad_record in prop_oneof![
+            Just(BadCopyRecord::Stop),
+            Just(BadCopyRecord::Skip),
+            topic_name().prop_map(BadCopyRecord::DeadLetterTopic),
+        ],
+    ) -> (NewTopics, BadCopyRecord) {
+        (NewTopics { replication_factor, configs }, on_bad_record)
+    }
+}
+
+prop_compose! {
     fn kafka_task()(
         name in "[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?",
         display_name in prop_oneof![Just(String::new()), text()],
@@ -574,7 +588,8 @@ prop_compose! {
         ],
         topics in vec(topic_rule(), 1..3).prop_filter("a topic is named once", |rules| has_unique_names(rules)),
         (enabled, exclude) in (any::<bool>(), vec("[a-z.]{1,9}", 0..3)),
-        (sync_groups, sync_acls) in (sync_groups(), any::<bool>()),
+        (sync_groups, sync_acls, (new_topics, on_bad_record)) in
+            (sync_groups(), any::<bool>(), copy_options()),
         shards in prop_oneof![Just(Shards::Auto), (1..=Shards::MAX).prop_map(Shards::Count)],
         (retry, limits) in (retry(), limits()),
         (delivery, alerts) in (delivery(), alerts()),
@@ -593,7 +608,7 @@ prop_compose! {
             },
             start, existing_data, topics,
             sync_configs: SyncConfigs { enabled, exclude },
-            sync_groups, sync_acls, shards, delivery, retry, limits, alerts,
+            sync_groups, sync_acls, new_topics, on_bad_record, shards, delivery, retry, limits, alerts,
         }
     }
 }

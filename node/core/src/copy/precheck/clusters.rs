@@ -42,7 +42,7 @@ pub(super) fn target_version(context: &CopyContext<'_>) -> Finding {
         let headers = match context.facts.source.is_before(Release::V0_11) {
             true => "these brokers do not support record headers",
             false => {
-                "these brokers do not support headers, so a record with headers stops the task"
+                "these brokers do not support headers, so a record with headers blocks its partition"
             }
         };
         return Finding::warn(

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::spec::SyncConfigs;
+use tidewire_shared::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::{Fault, FaultKind, TopicProblem};
 
 use super::{CopyContext, Finding, count};
-use crate::copy::facts::{CopyTopicFacts, Setting};
-use crate::copy::{CopiedTopic, is_synced_config};
-use crate::precheck::topics::Problem;
+use crate::copy::configs::{AFTER, BEFORE, DIFFERENCE, capacity, compacts};
+use crate::copy::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
+use crate::copy::{
+    CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor,
+};
+use crate::precheck::topics::{Problem, alter_config_command};
 
 /// Kafka's default retention: records are deleted after one week.
 const DEFAULTS: [(&str, &str); 2] = [("cleanup.policy", "delete"), ("retention.ms", "604800000")];
@@ -23,22 +27,38 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     }
     problems.extend(unknown(context));
     if problems.is_empty() {
-        let reported = context
-            .pairs()
-            .all(|(_, _, copy)| copy.settings.as_ref().is_ok_and(|it| !it.is_empty()));
-        let found = match reported {
-            true => count(
-                context.copies.len(),
-                "target topic preserves records",
-                "target topics preserve records",
-            ),
-            false => "the brokers do not report topic settings".to_owned(),
-        };
+        let found = count(
+            context.copies.len(),
+            "target topic preserves records",
+            "target topics preserve records",
+        );
         return Finding::pass(format!("{found}; {NOT_PRESERVED}"));
     }
     // List failures first, because long lists are truncated.
     problems.sort_by_key(|it| !it.fails);
     Problem::finding(problems, FAILS, DIFFER)
+}
+
+/// Repeats the checks that concern records for a topic of a running task. Settings can change, and
+/// topics can appear, after the precheck.
+#[must_use]
+pub fn setting_warnings(
+    task: &KafkaTask,
+    copied: &CopiedTopic,
+    source: Result<TopicSettings, Fault>,
+    target: Result<TopicSettings, Fault>,
+) -> Vec<TopicProblem> {
+    let [original, copy] = [source, target].map(CopyTopicFacts::with_settings);
+    let warning = |Problem { what, remedy, .. }| {
+        let fault = Fault::new(
+            FaultKind::TargetState,
+            format!("copy of topic {}", copied.source.name),
+            what,
+        )
+        .remedy(remedy);
+        TopicProblem { topic: copied.source.name.clone(), partition: None, blocked: false, fault }
+    };
+    record_problems(task, &copied.target, Some(&original), &copy).into_iter().map(warning).collect()
 }
 
 /// Differences between source and target that no setting can prevent.
@@ -79,16 +99,7 @@ fn check_existing(
     copy: &CopyTopicFacts,
 ) -> Vec<Problem> {
     let name = &copied.target;
-    let mut problems = Vec::new();
-    if copy.setting("message.timestamp.type").is_some_and(|it| it.value == "LogAppendTime") {
-        problems.push(Problem::warn(
-            format!(
-                "{name} has message.timestamp.type LogAppendTime: record timestamps are \
-                 overwritten"
-            ),
-            context.alter_config_command(name, "message.timestamp.type=CreateTime"),
-        ));
-    }
+    let mut problems = record_problems(context.task, name, original, copy);
     let needed = copy.number("min.insync.replicas").unwrap_or(1);
     if needed > i64::from(copy.replicas) {
         problems.push(Problem::fail(
@@ -107,29 +118,60 @@ fn check_existing(
             context.alter_config_command(name, &format!("{UNCLEAN}=false")),
         ));
     }
-    let Some(original) = original else { return problems };
-    problems.extend(policy(context, name, original, copy));
-    problems.extend(retention(context, name, original, copy));
-    problems.extend(timestamp_problems(context, name, original, copy));
     problems
+}
+
+/// Reports settings under which the target topic would reject, alter or remove records.
+fn record_problems(
+    task: &KafkaTask,
+    name: &str,
+    original: Option<&CopyTopicFacts>,
+    copy: &CopyTopicFacts,
+) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if copy.setting("message.timestamp.type").is_some_and(|it| it.value == "LogAppendTime") {
+        problems.push(Problem::warn(
+            format!(
+                "{name} has message.timestamp.type LogAppendTime: record timestamps are \
+                 overwritten"
+            ),
+            command(task, name, "message.timestamp.type=CreateTime"),
+        ));
+    }
+    let Some(original) = original else { return problems };
+    if [original, copy].iter().any(|topic| topic.setting("cleanup.policy").is_none()) {
+        problems.push(Problem::warn(
+            format!("{name} may retain less than the source: the brokers do not report the settings of both topics"),
+            "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs".to_owned(),
+        ));
+    }
+    problems.extend(policy(task, name, original, copy));
+    problems.extend(retention(task, name, original, copy));
+    problems.extend(size_retention(task, name, original, copy));
+    problems.extend(timestamp_problems(task, name, original, copy));
+    problems
+}
+
+fn command(task: &KafkaTask, topic: &str, setting: &str) -> String {
+    alter_config_command(&task.target.brokers, topic, setting)
 }
 
 /// Reports compaction that is enabled on only one of the two topics.
 fn policy(
-    context: &CopyContext<'_>,
+    task: &KafkaTask,
     name: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
 ) -> Option<Problem> {
     let (source, target) = (original.setting("cleanup.policy")?, copy.setting("cleanup.policy")?);
-    if target.value == source.value || is_synced(context, "cleanup.policy", source) {
+    if target.value == source.value || is_settled(task, "cleanup.policy", source) {
         return None;
     }
     let what =
         format!("{name} has cleanup.policy {} but the source has {}", target.value, source.value);
     // kafka-configs.sh requires brackets around comma-separated values.
-    let remedy = context.alter_config_command(name, &format!("cleanup.policy=[{}]", source.value));
-    match (compacts(source), compacts(target)) {
+    let remedy = command(task, name, &format!("cleanup.policy=[{}]", source.value));
+    match (compacts(&source.value), compacts(&target.value)) {
         (false, true) => Some(Problem::overridable(
             format!(
                 "{what}: the target rejects records without a key and keeps only the latest \
@@ -145,18 +187,14 @@ fn policy(
     }
 }
 
-fn compacts(policy: &Setting) -> bool {
-    policy.value.split(',').any(|word| word.trim() == "compact")
-}
-
 /// Reports a target retention that is shorter than the source's.
 fn retention(
-    context: &CopyContext<'_>,
+    task: &KafkaTask,
     name: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
 ) -> Option<Problem> {
-    if !deletes(copy) || is_synced(context, "retention.ms", original.setting("retention.ms")?) {
+    if !deletes(copy) || is_settled(task, "retention.ms", original.setting("retention.ms")?) {
         return None;
     }
     let retention_ms = |topic: &CopyTopicFacts| {
@@ -174,18 +212,35 @@ fn retention(
                 format_duration(target_ms),
                 format_duration(wanted)
             ),
-            context.alter_config_command(name, &format!("retention.ms={wanted}")),
+            command(task, name, &format!("retention.ms={wanted}")),
         )
     })
 }
 
-const BEFORE: &str = "message.timestamp.before.max.ms";
-const AFTER: &str = "message.timestamp.after.max.ms";
+/// Reports a `retention.bytes` that is lower than the source's.
+fn size_retention(
+    task: &KafkaTask,
+    name: &str,
+    original: &CopyTopicFacts,
+    copy: &CopyTopicFacts,
+) -> Option<Problem> {
+    const BYTES: &str = "retention.bytes";
+    let bytes = |topic: &CopyTopicFacts| capacity(topic.settings.as_ref().ok()?, BYTES);
+    let (source, target) = (original.setting(BYTES)?, copy.setting(BYTES)?);
+    (deletes(copy) && !is_settled(task, BYTES, source) && bytes(copy)? < bytes(original)?).then(
+        || {
+            Problem::warn(
+                format!("{name} has {BYTES} {} but the source has {}", target.value, source.value),
+                command(task, name, &format!("{BYTES}={}", source.value)),
+            )
+        },
+    )
+}
 
 /// Reports past or future timestamps that the source accepts but the target rejects. Since Kafka
 /// 4.0, the default limit for future timestamps is one hour.
 fn timestamp_problems(
-    context: &CopyContext<'_>,
+    task: &KafkaTask,
     name: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
@@ -193,9 +248,11 @@ fn timestamp_problems(
     if copy.setting("message.timestamp.type").is_some_and(|it| it.value == "LogAppendTime") {
         return Vec::new();
     }
-    let synced =
-        |setting| original.setting(setting).is_some_and(|it| is_synced(context, setting, it));
-    let limit = |setting| timestamp_limit(copy, setting).filter(|_| !synced(setting));
+    // The task raises these limits itself when a record needs it.
+    let is_relaxable = |setting| {
+        may_relax(setting, &task.effective_sync()) && copy.allows(Operation::AlterConfigs)
+    };
+    let limit = |setting| timestamp_limit(copy, setting).filter(|_| !is_relaxable(setting));
     let mut problems = Vec::new();
     let ahead = timestamp_limit(original, AFTER);
     if let Some(target_ms) =
@@ -204,10 +261,10 @@ fn timestamp_problems(
         problems.push(Problem::warn(
             format!(
                 "{name} refuses timestamps more than {} in the future, but the source accepts \
-                 them: such a record stops the task",
+                 them: such a record blocks its partition",
                 format_duration(target_ms)
             ),
-            context.alter_config_command(name, &format!("{AFTER}={}", ahead.unwrap_or(i64::MAX))),
+            command(task, name, &format!("{AFTER}={}", ahead.unwrap_or(i64::MAX))),
         ));
     }
     let retention_ms = original
@@ -219,11 +276,11 @@ fn timestamp_problems(
         problems.push(Problem::warn(
             format!(
                 "{name} refuses records older than {}, but source retention is {}: such a record \
-                 stops the task",
+                 blocks its partition",
                 format_duration(target_ms),
                 format_duration(retention_ms.unwrap_or(-1))
             ),
-            context.alter_config_command(name, &format!("{BEFORE}={}", i64::MAX)),
+            command(task, name, &format!("{BEFORE}={}", i64::MAX)),
         ));
     }
     problems
@@ -231,7 +288,7 @@ fn timestamp_problems(
 
 /// Returns the timestamp limit, if any. Before Kafka 3.6, one setting covers both past and future.
 fn timestamp_limit(topic: &CopyTopicFacts, setting: &str) -> Option<i64> {
-    let both = ["message.timestamp.difference.max.ms", setting];
+    let both = [DIFFERENCE, setting];
     both.iter().filter_map(|it| topic.number(it)).filter(|ms| *ms < i64::MAX).min()
 }
 
@@ -249,25 +306,12 @@ fn format_duration(ms: i64) -> String {
     }
 }
 
-/// Whether the task synchronizes this setting to an existing target topic.
-fn is_synced(context: &CopyContext<'_>, name: &str, source: &Setting) -> bool {
-    let sync = &context.task.sync_configs;
-    sync.enabled && source.is_override && is_synced_config(name, sync)
-}
-
-/// Predicts the settings of a new target topic: copied overrides take precedence over the target
-/// brokers' defaults, then Kafka's defaults.
-fn expected(context: &CopyContext<'_>, original: &CopyTopicFacts) -> CopyTopicFacts {
-    let mut settings = context.facts.defaults.clone();
-    for (name, value) in DEFAULTS {
-        let kafka_default = || Setting { value: value.to_owned(), is_override: false };
-        settings.entry(name.to_owned()).or_insert_with(kafka_default);
-    }
-    let of_original = original.settings.iter().flatten();
-    let given = of_original
-        .filter(|(name, it)| it.is_override && is_synced_config(name, &context.task.sync_configs));
-    settings.extend(given.map(|(name, it)| (name.clone(), it.clone())));
-    CopyTopicFacts { settings: Ok(settings), ..original.clone() }
+/// Whether a difference in this setting needs no warning, because the task synchronizes it or the
+/// document chooses its value.
+fn is_settled(task: &KafkaTask, name: &str, source: &Setting) -> bool {
+    let sync = &task.sync_configs;
+    task.new_topics.configs.contains_key(name)
+        || (sync.enabled && source.is_override && is_synced_config(name, sync))
 }
 
 /// Checks the settings of a target topic that will be created.
@@ -276,50 +320,34 @@ fn check_planned(
     copied: &CopiedTopic,
     original: &CopyTopicFacts,
 ) -> Vec<Problem> {
-    let name = &copied.target;
-    let sync = &context.task.sync_configs;
-    let given = |setting: &str| {
-        original
-            .setting(setting)
-            .filter(|it| it.is_override && is_synced_config(setting, sync))
-            .map(|it| &it.value)
-    };
+    let (task, name, defaults) = (context.task, &copied.target, &context.facts.defaults);
+    let given = original
+        .settings
+        .as_ref()
+        .map(|it| new_topic_configs(task, it, defaults))
+        .unwrap_or_default();
     let mut problems = Vec::new();
-    if given("message.timestamp.type").is_some_and(|it| it == "LogAppendTime") {
-        problems.push(Problem::warn(
-            format!(
-                "{name} would be created with message.timestamp.type LogAppendTime: record \
-                 timestamps are overwritten"
-            ),
-            "add message.timestamp.type to syncConfigs.exclude".to_owned(),
-        ));
-    }
-    let brokers = context.target_brokers();
-    let replicas =
-        i64::from(copied.source.replicas).min(i64::try_from(brokers).unwrap_or(i64::MAX));
-    let needed = given("min.insync.replicas").and_then(|it| it.parse().ok()).unwrap_or(1_i64);
-    if needed > replicas && replicas > 0 {
+    let brokers = u32::try_from(context.target_brokers()).unwrap_or(u32::MAX);
+    let replicas = replication_factor(task, &copied.source, brokers);
+    let needed = given.get("min.insync.replicas").and_then(|it| it.parse().ok()).unwrap_or(1_u32);
+    if needed > replicas {
         problems.push(Problem::fail(
-            format!(
-                "{name} would be created with min.insync.replicas {needed} but replication \
-                 factor {replicas}"
-            ),
-            "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target"
-                .to_owned(),
+            format!("{name} would be created with min.insync.replicas {needed} but replication factor {replicas}"),
+            "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target".to_owned(),
         ));
     }
-    // Unreported target defaults may match the source's, so they cause no warning.
-    let reported = |name| context.facts.defaults.contains_key(name);
-    let own = original.setting("retention.ms").is_some_and(|it| it.is_override);
-    let predicted = expected(context, original);
-    let limits =
-        retention(context, name, original, &predicted).filter(|_| own || reported("retention.ms"));
-    let limits = limits.into_iter();
-    problems.extend(limits.chain(timestamp_problems(context, name, original, &predicted)).map(
+    // Overrides take precedence over the target brokers' defaults, and those over Kafka's.
+    let setting = |value: String| Setting { value, is_override: false };
+    let mut predicted: TopicSettings =
+        DEFAULTS.map(|(name, value)| (name.to_owned(), setting(value.to_owned()))).into();
+    predicted.extend(defaults.clone());
+    predicted.extend(given.into_iter().map(|(name, value)| (name, setting(value))));
+    let predicted = CopyTopicFacts::with_settings(Ok(predicted));
+    problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(
         |it| Problem {
-            what: format!("{}, if created with the broker defaults", it.what),
+            what: format!("{}, once it is created", it.what),
             remedy: format!(
-                "create the target topic manually, or run this as soon as it exists: {}",
+                "set the value in newTopics.configs, or run this as soon as the topic exists: {}",
                 it.remedy
             ),
             ..it

@@ -4,7 +4,9 @@
 use tidewire_shared::ByteSize;
 
 use super::{CopyContext, Finding, lines, listed};
-use crate::copy::is_synced_config;
+use crate::copy::configs::MAX_BYTES as MAX;
+use crate::copy::facts::Operation;
+use crate::copy::{is_synced_config, may_relax};
 
 /// Overhead of a single-record batch, including an allowance for headers.
 const BATCH_OVERHEAD: u64 = 1 << 10;
@@ -13,30 +15,32 @@ const DEFAULT_MAX_BYTES: u64 = 1_048_588;
 
 /// Compares the source and target `max.message.bytes` with `limits.recordBytes`.
 pub(super) fn check(context: &CopyContext<'_>) -> Finding {
-    let task_limit = context.task.limits.record_bytes.0;
+    let (task_limit, sync) = (context.task.record_limit(), context.task.effective_sync());
     let (mut over, mut small, mut unknown, mut remedies) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut largest = 0;
     for copied in &context.copies {
         let Some(original) = context.facts.source.topic(&copied.source.name) else { continue };
         let Some(source) = bytes(original.number(MAX)) else { continue };
-        if source > task_limit.saturating_add(BATCH_OVERHEAD) {
+        if task_limit.is_some_and(|limit| source > limit.saturating_add(BATCH_OVERHEAD)) {
             largest = largest.max(source);
             over.push(format!("{} allows records up to {}", copied.source.name, ByteSize(source)));
         }
-        let required = source.min(task_limit);
-        let copy = context.facts.target.topic(&copied.target);
+        let required = task_limit.map_or(source, |limit| limit.min(source));
+        // The task raises the limit itself when a record needs it.
+        let copy = context
+            .facts
+            .target
+            .topic(&copied.target)
+            .filter(|copy| !may_relax(MAX, &sync) || !copy.allows(Operation::AlterConfigs));
         if let Some(target) = copy.and_then(|copy| bytes(copy.number(MAX)))
             && target < required
         {
             small.push(format!("{} accepts only up to {}", copied.target, ByteSize(target)));
-            remedies.push(context.alter_config_command(
-                &copied.target,
-                &format!("{MAX}={}", source.max(task_limit)),
-            ));
+            remedies.push(context.alter_config_command(&copied.target, &format!("{MAX}={source}")));
         }
-        let own = original.setting(MAX).is_some_and(|it| it.is_override);
-        let given = own && is_synced_config(MAX, &context.task.sync_configs);
+        let given =
+            is_synced_config(MAX, &sync) || context.task.new_topics.configs.contains_key(MAX);
         if context.facts.target.is_missing(&copied.target) && !given && required > DEFAULT_MAX_BYTES
         {
             unknown.push(format!(
@@ -48,12 +52,12 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     if !over.is_empty() {
         remedies.insert(0, format!("set limits.recordBytes: {}", ByteSize(largest)));
     }
-    let task_limit = ByteSize(task_limit);
+    let task_limit = task_limit.map(|limit| format!("limits.recordBytes is {}", ByteSize(limit)));
     let found = [over, small].concat();
     if !found.is_empty() {
         return Finding::fail(
-            format!("{}; limits.recordBytes is {task_limit}", listed(&found, "; ")),
-            "an oversized record stops the task",
+            [listed(&found, "; ")].into_iter().chain(task_limit).collect::<Vec<_>>().join("; "),
+            "an oversized record blocks its partition",
             lines(&remedies),
         )
         .overridable();
@@ -61,14 +65,14 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     if !unknown.is_empty() {
         return Finding::warn(
             lines(&unknown),
-            "a record larger than the brokers' message.max.bytes stops the task",
+            "a record larger than the brokers' message.max.bytes blocks its partition",
             format!("create these target topics manually with the same {MAX} as the source"),
         );
     }
-    Finding::pass(format!("limits.recordBytes {task_limit}"))
+    Finding::pass(
+        task_limit.unwrap_or_else(|| "the target accepts what the source does".to_owned()),
+    )
 }
-
-const MAX: &str = "max.message.bytes";
 
 fn bytes(number: Option<i64>) -> Option<u64> {
     number.and_then(|number| u64::try_from(number).ok())

@@ -47,6 +47,8 @@ fn task() -> KafkaTask {
         sync_configs: SyncConfigs::default(),
         sync_groups: SyncGroups::default(),
         sync_acls: false,
+        new_topics: tidewire_shared::spec::NewTopics::default(),
+        on_bad_record: tidewire_shared::spec::BadCopyRecord::Stop,
         shards: Shards::default(),
         delivery: Delivery::ExactlyOnce,
         retry: Retry::default(),
@@ -246,7 +248,7 @@ fn valid_copy_task_passes_all_checks() {
         "2 partitions",
         "1 target topic preserves records; offsets can differ, and timestamp 0 becomes the \
          current time",
-        "limits.recordBytes 1MiB",
+        "the target accepts what the source does",
         "no other task writes to these topics",
         "no replication loop",
         "transactions work; the positions topic will be created at startup",

@@ -150,7 +150,12 @@ proptest! {
 fn record(id: (i64, i64), partitions: &[(u32, i64)]) -> PositionEntry<KafkaPosition> {
     let at = |next| PartitionPosition { next, leader_epoch: None };
     let partitions = partitions.iter().map(|(number, next)| (*number, at(*next))).collect();
-    let topic = TopicPosition { id, target: Some("dr.orders".to_owned()), partitions };
+    let topic = TopicPosition {
+        id,
+        target: Some("dr.orders".to_owned()),
+        partitions,
+        ..Default::default()
+    };
     let topics = [("orders".to_owned(), topic)].into();
     let position = KafkaPosition { topics, ..KafkaPosition::default() };
     PositionEntry { serial: 9, epoch: Epoch(3), claim: false, position, topics: Vec::new() }

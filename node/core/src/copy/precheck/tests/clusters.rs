@@ -87,7 +87,7 @@ fn old_brokers_warn_about_missing_features() {
     assert_eq!((item.name.as_str(), item.found.as_str()), ("target_version", "older than 0.11"));
     assert!(
         item.message.starts_with(
-            "these brokers do not support headers, so a record with headers stops the task"
+            "these brokers do not support headers, so a record with headers blocks its partition"
         ),
         "{item:?}"
     );

@@ -42,16 +42,17 @@ fn describe_configs_is_required_only_if_used() {
     let hide = |facts: &mut CopyPrecheck| {
         original(facts).settings = Err(denied(FaultKind::SourceDenied, "configuration of orders"));
     };
-    let item = only(items(hide));
-    assert_eq!((item.name.as_str(), item.result), ("source_rights", Warn));
+    let item = named(&items(hide), "source_rights");
+    assert_eq!((item.result, named(&items(hide), "topic_configs").result), (Warn, Warn));
     assert_eq!(item.found, "not authorized to read the settings of orders");
     let quiet = SyncConfigs { enabled: false, ..SyncConfigs::default() };
     let all = changed(&KafkaTask { sync_configs: quiet, ..task() }, hide);
     assert_eq!(named(&all, "source_rights").result, Pass);
-    let item = only(items(|facts| {
+    let all = items(|facts| {
         hide(facts);
         without_copy(facts);
-    }));
+    });
+    let item = named(&all, "source_rights");
     assert_eq!(item.result, Fail);
     assert_eq!(item.message, "the source settings are required to create the target topics");
 }

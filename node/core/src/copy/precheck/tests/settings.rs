@@ -90,7 +90,7 @@ fn stricter_timestamp_limits_warn() {
     assert_eq!(
         item.found,
         "dr.orders refuses timestamps more than 1h in the future, but the source accepts them: \
-         such a record stops the task"
+         such a record blocks its partition"
     );
     let unlimited = format!("{after}={}", i64::MAX);
     assert_eq!((item.result, item.remedy), (Warn, set(&unlimited)));
@@ -100,7 +100,7 @@ fn stricter_timestamp_limits_warn() {
     assert_eq!(
         item.found,
         "dr.orders refuses records older than 1d, but source retention is 7d: such a record \
-         stops the task"
+         blocks its partition"
     );
     assert!(with(&[], &[(before, "604800000")]).iter().all(|item| item.result == Pass));
     let unlimited = i64::MAX.to_string();
@@ -144,76 +144,84 @@ fn min_isr_above_replication_factor_fails() {
 }
 
 #[test]
-fn differing_settings_of_planned_topics_warn() {
-    let created = |own: &[(&str, &str)], sync_configs: SyncConfigs| {
-        let own = settings(own);
-        changed(&KafkaTask { sync_configs, ..task() }, |facts| {
-            without_copy(facts);
-            original(facts).settings = Ok(own);
-        })
+fn new_topic_retains_as_much_as_its_source() {
+    let broker_wide = |name: &str, value: &str| {
+        [(name.to_owned(), Setting { value: value.to_owned(), is_override: false })].into()
     };
-    let item = only(created(&[("retention.ms", "-1")], SyncConfigs::default()));
-    assert_eq!(
-        item.found,
-        "dr.orders has shorter retention (7d) than the source (unlimited), if created with the \
-         broker defaults"
-    );
-    assert!(item.remedy.ends_with(&set("retention.ms=-1")), "{}", item.remedy);
-    // Broker-wide defaults on both clusters.
-    let between = |source: &str, target: &str| {
-        changed(&task(), |facts| {
-            without_copy(facts);
-            let kept = |ms: &str| Setting { value: ms.to_owned(), is_override: false };
-            let of_source = original(facts).settings.as_mut().expect("settings");
-            of_source.insert("retention.ms".to_owned(), kept(source));
-            facts.defaults.insert("retention.ms".to_owned(), kept(target));
-        })
+    let created = |task: &KafkaTask, name, source, default: Option<&str>| {
+        let defaults = default.map(|value| broker_wide(name, value)).unwrap_or_default();
+        crate::copy::new_topic_configs(task, &broker_wide(name, source), &defaults).remove(name)
     };
-    assert!(only(between("604800000", "86400000")).found.contains("(1d) than the source (7d)"));
-    assert!(between("-1", "-1").iter().all(|item| item.result == Pass));
-    let short = created(&[("retention.ms", "3600000")], SyncConfigs::default());
-    assert!(short.iter().all(|item| item.result == Pass));
-    let all = SyncConfigs { enabled: true, exclude: Vec::new() };
-    let item = only(created(&[("message.timestamp.type", "LogAppendTime")], all));
-    assert!(item.found.ends_with("record timestamps are overwritten"), "{item:?}");
+    for (name, source, default, expected) in [
+        ("retention.ms", "7776000000", Some("604800000"), Some("7776000000")),
+        ("retention.ms", "-1", Some("604800000"), Some("-1")),
+        ("retention.ms", "3600000", Some("604800000"), None),
+        ("retention.ms", "3600000", None, Some("604800000")),
+        ("retention.bytes", "-1", Some("1000"), Some("-1")),
+        ("max.message.bytes", "8000000", None, Some("8000000")),
+        ("cleanup.policy", "delete", Some("compact"), Some("delete")),
+    ] {
+        assert_eq!(created(&task(), name, source, default).as_deref(), expected, "{name} {source}");
+    }
+    let mut explicit = task();
+    explicit.new_topics.configs.insert("retention.ms".to_owned(), "1000".to_owned());
+    assert_eq!(created(&explicit, "retention.ms", "-1", None).as_deref(), Some("1000"));
+    for task in [task(), explicit] {
+        let items = changed(&task, |facts| {
+            without_copy(facts);
+            original(facts).settings = Ok(settings(&[("retention.ms", "-1")]));
+        });
+        assert_eq!(named(&items, "topic_configs").result, Pass);
+    }
 }
 
 #[test]
-fn size_failure_names_the_limit() {
-    let item =
-        only(with(&[("max.message.bytes", "10485760")], &[("max.message.bytes", "10485760")]));
+fn restamping_of_planned_topic_warns() {
+    let sync_configs = SyncConfigs { enabled: true, exclude: Vec::new() };
+    let item = only(changed(&KafkaTask { sync_configs, ..task() }, |facts| {
+        without_copy(facts);
+        original(facts).settings = Ok(settings(&[("message.timestamp.type", "LogAppendTime")]));
+    }));
+    assert!(item.found.contains("record timestamps are overwritten"), "{item:?}");
+}
+
+#[test]
+fn unreported_settings_and_lower_size_retention_warn() {
+    let item = only(items(|facts| original(facts).settings = Ok(BTreeMap::new())));
+    assert!(item.result == Warn && item.found.contains("do not report"), "{item:?}");
+    let item = only(with(&[("retention.bytes", "-1")], &[("retention.bytes", "1000")]));
+    assert_eq!((item.result, item.remedy), (Warn, set("retention.bytes=-1")));
+}
+
+#[test]
+fn size_fails_only_for_limits_that_the_task_cannot_raise() {
+    let large = |facts: &mut CopyPrecheck| {
+        original(facts).settings = Ok(settings(&[("max.message.bytes", "10485760")]));
+    };
+    assert_eq!(named(&items(large), "message_size").result, Pass);
+    let mut limited = task();
+    limited.limits.record_bytes = tidewire_shared::ByteSize(2 << 20);
     let expected = (
         "message_size",
         Fail,
-        "orders allows records up to 10MiB; limits.recordBytes is 1MiB",
-        "an oversized record stops the task",
+        "orders allows records up to 10MiB; limits.recordBytes is 2MiB",
+        "an oversized record blocks its partition",
         "set limits.recordBytes: 10MiB",
         true,
     );
-    assert_eq!(fields(&item), expected);
+    assert_eq!(fields(&only(changed(&limited, large))), expected);
     let item = only(with(&[], &[("max.message.bytes", "1000")]));
     assert_eq!((item.result, item.overridable), (Fail, true));
     assert_eq!(item.remedy, set("max.message.bytes=1048588"));
-}
 
-#[test]
-fn default_target_size_limit_warns() {
-    let mut task = task();
-    task.limits.record_bytes = tidewire_shared::ByteSize(10 << 20);
-    let item = only(changed(&task, |facts| {
+    let mut excluding = task();
+    excluding.sync_configs.exclude.push("max.message.bytes".to_owned());
+    let item = only(changed(&excluding, |facts| {
         without_copy(facts);
-        let mut reported = settings(&[("max.message.bytes", "10485760")]);
-        // A broker-wide default on the source is not copied to the target topic.
-        reported.get_mut("max.message.bytes").expect("setting").is_override = false;
-        original(facts).settings = Ok(reported);
+        large(facts);
     }));
     assert_eq!((item.name.as_str(), item.result), ("message_size", Warn));
     assert_eq!(item.found, "dr.orders will be created with the target's default size limit");
-    let given = changed(&task, |facts| {
-        without_copy(facts);
-        original(facts).settings = Ok(settings(&[("max.message.bytes", "10485760")]));
-    });
-    assert_eq!(named(&given, "message_size").result, Pass);
 }
 
 #[test]

@@ -1,0 +1,260 @@
+//! Confines permanent errors to the topic or partition that they name.
+//!
+//! A shard that meets such an error *blocks* that topic or partition and restarts without it. Blocks
+//! are not stored: the next owner meets the same errors. The exception is a log that no longer
+//! continues from the shard's position, because the evidence can disappear as the log grows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, TopicProblem};
+
+use super::layout::Layout;
+
+/// With more blocks than this, the cause is not confined to some topics, and the task fails.
+const BLOCKS_MAX: usize = 1_000;
+/// Each block that is still necessary costs a restart, so a round retries only this many.
+const RETRIES_PER_ROUND: usize = 8;
+const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The blocked topics and partitions of one shard.
+#[derive(Debug, Default)]
+pub struct Blocks {
+    /// Oldest first.
+    active: Vec<TopicProblem>,
+    /// Blocks that are being retried. They are reported until the retry has succeeded.
+    retrying: Vec<TopicProblem>,
+    /// The objects of errors that have had their one restart without a block.
+    rechecked: BTreeSet<String>,
+    /// Whether a block was added since the last call of `apply`.
+    is_changed: bool,
+    rounds: u32,
+}
+
+impl Blocks {
+    /// Removes the blocked topics and partitions from a layout.
+    pub fn apply(&mut self, layout: Layout) -> Layout {
+        self.is_changed = false;
+        layout.without(&self.active)
+    }
+
+    /// Handles the error that ended an attempt. Returns whether another attempt can avoid it.
+    pub fn confine(&mut self, fault: &Fault, layout: &Layout) -> bool {
+        // The next startup reads the topics' limits and ACLs again, which may avoid or explain these.
+        let needs_recheck = match fault.kind {
+            FaultKind::Encode => !fault.object.starts_with(SOURCE_TOPIC),
+            FaultKind::TargetDenied => subject(fault, layout).is_none(),
+            _ => false,
+        };
+        if needs_recheck && self.rechecked.insert(fault.object.clone()) {
+            return true;
+        }
+        self.add(fault, layout);
+        std::mem::take(&mut self.is_changed)
+    }
+
+    /// Blocks the topic or partition that an error names, if there is one.
+    pub fn add(&mut self, fault: &Fault, layout: &Layout) {
+        let Some((topic, partition)) = subject(fault, layout) else { return };
+        let covers = |it: &TopicProblem| {
+            it.topic == topic && it.partition.is_none_or(|blocked| Some(blocked) == partition)
+        };
+        if self.active.len() == BLOCKS_MAX || self.active.iter().any(covers) {
+            return;
+        }
+        let is_replaced = |it: &TopicProblem| {
+            it.topic == topic && partition.is_none_or(|new| it.partition == Some(new))
+        };
+        self.active.retain(|it| !is_replaced(it));
+        self.retrying.retain(|it| !is_replaced(it));
+        let mut fault = fault.clone();
+        if fault.remedy.contains("tidewire task rewind") {
+            fault.remedy.push_str("; a rewind needs `tidewire task pause <task>` before and `tidewire task resume <task>` after it");
+        }
+        self.active.push(TopicProblem { topic: topic.to_owned(), partition, blocked: true, fault });
+        self.is_changed = true;
+    }
+
+    /// Whether the current attempt follows an error that named no source record or topic.
+    #[must_use]
+    pub fn is_rechecking(&self) -> bool {
+        !self.rechecked.is_empty()
+    }
+
+    /// Returns how long a pipeline runs before [`Self::retry`], or `None` if no block can end without
+    /// a rewind or a new revision.
+    #[must_use]
+    pub fn retry_interval(&self) -> Option<Duration> {
+        let interval = MIN_RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rounds));
+        self.active.iter().any(is_repairable).then(|| interval.min(MAX_RETRY_INTERVAL))
+    }
+
+    /// Lifts the oldest blocks whose cause an operator may have repaired on the brokers.
+    pub fn retry(&mut self) {
+        self.rounds = self.rounds.saturating_add(1);
+        let lifted = self.active.extract_if(.., |it| is_repairable(it)).take(RETRIES_PER_ROUND);
+        self.retrying.extend(lifted);
+    }
+
+    /// Records that the pipeline works with the current blocks.
+    pub fn confirm(&mut self) {
+        if !std::mem::take(&mut self.retrying).is_empty() {
+            self.rounds = 0;
+        }
+        self.rechecked.clear();
+    }
+
+    /// Returns the blocks to report.
+    pub fn reported(&self) -> impl Iterator<Item = &TopicProblem> {
+        self.active.iter().chain(&self.retrying)
+    }
+
+    /// Marks the partitions whose log does not continue from `position`. Returns whether any is new.
+    pub fn mark_diverged(&self, position: &mut KafkaPosition) -> bool {
+        let mut is_new = false;
+        for block in &self.active {
+            let Some(topic) = position.topics.get_mut(&block.topic) else { continue };
+            let partitions = match (block.fault.kind, block.partition) {
+                (FaultKind::SourceHistory, Some(partition)) => vec![partition],
+                // Without topic IDs, a recreated topic cannot be recognized later.
+                (FaultKind::SourceHistory | FaultKind::SourceState, None) if topic.id == (0, 0) => {
+                    topic.partitions.keys().copied().collect()
+                }
+                _ => Vec::new(),
+            };
+            for partition in partitions {
+                is_new |= topic.diverged.insert(partition);
+            }
+        }
+        is_new
+    }
+}
+
+fn is_repairable(block: &TopicProblem) -> bool {
+    matches!(
+        block.fault.kind,
+        FaultKind::SourceDenied | FaultKind::TargetDenied | FaultKind::Encode
+    )
+}
+
+const SOURCE_TOPIC: &str = "source topic ";
+
+/// Returns the source topic and partition to which an error is confined. The object of such an error
+/// ends with `topic NAME` or `topic NAME, partition NUMBER`.
+fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<u32>)> {
+    use FaultKind::{
+        Decode, Encode, SourceDenied, SourceHistory, SourceState, TargetDenied, TargetState,
+    };
+    let (_, named) = fault.object.split_once("topic ")?;
+    let (name, partition) = match named.split_once(", partition ") {
+        Some((name, number)) => (name, Some(number.parse().ok()?)),
+        None => (named, None),
+    };
+    let topic = match fault.kind {
+        SourceDenied | SourceState | SourceHistory | Decode => name,
+        Encode if fault.object.starts_with(SOURCE_TOPIC) => name,
+        Encode | TargetDenied | TargetState => layout.source_of(name)?,
+        _ => return None,
+    };
+    // ACLs and existence apply to whole topics.
+    let partition = partition.filter(|_| matches!(fault.kind, SourceHistory | Decode | Encode));
+    layout.selects(topic).then_some((topic, partition))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::TopicPosition;
+    use tidewire_shared::spec::TopicRule;
+
+    use super::*;
+    use crate::copy::SourceTopic;
+    use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
+
+    fn layout() -> Layout {
+        let topic = |name: &str| SourceTopic {
+            name: name.to_owned(),
+            id: (1, 1),
+            partitions: 2,
+            replicas: 1,
+        };
+        let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
+        Layout::new(&[rule], &["a", "b"].map(topic), (0, 1)).expect("a layout")
+    }
+
+    fn confine(blocks: &mut Blocks, kind: FaultKind, object: &str) -> bool {
+        blocks.confine(&Fault::new(kind, object, "is broken"), &layout())
+    }
+
+    fn copied(blocks: &mut Blocks) -> String {
+        let layout = blocks.apply(layout());
+        layout
+            .partitions()
+            .map(|at| format!("{}{} ", at.copied.source.name, at.partition))
+            .collect()
+    }
+
+    #[test]
+    fn error_blocks_only_what_it_names() {
+        for (kind, object, rest) in [
+            (SourceHistory, "source topic a, partition 1", "a0 b0 b1 "),
+            (SourceHistory, "source topic a", "b0 b1 "),
+            (TargetState, "topic dr.b", "a0 a1 "),
+            (TargetDenied, "topic dr.b, partition 0", "a0 a1 "),
+            (TargetDenied, "configuration of topic dr.a", "b0 b1 "),
+            (Encode, "source topic b, partition 0", "a0 a1 b1 "),
+        ] {
+            let blocks = &mut Blocks::default();
+            assert!(confine(blocks, kind, object), "{object}");
+            assert_eq!(copied(blocks), rest, "{object}");
+            assert!(!confine(blocks, kind, object), "the block did not avoid {object}");
+        }
+    }
+
+    #[test]
+    fn other_errors_are_not_confined() {
+        for (kind, object) in [
+            (SourceHistory, "source"),
+            (SourceBusy, "source topic a"),
+            (Configuration, "topic dr.a"),
+            (TargetState, "topic __tidewire_positions"),
+        ] {
+            assert!(!confine(&mut Blocks::default(), kind, object), "{object}");
+        }
+    }
+
+    #[test]
+    fn rejection_is_rechecked_once_then_blocks_and_is_retried() {
+        let blocks = &mut Blocks::default();
+        assert!(confine(blocks, Encode, "topic dr.a, partition 0"));
+        assert_eq!((copied(blocks).as_str(), blocks.retry_interval()), ("a0 a1 b0 b1 ", None));
+        assert!(confine(blocks, Encode, "topic dr.a, partition 0"));
+        assert!(confine(blocks, SourceHistory, "source topic b"));
+        assert_eq!(
+            (copied(blocks).as_str(), blocks.retry_interval()),
+            ("a1 ", Some(MIN_RETRY_INTERVAL))
+        );
+        blocks.retry();
+        assert_eq!((copied(blocks).as_str(), blocks.reported().count()), ("a0 a1 ", 2));
+        blocks.confirm();
+        assert_eq!((blocks.reported().count(), blocks.retry_interval()), (1, None));
+    }
+
+    #[test]
+    fn truncation_is_remembered_after_the_log_has_grown() {
+        let (blocks, mut position) = (&mut Blocks::default(), KafkaPosition::default());
+        let at = tidewire_shared::PartitionPosition { next: 5, leader_epoch: None };
+        let topic =
+            TopicPosition { id: (1, 1), partitions: [(1, at)].into(), ..Default::default() };
+        position.topics.insert("a".to_owned(), topic);
+        let facts = [crate::copy::PartitionFacts { low: 0, end: 9, high: 9 }; 4];
+        assert_eq!(crate::copy::source_faults(&layout(), &position, &facts), []);
+        confine(blocks, SourceHistory, "topic a, partition 1");
+        assert!(blocks.mark_diverged(&mut position) && !blocks.mark_diverged(&mut position));
+        let faults = crate::copy::source_faults(&layout(), &position, &facts);
+        assert_eq!(
+            faults.iter().map(|it| &it.object).collect::<Vec<_>>(),
+            ["source topic a, partition 1"]
+        );
+    }
+}

@@ -1,0 +1,162 @@
+//! Predicts which records a target topic rejects, and which settings would make it accept them.
+
+use std::collections::BTreeMap;
+
+use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, POLICY, compacts};
+
+/// The size of a batch with one record, less its key, value and headers, at most.
+const BATCH_OVERHEAD: u64 = 100;
+
+/// The properties of a record that brokers validate.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordShape {
+    /// Size before compression.
+    pub bytes: u64,
+    /// Whether the key is not null.
+    pub has_key: bool,
+    /// Unix milliseconds. Neither 0 nor -1 is validated, because the producer replaces the first.
+    pub timestamp: i64,
+}
+
+/// Why a topic rejects a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Violation {
+    /// The topic is compacted.
+    NoKey,
+    /// The timestamp is too far in the future.
+    TooNew,
+    /// The timestamp is too far in the past.
+    TooOld,
+    /// The record has this many bytes. It may still fit once it is compressed.
+    TooLarge(u64),
+}
+
+/// The settings of a target topic that decide which records it accepts. Unreported ones allow all.
+#[derive(Clone, Debug)]
+pub struct TargetLimits {
+    max_bytes: u64,
+    policy: String,
+    is_compacted: bool,
+    /// The limits for future and past timestamps, and the one for both of Kafka before 4.0.
+    after_ms: i64,
+    before_ms: i64,
+    difference_ms: i64,
+}
+
+impl TargetLimits {
+    /// Reads the limits from a topic's effective configuration.
+    #[must_use]
+    pub fn new(config: &BTreeMap<String, String>) -> Self {
+        let is_restamped =
+            config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
+        let time_limit = |name: &str| {
+            config
+                .get(name)
+                .filter(|_| !is_restamped)
+                .and_then(|it| it.parse().ok())
+                .unwrap_or(i64::MAX)
+        };
+        let policy = config.get(POLICY).cloned().unwrap_or_default();
+        Self {
+            max_bytes: config.get(MAX_BYTES).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX),
+            is_compacted: compacts(&policy),
+            policy,
+            after_ms: time_limit(AFTER),
+            before_ms: time_limit(BEFORE),
+            difference_ms: time_limit(DIFFERENCE),
+        }
+    }
+
+    /// Returns a reason why the topic would reject the record. Its size is checked last.
+    #[must_use]
+    pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<Violation> {
+        let ahead_ms = match record.timestamp {
+            -1 | 0 => 0,
+            timestamp => timestamp.saturating_sub(now_ms),
+        };
+        if self.is_compacted && !record.has_key {
+            Some(Violation::NoKey)
+        } else if ahead_ms > self.after_ms.min(self.difference_ms) {
+            Some(Violation::TooNew)
+        } else if ahead_ms.saturating_neg() > self.before_ms.min(self.difference_ms) {
+            Some(Violation::TooOld)
+        } else {
+            (record.bytes + BATCH_OVERHEAD > self.max_bytes)
+                .then_some(Violation::TooLarge(record.bytes))
+        }
+    }
+
+    /// Returns the settings with which the topic accepts such a record and retains no less.
+    #[must_use]
+    pub fn relaxed(&self, violation: Violation) -> Vec<(&'static str, String)> {
+        let unlimited = |own: (&'static str, i64)| {
+            let limits = [own, (DIFFERENCE, self.difference_ms)].into_iter();
+            limits
+                .filter(|(_, ms)| *ms < i64::MAX)
+                .map(|(name, _)| (name, i64::MAX.to_string()))
+                .collect()
+        };
+        match violation {
+            Violation::NoKey => {
+                let retention =
+                    ["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned()));
+                let retention = retention.into_iter().filter(|_| !self.policy.contains("delete"));
+                [(POLICY, "delete".to_owned())].into_iter().chain(retention).collect()
+            }
+            Violation::TooNew => unlimited((AFTER, self.after_ms)),
+            Violation::TooOld => unlimited((BEFORE, self.before_ms)),
+            // Compression can enlarge a record, and the next one may be a little larger.
+            Violation::TooLarge(bytes) => {
+                vec![(MAX_BYTES, (bytes + bytes / 8 + BATCH_OVERHEAD).to_string())]
+            }
+        }
+    }
+
+    /// Explains a violation, as the predicate of a sentence about the record.
+    #[must_use]
+    pub fn explain(&self, violation: Violation, topic: &str) -> String {
+        let time = |direction, own: i64| {
+            let ms = own.min(self.difference_ms);
+            format!(
+                "has a timestamp more than {ms} ms in the {direction}, which topic {topic} rejects"
+            )
+        };
+        match violation {
+            Violation::NoKey => format!("has no key, which the compacted topic {topic} requires"),
+            Violation::TooNew => time("future", self.after_ms),
+            Violation::TooOld => time("past", self.before_ms),
+            Violation::TooLarge(bytes) => {
+                format!("has {bytes} bytes, but topic {topic} has {MAX_BYTES} {}", self.max_bytes)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn relaxed_topic_accepts_the_record_and_deletes_no_more(
+            policy in prop::sample::select(&["delete", "compact", "compact,delete"][..]),
+            limits in prop::array::uniform4(prop::option::of(1..2_000_i64)),
+            (bytes, has_key, timestamp) in (0..3_000_u64, any::<bool>(), -2..9_000_i64),
+        ) {
+            let named = [MAX_BYTES, AFTER, BEFORE, DIFFERENCE].into_iter().zip(limits);
+            let mut config: BTreeMap<_, _> = named.filter_map(|(name, it)| Some((name.to_owned(), it?.to_string()))).collect();
+            config.insert(POLICY.to_owned(), policy.to_owned());
+            let record = RecordShape { bytes, has_key, timestamp };
+            // A record can violate the key, time and size limits.
+            for _ in 0..3 {
+                let limits = TargetLimits::new(&config);
+                let changes = limits.check(record, 4_000).map(|it| limits.relaxed(it)).unwrap_or_default();
+                config.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
+            }
+            prop_assert_eq!(TargetLimits::new(&config).check(record, 4_000), None);
+            prop_assert_eq!(config.contains_key("retention.ms"), policy == "compact" && !has_key);
+        }
+    }
+}

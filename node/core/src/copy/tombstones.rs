@@ -1,0 +1,211 @@
+//! Detects that compaction may have removed tombstones before they were copied.
+//!
+//! A compacted topic keeps a tombstone for at least `delete.retention.ms`. A copy that is behind for
+//! longer can miss it, and the deleted key then stays in the target topic. Nothing in the log shows
+//! this, so the position records when each topic was last complete.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, TopicProblem};
+
+use super::configs::compacts;
+use super::layout::Layout;
+use super::open::SourcePartition;
+
+/// An idle shard renews the recorded time of a compacted topic after this part of the retention,
+/// but no more often than [`MIN_RENEWAL_MS`].
+const RENEWALS_PER_RETENTION: i64 = 4;
+const MIN_RENEWAL_MS: i64 = 10_000;
+
+/// Tracks for how long each partition of a shard has been behind.
+#[derive(Debug)]
+pub struct TombstoneWatch {
+    topics: Vec<WatchedTopic>,
+    /// By slot.
+    partitions: Vec<Completeness>,
+}
+
+#[derive(Debug)]
+struct WatchedTopic {
+    name: String,
+    slots: Range<usize>,
+    /// `delete.retention.ms`, if the topic is compacted.
+    retention_ms: Option<i64>,
+    /// The recorded time must not advance while a partition is blocked.
+    has_blocked_partition: bool,
+    recorded_ms: i64,
+    is_missed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Completeness {
+    /// Everything that the partition held at this time has been read.
+    at_ms: i64,
+    /// An end offset that has not been reached yet, and when it was seen. A busy partition is never
+    /// at its end, but keeps passing such offsets.
+    goal: Option<(i64, i64)>,
+}
+
+impl Completeness {
+    /// Returns for how long the partition has been behind.
+    fn observe(&mut self, now_ms: i64, unread: Range<i64>) -> i64 {
+        let behind_ms =
+            if unread.is_empty() && self.goal.is_none() { 0 } else { now_ms - self.at_ms };
+        let next_goal = Some((unread.end, now_ms));
+        match self.goal {
+            _ if unread.is_empty() => *self = Self { at_ms: now_ms, goal: None },
+            Some((end, at_ms)) if unread.start >= end => *self = Self { at_ms, goal: next_goal },
+            Some(_) => {}
+            None => self.goal = next_goal,
+        }
+        behind_ms
+    }
+}
+
+impl TombstoneWatch {
+    /// Resumes from `position`. `configs` has the effective configuration of the source topics.
+    #[must_use]
+    pub fn new(
+        position: &KafkaPosition,
+        layout: &Layout,
+        starts: &[SourcePartition],
+        configs: &BTreeMap<String, BTreeMap<String, String>>,
+        now_ms: i64,
+    ) -> Self {
+        let mut watch = Self { topics: Vec::new(), partitions: Vec::new() };
+        for of_topic in starts.chunk_by(|a, b| a.topic == b.topic) {
+            let Some(name) = of_topic.first().map(|start| &start.topic) else { continue };
+            let recorded = position.topics.get(name);
+            let recorded_ms = recorded.map_or(0, |it| it.complete_at_ms);
+            let at_ms = if recorded_ms > 0 { recorded_ms } else { now_ms };
+            let first = watch.partitions.len();
+            watch.partitions.resize(first + of_topic.len(), Completeness { at_ms, goal: None });
+            let config = configs
+                .get(name)
+                .filter(|it| it.get("cleanup.policy").is_some_and(|it| compacts(it)));
+            let mut known = recorded.into_iter().flat_map(|it| it.partitions.keys());
+            watch.topics.push(WatchedTopic {
+                name: name.clone(),
+                slots: first..watch.partitions.len(),
+                retention_ms: config.and_then(|it| it.get("delete.retention.ms")?.parse().ok()),
+                has_blocked_partition: known.any(|it| layout.is_blocked(name, Some(*it))),
+                recorded_ms,
+                is_missed: recorded.is_some_and(|it| it.missed_tombstones),
+            });
+        }
+        watch
+    }
+
+    /// Updates every slot with its known unread offsets. Returns whether a position must be recorded.
+    pub fn observe(&mut self, now_ms: i64, unread: impl Fn(usize) -> Range<i64>) -> bool {
+        let mut is_due = false;
+        for topic in &mut self.topics {
+            let partitions = self.partitions.iter_mut().enumerate();
+            let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
+            let behind_ms = partitions.map(|(slot, it)| it.observe(now_ms, unread(slot))).max();
+            let Some(retention_ms) = topic.retention_ms else { continue };
+            if behind_ms > Some(retention_ms) {
+                is_due |= !std::mem::replace(&mut topic.is_missed, true);
+            }
+            let renewal_ms = (retention_ms / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_MS);
+            is_due |= topic.complete_at_ms(&self.partitions) - topic.recorded_ms > renewal_ms;
+        }
+        is_due
+    }
+
+    /// Adds the current state to a position that is about to be committed.
+    pub fn record(&mut self, position: &mut KafkaPosition) {
+        for topic in &mut self.topics {
+            topic.recorded_ms = topic.complete_at_ms(&self.partitions);
+            if let Some(recorded) = position.topics.get_mut(&topic.name) {
+                recorded.complete_at_ms = topic.recorded_ms;
+                recorded.missed_tombstones = topic.is_missed;
+            }
+        }
+    }
+
+    /// Returns a warning for each topic that may have lost tombstones.
+    pub fn warnings(&self) -> impl Iterator<Item = TopicProblem> {
+        self.topics.iter().filter(|topic| topic.is_missed).map(|WatchedTopic { name, .. }| {
+            let message = "was behind for longer than its delete.retention.ms, so keys that were \
+                           deleted in that time may remain in the target topic";
+            let fault = Fault::new(
+                FaultKind::SourceHistory,
+                format!("source topic {name}"),
+                message,
+            )
+            .remedy(format!(
+                "raise delete.retention.ms of the source topic; to copy the topic again, pause the \
+                     task, delete the target topic, run `tidewire task rewind <task> --to \
+                     {name}=earliest --yes`, and resume the task"
+            ));
+            TopicProblem { topic: name.clone(), partition: None, blocked: false, fault }
+        })
+    }
+}
+
+impl WatchedTopic {
+    fn complete_at_ms(&self, partitions: &[Completeness]) -> i64 {
+        let own = partitions
+            .get(self.slots.clone())
+            .filter(|_| !self.has_blocked_partition || self.recorded_ms == 0);
+        own.into_iter().flatten().map(|it| it.at_ms).min().unwrap_or(self.recorded_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RETENTION_MS: i64 = 100_000;
+
+    fn watch(position: &KafkaPosition, policy: &str, now_ms: i64) -> TombstoneWatch {
+        let start =
+            SourcePartition { topic: "t".into(), partition: 0, offset: 0, leader_epoch: None };
+        let config = [
+            ("cleanup.policy".into(), policy.into()),
+            ("delete.retention.ms".into(), RETENTION_MS.to_string()),
+        ];
+        let configs = [("t".into(), config.into())].into();
+        TombstoneWatch::new(position, &Layout::default(), &[start], &configs, now_ms)
+    }
+
+    fn complete_at(complete_at_ms: i64) -> KafkaPosition {
+        let topic = tidewire_shared::TopicPosition { complete_at_ms, ..Default::default() };
+        KafkaPosition { topics: [("t".into(), topic)].into(), ..Default::default() }
+    }
+
+    #[test]
+    fn long_pause_warns_only_if_a_compacted_topic_has_unread_records() {
+        let warns = |policy, pause_ms: i64, end| {
+            let mut watch = watch(&complete_at(1), policy, 1 + pause_ms);
+            watch.observe(1 + pause_ms, |_| 5..end);
+            watch.warnings().count() == 1
+        };
+        assert!(warns("compact,delete", RETENTION_MS + 1, 6));
+        assert!(!warns("compact", RETENTION_MS, 6));
+        assert!(!warns("compact", RETENTION_MS + 1, 5));
+        assert!(!warns("delete", RETENTION_MS + 1, 6));
+    }
+
+    #[test]
+    fn busy_partition_is_behind_only_if_it_does_not_keep_up() {
+        for (read_per_step, warnings) in [(10, 0), (1, 1)] {
+            let (mut position, mut watch) = (complete_at(0), watch(&complete_at(0), "compact", 1));
+            for step in 1..100 {
+                watch.observe(step * 10_000, |_| step * read_per_step..step * 10 + 5);
+            }
+            watch.record(&mut position);
+            assert_eq!(self::watch(&position, "compact", 0).warnings().count(), warnings);
+        }
+    }
+
+    #[test]
+    fn idle_topic_renews_its_recorded_time() {
+        let (mut position, mut watch) = (complete_at(1), watch(&complete_at(1), "compact", 1));
+        assert!(!watch.observe(20_000, |_| 5..5) && watch.observe(30_000, |_| 5..5));
+        watch.record(&mut position);
+        assert_eq!(position, complete_at(30_000));
+    }
+}

@@ -1,0 +1,214 @@
+//! Decides whether a target topic accepts a record. If it would not, relaxes the topic's settings
+//! where the task may synchronize them, and otherwise names the record in an error.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidewire_kafka::SourceRecord;
+use tidewire_kafka::topics::{Changes, Topics};
+use tidewire_node_core::copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
+use tidewire_shared::spec::{KafkaTask, Limits, SyncConfigs};
+use tidewire_shared::{ByteSize, Fault, FaultKind, RetryClass};
+
+use super::delivery::PartitionSlot;
+use super::state::CopyState;
+use crate::runtime::kill::KillSwitch;
+use crate::runtime::meter::Meter;
+
+/// Short, because a transaction may be open.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The largest record that fits the producer's usual queue twice.
+const DEFAULT_CAPACITY: u64 = 16 << 20;
+/// The part of the producer's capacity that is left for headers.
+const HEADER_BYTES: u64 = 1 << 20;
+
+/// Returns the record size for which a shard's producer is created.
+pub(super) fn producer_capacity(task: &KafkaTask, state: &CopyState) -> ByteSize {
+    let largest = task.record_limit().unwrap_or(state.lock().largest_record);
+    ByteSize((largest + HEADER_BYTES).next_power_of_two().max(DEFAULT_CAPACITY))
+}
+
+/// What to do with a record.
+pub(super) enum Decision {
+    Send,
+    /// It fits only if it compresses well, so its delivery must be awaited.
+    Probe,
+    Reject(Fault),
+}
+
+/// A target topic of the shard.
+pub(super) struct TargetTopic {
+    pub(super) copied: CopiedTopic,
+    pub(super) limits: TargetLimits,
+    pub(super) is_compressed: bool,
+    /// Settings that could not be relaxed in this pipeline.
+    pub(super) fixed: BTreeSet<&'static str>,
+}
+
+/// Checks the records of one pipeline.
+pub(super) struct Admission {
+    /// In the order of the sink's topics.
+    pub(super) topics: Vec<TargetTopic>,
+    pub(super) source: Arc<Topics>,
+    pub(super) target: Arc<Topics>,
+    pub(super) sync: SyncConfigs,
+    pub(super) record_limit: Option<u64>,
+    pub(super) capacity: u64,
+    /// If the target brokers do not, librdkafka drops headers silently.
+    pub(super) supports_headers: bool,
+    /// Parsing headers is slow, so their size counts only after an unexplained rejection.
+    pub(super) counts_headers: bool,
+    pub(super) state: CopyState,
+    pub(super) meter: Meter,
+    pub(super) kill: KillSwitch,
+}
+
+impl Admission {
+    /// Decides on a record. Fails if the pipeline has to be rebuilt first.
+    pub(super) fn check(
+        &mut self,
+        slot: &PartitionSlot,
+        record: &SourceRecord<'_>,
+        now_ms: i64,
+    ) -> Result<Decision, Fault> {
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
+        let mut bytes = length(record.key) + length(record.value);
+        let reject = |reason: &str, fix: &str| {
+            Ok(Decision::Reject(bad_record(slot, record.offset, reason, fix)))
+        };
+        if !self.supports_headers && !record.headers.is_empty() {
+            return reject(
+                "has headers, which target brokers before 0.11 do not support",
+                "upgrade the target brokers",
+            );
+        }
+        let limit = self.record_limit.unwrap_or(Limits::MAX_RECORD_BYTES.0);
+        if bytes > limit {
+            return reject(
+                &format!("has {bytes} bytes, but limits.recordBytes is {limit}"),
+                "raise limits.recordBytes",
+            );
+        }
+        if bytes + HEADER_BYTES > self.capacity {
+            self.state.lock().largest_record = bytes;
+            self.kill.rebuild();
+            return Err(bad_record(slot, record.offset, "needs a larger producer queue", "wait"));
+        }
+        if self.counts_headers {
+            // Each of a header's two lengths takes up to five bytes.
+            bytes += record
+                .headers
+                .iter()
+                .map(|(name, value)| length(Some(name)) + length(value) + 10)
+                .sum::<u64>();
+        }
+        let shape = RecordShape {
+            bytes,
+            has_key: record.key.is_some(),
+            timestamp: record.timestamp.millis(),
+        };
+        while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
+            if self.relax(slot.target, violation)? {
+                continue;
+            }
+            let TargetTopic { copied, limits, is_compressed, .. } = &self.topics[slot.target];
+            let id = (slot.topic.clone(), slot.partition, record.offset);
+            if matches!(violation, Violation::TooLarge(_))
+                && *is_compressed
+                && !self.state.lock().oversized.contains(&id)
+            {
+                return Ok(Decision::Probe);
+            }
+            let settings: Vec<_> = limits
+                .relaxed(violation)
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            let fix = format!("set {} on target topic {}", settings.join(","), copied.target);
+            return reject(&limits.explain(violation, &copied.target), &fix);
+        }
+        Ok(Decision::Send)
+    }
+
+    /// Records that a probe has failed, and rebuilds the pipeline, whose producer is now unusable.
+    pub(super) fn on_oversized(&self, slot: &PartitionSlot, offset: i64) {
+        self.state.lock().oversized.insert((slot.topic.clone(), slot.partition, offset));
+        self.kill.rebuild();
+    }
+
+    /// Changes a target topic so that a violation disappears. Returns `false` if it may not.
+    fn relax(&mut self, index: usize, violation: Violation) -> Result<bool, Fault> {
+        let topic = &self.topics[index];
+        let settings = topic.limits.relaxed(violation);
+        let Some(&(name, _)) = settings.first() else { return Ok(false) };
+        if topic.fixed.contains(name) || !may_relax(name, &self.sync) {
+            return Ok(false);
+        }
+        let changes = settings.into_iter().map(|(name, value)| (name.to_owned(), Some(value)));
+        match self.alter(&topic.copied, violation, changes.collect()) {
+            Ok(Some(limits)) => {
+                let reason = topic.limits.explain(violation, &topic.copied.target);
+                self.meter
+                    .log()
+                    .notice(format!("changed {name} of a target topic, because a record {reason}"));
+                self.topics[index].limits = limits;
+                Ok(true)
+            }
+            Err(fault) if fault.retry_class() != RetryClass::Permanent => Err(fault),
+            refused => {
+                if let Err(fault) = refused {
+                    self.meter.log().warn(&fault, &format!("could not change {name}"));
+                }
+                self.topics[index].fixed.insert(name);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Applies the changes, and returns the topic's limits once the brokers report them.
+    fn alter(
+        &self,
+        copied: &CopiedTopic,
+        violation: Violation,
+        changes: Changes,
+    ) -> Result<Option<TargetLimits>, Fault> {
+        let name = copied.target.as_str();
+        if violation == Violation::NoKey {
+            // Compaction returns by synchronization, so it must have come from the source.
+            let overrides =
+                self.source.config_overrides(&[&copied.source.name], REQUEST_TIMEOUT)?;
+            let policy =
+                overrides.into_iter().find_map(|(_, it)| it.ok()??.remove("cleanup.policy"));
+            if !policy.is_some_and(|policy| policy.contains("compact")) {
+                return Ok(None);
+            }
+        }
+        for (_, outcome) in
+            self.target.alter_configs(&[(name, changes.clone())], REQUEST_TIMEOUT)?
+        {
+            outcome?;
+        }
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while Instant::now() < deadline {
+            let configs = self.target.all_configs(&[name], REQUEST_TIMEOUT)?;
+            let config = configs.into_iter().find_map(|(_, it)| it.ok()?).unwrap_or_default();
+            if changes.iter().all(|(key, value)| config.get(key) == value.as_ref()) {
+                return Ok(Some(TargetLimits::new(&config)));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Err(Fault::new(
+            FaultKind::TargetBusy,
+            format!("topic {name}"),
+            "does not show its changed configuration yet",
+        ))
+    }
+}
+
+fn bad_record(slot: &PartitionSlot, offset: i64, reason: &str, fix: &str) -> Fault {
+    let object = format!("source topic {}, partition {}", slot.topic, slot.partition);
+    Fault::new(FaultKind::Encode, object, format!("the record at offset {offset} {reason}"))
+        .remedy(format!("{fix}; or set onBadRecord to skip or to {{deadLetterTopic: NAME}}"))
+}

@@ -1,0 +1,70 @@
+//! Applies `onBadRecord` to the records that a target topic cannot accept.
+
+use tidewire_kafka::{Record, SourceRecord};
+use tidewire_node_core::copy::RejectedRecord;
+use tidewire_shared::spec::BadCopyRecord;
+use tidewire_shared::{Counters, Fault};
+
+use super::delivery::PartitionSlot;
+use crate::runtime::delivery::Writer;
+use crate::runtime::meter::Meter;
+use crate::runtime::sink::Outgoing;
+
+/// After this many records, the log names only those whose count is a power of two.
+const LOGGED_MAX: u64 = 100;
+
+/// Skips bad records, or writes their dead letters.
+pub(super) struct BadRecords {
+    pub(super) policy: BadCopyRecord,
+    /// Index of the dead-letter topic in the sink, if there is one.
+    pub(super) dead_letter_topic: usize,
+    pub(super) count: u64,
+    pub(super) meter: Meter,
+}
+
+impl BadRecords {
+    /// Returns whether the partition may continue after the record.
+    pub(super) fn handle(
+        &mut self,
+        (slot, record): (&PartitionSlot, &SourceRecord<'_>),
+        fault: &Fault,
+        writer: &mut Writer,
+        counters: &mut Counters,
+    ) -> Result<bool, Fault> {
+        let action = match &self.policy {
+            BadCopyRecord::Stop => return Ok(false),
+            BadCopyRecord::Skip => {
+                counters.filtered += 1;
+                "skipped"
+            }
+            BadCopyRecord::DeadLetterTopic(_) => {
+                let rejected = RejectedRecord {
+                    topic: &slot.topic,
+                    partition: slot.partition,
+                    offset: record.offset,
+                    timestamp: record.timestamp.millis(),
+                    key: record.key,
+                    value: record.value,
+                    headers: record.headers.iter().collect(),
+                };
+                for (key, value) in
+                    rejected.dead_letters(self.meter.task().as_str(), &fault.message)
+                {
+                    let record = Record {
+                        key: Some(key.as_bytes()),
+                        value: Some(value.as_bytes()),
+                        ..Record::default()
+                    };
+                    writer.send(&Outgoing { topic: self.dead_letter_topic, record })?;
+                }
+                counters.dead_letters += 1;
+                "wrote a dead letter"
+            }
+        };
+        self.count += 1;
+        if self.count <= LOGGED_MAX || self.count.is_power_of_two() {
+            self.meter.log().notice(format!("{action}: {fault}"));
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,93 @@
+//! Translates the offsets of a group that has consumed its source, by searching the target topics for
+//! the last source records.
+
+use std::collections::BTreeSet;
+
+use tidewire_kafka::source::scan;
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_kafka::{Item, Timestamp};
+use tidewire_node_core::copy::TailSearch;
+use tidewire_shared::Fault;
+
+use super::REQUEST_TIMEOUT;
+use super::search::{OffsetSearch, READ_TIMEOUT, SearchRequest, fingerprint, partition};
+
+impl OffsetSearch {
+    /// Returns the target offset after the last copied record of each partition, or `None` if the
+    /// search did not finish in time.
+    pub(super) fn find_ends(
+        &self,
+        requests: &[&SearchRequest<'_>],
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<Option<i64>>, Fault> {
+        if requests.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut tails = vec![TailSearch::default(); requests.len()];
+        let sampled = self.sample_tails(requests, &mut tails, is_cancelled)?;
+        // Start 1 ms early, for the same reason as the search for unread records.
+        let times = requests.iter().zip(&tails).map(|(it, tail)| {
+            (
+                it.at.target_topic,
+                it.at.partition,
+                tail.oldest_timestamp().map_or(0, |since| since - 1),
+            )
+        });
+        let by_timestamp =
+            self.target.topics.offsets_for_times(&times.collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
+        let (mut numbers, mut from, mut ends) =
+            (Vec::new(), Vec::new(), vec![None; requests.len()]);
+        for (number, by_timestamp) in
+            by_timestamp.into_iter().enumerate().filter(|(it, _)| sampled.contains(it))
+        {
+            let (SearchRequest { at, floor, .. }, tail) = (requests[number], &tails[number]);
+            if tail.is_empty() {
+                ends[number] = Some(*floor);
+                continue;
+            }
+            let start =
+                by_timestamp?.filter(|_| tail.oldest_timestamp().is_some()).unwrap_or(*floor);
+            numbers.push(number);
+            from.push(partition(at.target_topic, at.partition, start.max(*floor)));
+        }
+        let finished =
+            scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
+                let Item::Record(record) = item else { return false };
+                let is_restamped = matches!(record.timestamp, Timestamp::LogAppend(_));
+                record.offset < requests[numbers[position]].bounds.target_end
+                    && tails[numbers[position]].visit(
+                        record.offset,
+                        fingerprint(&record),
+                        is_restamped,
+                    )
+            })?;
+        for number in finished.into_iter().map(|position| numbers[position]) {
+            let SearchRequest { floor, bounds, .. } = requests[number];
+            ends[number] = Some(tails[number].offset(*floor, bounds.target_end));
+        }
+        Ok(ends)
+    }
+
+    /// Reads the last records of each source partition. Returns the indexes that finished in time.
+    fn sample_tails(
+        &self,
+        requests: &[&SearchRequest<'_>],
+        tails: &mut [TailSearch],
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<BTreeSet<usize>, Fault> {
+        let names: Vec<_> = requests.iter().map(|it| (it.at.topic, it.at.partition)).collect();
+        let lows = self.source.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
+        let from = requests.iter().zip(lows).map(|(SearchRequest { at, bounds, .. }, low)| {
+            let start = (bounds.source_end - TailSearch::OFFSETS).max(low?.unwrap_or_default());
+            Ok(partition(at.topic, at.partition, start))
+        });
+        let from = from.collect::<Result<Vec<_>, Fault>>()?;
+        scan(&self.source.settings, &from, READ_TIMEOUT, is_cancelled, |number, item| match item {
+            Item::Record(record) if record.offset < requests[number].bounds.source_end => {
+                tails[number].push(fingerprint(&record));
+                true
+            }
+            Item::Record(_) | Item::EndOfPartition { .. } => false,
+        })
+    }
+}

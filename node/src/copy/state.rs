@@ -1,0 +1,76 @@
+//! What a copy shard learns in one pipeline and needs in the next: blocked topics, warnings, and
+//! records that need special handling.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tidewire_node_core::copy::{Blocks, Layout};
+use tidewire_shared::{Fault, TopicProblem};
+
+use crate::runtime::meter::Meter;
+
+/// Every heartbeat carries the warnings.
+const WARNINGS_MAX: usize = 100;
+
+/// A shared handle to the state of one shard under one epoch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyState(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(super) blocks: Blocks,
+    /// The latest layout. Absent until the shard has a position, because a topic that is blocked on
+    /// the first start would lose its configured start offsets.
+    pub(super) layout: Option<Layout>,
+    pub(super) tombstone_warnings: Vec<TopicProblem>,
+    pub(super) setting_warnings: Vec<TopicProblem>,
+    /// The size of a record that was too large for an earlier producer.
+    pub(super) largest_record: u64,
+    /// The topic, partition and offset of records that were too large even after compression.
+    pub(super) oversized: BTreeSet<(String, u32, i64)>,
+}
+
+impl CopyState {
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Handles the error that ended an attempt. Returns whether the shard can restart at once, without
+    /// the topic or partition that the error names.
+    pub(crate) fn confine(&self, fault: &Fault, meter: &Meter) -> bool {
+        let mut is_confined = false;
+        self.update(meter, |State { blocks, layout, .. }| {
+            is_confined = layout.as_ref().is_some_and(|layout| blocks.confine(fault, layout));
+        });
+        is_confined
+    }
+
+    /// Blocks what several errors name, so that one restart is enough for all of them.
+    pub(super) fn block_all(&self, faults: &[Fault]) {
+        let State { blocks, layout, .. } = &mut *self.lock();
+        if let Some(layout) = layout {
+            faults.iter().for_each(|fault| blocks.add(fault, layout));
+        }
+    }
+
+    /// Changes the state, then reports its problems and logs the new ones.
+    pub(super) fn update(&self, meter: &Meter, change: impl FnOnce(&mut State)) {
+        let state = &mut *self.lock();
+        change(state);
+        let warnings = state.tombstone_warnings.iter().chain(&state.setting_warnings);
+        let named = |it: &TopicProblem| TopicProblem {
+            fault: it.fault.clone().of_task(meter.task()),
+            ..it.clone()
+        };
+        let problems: Vec<_> =
+            state.blocks.reported().chain(warnings.take(WARNINGS_MAX)).map(named).collect();
+        let mut before = Vec::new();
+        meter.update(|report| {
+            before = std::mem::replace(&mut report.topic_problems, problems.clone())
+        });
+        for TopicProblem { blocked, fault, .. } in problems.iter().filter(|it| !before.contains(it))
+        {
+            meter.log().warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
+        }
+    }
+}
