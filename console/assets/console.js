@@ -6,6 +6,7 @@
 //   data-autosave       Edits inside the element are posted with `go=save`.
 //   data-busy           The text to show while the button's request runs.
 //   data-press-on-load  The button is pressed when the page has loaded.
+//   data-continue       The button is pressed when it appears in the response to a form.
 //   data-clear          The field is emptied after its form has succeeded.
 //   data-variant        The `select` decides on the text input and the help beside it.
 //   data-only-with      The element is shown while the named field has one of `data-values`.
@@ -230,6 +231,7 @@ function onSubmit(event) {
   part("busy").textContent = submitter.dataset.busy ?? "Working…";
   const busyTimer = setTimeout(() => (part("busy").hidden = false), BUSY_TIMEOUT_MS);
   posts = posts.then(async () => {
+    const previous = generation;
     const isLeaving = await post(form, submitter).catch(() =>
       showError(`${UNREACHABLE} The request may or may not have taken effect.`),
     );
@@ -238,6 +240,8 @@ function onSubmit(event) {
     clearTimeout(busyTimer);
     part("busy").hidden = true;
     document.body.removeAttribute("aria-busy");
+    // After an error the page is unchanged, and the user decides whether to continue.
+    if (generation !== previous) all("[data-continue]")[0]?.click();
   });
 }
 

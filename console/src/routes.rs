@@ -56,6 +56,8 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/yaml", get(task::yaml)),
         ("/tasks/{name}/download", get(task::download)),
         ("/tasks/{name}/verify", form(task::verify)),
+        ("/tasks/{name}/cutover", form(task::cutover)),
+        ("/tasks/{name}/topics", post(task::actions::hold_topic)),
         ("/tasks/{name}/modify", post(wizard::modify)),
         ("/tasks/{name}/snapshot", form(task::actions::snapshot)),
         ("/tasks/{name}/rewind", form(task::actions::rewind)),

@@ -159,6 +159,7 @@ async fn run_member(
     tasks.spawn(import_initial_token(handle.clone(), config.admin_token_hash.clone()));
     tasks.spawn(leader.clone().run());
     tasks.spawn(leader.clone().monitor_idle_wal());
+    tasks.spawn(leader.clone().translate_offsets_back());
     tasks.spawn(leader.clone().record_indicators());
     tasks.spawn(leader.clone().replicate_activity());
     tasks.spawn(leader.clone().run_drills());

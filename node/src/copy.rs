@@ -2,13 +2,16 @@
 
 mod admission;
 mod bad_records;
+pub(crate) mod cutover;
 mod delivery;
 pub(crate) mod end_offsets;
-mod groups;
+pub(crate) mod groups;
+mod inspection;
 mod metadata_sync;
 mod monitor;
 pub(crate) mod pipeline;
 mod read;
 pub(crate) mod startup;
 pub(crate) mod state;
+pub(crate) mod verify;
 pub(crate) mod work_order;

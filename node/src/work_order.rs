@@ -1,4 +1,4 @@
-//! Executes work orders from the leader: prechecks, cleanups, rewinds, connection tests, drill
+//! Executes work orders from the leader: prechecks, cleanups, rewinds, cutovers, connection tests, drill
 //! steps, and reads of a source or target.
 
 mod connection;
@@ -11,6 +11,8 @@ use tidewire_kafka::{Positions, Settings, positions};
 use tidewire_node_core::cdc::facts::SlotOwner;
 use tidewire_node_core::facts::OtherTask;
 use tidewire_proto::node::v1 as pb;
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::verify::v1::VerifyTaskResponse;
 use tidewire_shared::fault::for_task;
 use tidewire_shared::precheck::PrecheckReport;
@@ -19,6 +21,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, 
 
 use crate::cdc::work_order::parse_postgres;
 use crate::clock::now_ms;
+use crate::copy::groups::failback;
 use crate::drill::DrillRoles;
 use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::target::blocking;
@@ -36,60 +39,53 @@ pub(crate) async fn run(
     cluster: &ClusterId,
     log: &TaskLog,
     drills: &DrillRoles,
-    work: Option<pb::work_order::Work>,
-) -> pb::work_done::Outcome {
+    work: Option<Work>,
+) -> Outcome {
     let task = work.as_ref().and_then(task_of);
     let outcome = match work {
-        Some(pb::work_order::Work::Precheck(order)) => {
-            precheck(cluster, order).await.map(pb::work_done::Outcome::Precheck)
-        }
-        Some(pb::work_order::Work::CleanUp(order)) => clean_up(cluster, order)
+        Some(Work::Precheck(order)) => precheck(cluster, order).await.map(Outcome::Precheck),
+        Some(Work::CleanUp(order)) => clean_up(cluster, order)
             .await
-            .map(|leftovers| pb::work_done::Outcome::CleanUp(pb::CleanUpDone { left: leftovers })),
-        Some(pb::work_order::Work::Test(work)) => connection::test(node, work)
-            .await
-            .map(|tested| pb::work_done::Outcome::Tested(tested.into())),
-        Some(pb::work_order::Work::Discover(work)) => connection::discover(work).await,
-        Some(pb::work_order::Work::WeighWal(order)) => {
-            cdc::work_order::wal::measure(node, cluster, order)
-                .await
-                .map(pb::work_done::Outcome::WalWeighed)
+            .map(|leftovers| Outcome::CleanUp(pb::CleanUpDone { left: leftovers })),
+        Some(Work::Test(work)) => {
+            connection::test(node, work).await.map(|tested| Outcome::Tested(tested.into()))
         }
-        Some(pb::work_order::Work::RewindLog(order)) => {
-            cdc::work_order::rewind(node, cluster, log, order)
-                .await
-                .map(pb::work_done::Outcome::Rewind)
+        Some(Work::Discover(work)) => connection::discover(work).await,
+        Some(Work::WeighWal(order)) => {
+            cdc::work_order::wal::measure(node, cluster, order).await.map(Outcome::WalWeighed)
         }
-        Some(pb::work_order::Work::RewindCopy(order)) => {
-            copy::work_order::rewind(node, cluster, log, order)
-                .await
-                .map(pb::work_done::Outcome::Rewind)
+        Some(Work::RewindLog(order)) => {
+            cdc::work_order::rewind(node, cluster, log, order).await.map(Outcome::Rewind)
         }
-        Some(pb::work_order::Work::ReadSourceEnd(order)) => {
-            source_end::read(cluster, order).await.map(pb::work_done::Outcome::SourceEnd)
+        Some(Work::RewindCopy(order)) => {
+            copy::work_order::rewind(node, cluster, log, order).await.map(Outcome::Rewind)
         }
-        Some(pb::work_order::Work::Tail(order)) => {
-            tail::read(order).await.map(pb::work_done::Outcome::Tail)
+        Some(Work::ReadSourceEnd(order)) => {
+            source_end::read(cluster, order).await.map(Outcome::SourceEnd)
         }
-        Some(pb::work_order::Work::Verify(order)) => {
-            verify(node, cluster, order).map(pb::work_done::Outcome::Verify)
+        Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
+        Some(Work::Verify(order)) => verify(node, cluster, order).map(Outcome::Verify),
+        Some(Work::Cutover(order)) => {
+            let cluster = cluster.clone();
+            blocking(move || copy::cutover::inspect(&cluster, order)).await.map(Outcome::Cutover)
         }
-        Some(pb::work_order::Work::Drill(order)) => {
-            drills.run(cluster, order).await.map(pb::work_done::Outcome::Drill)
+        Some(Work::Failback(order)) => {
+            let (cluster, log) = (cluster.clone(), log.clone());
+            blocking(move || failback::run(&cluster, &log, order)).await.map(Outcome::Failback)
         }
+        Some(Work::Drill(order)) => drills.run(cluster, order).await.map(Outcome::Drill),
         None => Err(Fault::new(FaultKind::Internal, "work order", "is not supported by this node")
             .remedy("run the same release on all coordinators and nodes")),
     };
     outcome.unwrap_or_else(|fault| {
         let fault = fault.on_node(node);
         let fault = task.iter().fold(fault, Fault::of_task);
-        pb::work_done::Outcome::Fault(fault.into())
+        Outcome::Fault(fault.into())
     })
 }
 
 /// Returns the name of the task that the order applies to, if any.
-fn task_of(work: &pb::work_order::Work) -> Option<TaskName> {
-    use pb::work_order::Work;
+fn task_of(work: &Work) -> Option<TaskName> {
     let spec = match work {
         Work::Precheck(order) => &order.spec,
         Work::CleanUp(order) => &order.spec,
@@ -99,6 +95,8 @@ fn task_of(work: &pb::work_order::Work) -> Option<TaskName> {
         Work::ReadSourceEnd(order) => &order.spec,
         Work::Tail(order) => &order.spec,
         Work::Verify(order) => &order.start.as_ref()?.spec,
+        Work::Cutover(order) => &order.task.as_ref()?.spec,
+        Work::Failback(order) => &order.reverse.as_ref()?.spec,
         Work::Test(_) | Work::Discover(_) | Work::Drill(_) => return None,
     };
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
@@ -110,7 +108,10 @@ fn verify(
     order: pb::Verify,
 ) -> Result<VerifyTaskResponse, Fault> {
     let response = match order.start {
-        Some(start) => cdc::verify::start(cluster, order.id, start)?,
+        Some(start) => match parse(start.spec.clone())? {
+            TaskSpec::PostgresToKafka(_) => cdc::verify::start(cluster, order.id, start)?,
+            TaskSpec::KafkaToKafka(_) => copy::verify::start(cluster, order.id, start)?,
+        },
         None => verification::poll(&order)?,
     };
     Ok(VerifyTaskResponse { node: node.to_string(), ..response })

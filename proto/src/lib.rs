@@ -30,6 +30,8 @@ packages! {
     caller,
     /// Registered connections, with their test and discovery results.
     connection,
+    /// Moving the clients of a copy task to its target.
+    cutover,
     /// Failover drills and their reports.
     drill,
     /// Changes to the set of coordinators.

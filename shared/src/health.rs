@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// The task is synchronizing, and no table has an error.
+    /// The task is synchronizing, and no table or topic has an error.
     Healthy,
-    /// The task runs, but at least one table cannot be published or read.
+    /// The task runs, but a table cannot be published or read, or a topic is blocked.
     Degraded,
     /// The task or its precheck has failed.
     Failed,

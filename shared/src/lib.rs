@@ -26,6 +26,7 @@ pub mod spec;
 mod stored_secrets;
 pub mod table_position;
 pub mod table_report;
+pub mod topic_hold;
 pub mod unit;
 pub mod version;
 
@@ -53,4 +54,5 @@ pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;
 pub use table_position::{RowKey, Scan, ScanRange, TablePositions};
 pub use table_report::{SnapshotProgress, SnapshotRequest, TableReport, TableState};
+pub use topic_hold::TopicHold;
 pub use unit::{ByteSize, Period};

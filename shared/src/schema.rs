@@ -137,7 +137,7 @@ syntaxes! {
     Topic,
     /// The `createTopics` section.
     TopicCreation,
-    /// A topic name that may contain `*` and `?`.
+    /// A topic name that may contain `*` and `?`, or a regular expression between slashes.
     TopicPattern,
     /// A topic name that may contain `{topic}`.
     TopicRename,

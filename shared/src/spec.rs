@@ -11,6 +11,7 @@ mod postgres_task;
 mod snapshot;
 mod source;
 mod target;
+mod topic_regex;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,7 @@ pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SecurityProtocol,
     TopicChange,
 };
+pub use topic_regex::{InvalidRegex, TopicRegex};
 
 /// The specification of a CDC or copy task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,7 +162,16 @@ impl TaskSpec {
         }
     }
 
-    /// Returns the PostgreSQL spec, or `None` for a copy task.
+    /// Returns the copy task, if this is one.
+    #[must_use]
+    pub fn as_copy(&self) -> Option<&KafkaTask> {
+        match self {
+            Self::PostgresToKafka(_) => None,
+            Self::KafkaToKafka(task) => Some(task),
+        }
+    }
+
+    /// Returns the CDC task, if this is one.
     #[must_use]
     pub fn as_postgres(&self) -> Option<&PostgresTask> {
         match self {

@@ -7,7 +7,7 @@
 use std::fmt;
 
 use crate::connection::{Connection, Endpoint};
-use crate::spec::{KafkaSecurity, TaskSpec};
+use crate::spec::{KafkaSecurity, NamePattern, TaskSpec};
 
 /// The version of release 0.1.0, which reports none.
 pub const OLDEST: u32 = 1;
@@ -52,9 +52,11 @@ impl Feature {
     pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
     /// The `health` condition of an alert rule.
     pub const HEALTH_ALERTS: Self = Self { version: 2, name: "alerting on health" };
-    /// The keys of these names in a copy task.
+    /// The keys of these names in a copy task, and regular expressions in its topic rules.
     pub const COPY_OPTIONS: Self =
-        Self { version: 2, name: "`newTopics` or `onBadRecord` in a copy" };
+        Self { version: 2, name: "`newTopics`, `onBadRecord` or a regular expression in a copy" };
+    /// The command that holds single topics, and the work orders of cutover and failback.
+    pub const CUTOVER: Self = Self { version: 2, name: "pausing or cutting over topics" };
 }
 
 impl fmt::Display for Feature {
@@ -72,7 +74,11 @@ impl TaskSpec {
                 (!task.snapshot.is_default()).then_some(Feature::SNAPSHOTS)
             }
             Self::KafkaToKafka(task) => {
-                let has_options = !task.new_topics.is_default() || !task.on_bad_record.is_default();
+                let mut patterns =
+                    task.topics.iter().flat_map(|it| it.topics.iter().chain(&it.exclude));
+                let has_options = !task.new_topics.is_default()
+                    || !task.on_bad_record.is_default()
+                    || patterns.any(NamePattern::is_regex);
                 of_kafka(&task.source.security).max(has_options.then_some(Feature::COPY_OPTIONS))
             }
         };

@@ -34,14 +34,16 @@ pub(crate) enum TaskCommand {
   tidewire task start orders --wait
   tidewire task start orders --override topic_collision")]
     Start(StartArgs),
-    /// Pause a task, keeping its position.
-    #[command(after_help = "Example:
-  tidewire task pause orders --wait")]
-    Pause(TaskActionArgs),
-    /// Resume a paused or failed task.
-    #[command(after_help = "Example:
-  tidewire task resume orders --wait=Synchronizing")]
-    Resume(TaskActionArgs),
+    /// Pause a task, or single topics of a copy task, keeping the position.
+    #[command(after_help = "Examples:
+  tidewire task pause orders --wait
+  tidewire task pause mirror --topic clicks")]
+    Pause(PauseArgs),
+    /// Resume a paused or failed task, or topics that are paused or cut over.
+    #[command(after_help = "Examples:
+  tidewire task resume orders --wait=Synchronizing
+  tidewire task resume mirror --topic clicks")]
+    Resume(PauseArgs),
     /// Stop a task permanently, keeping its replication slot.
     #[command(after_help = "Example:
   tidewire task terminate orders")]
@@ -62,7 +64,8 @@ pub(crate) enum TaskCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Move a paused or failed task to another position that its source still retains.
+    /// Move a paused or failed task, or paused or blocked topics, to another position that the source
+    /// still retains.
     #[command(
         after_help = "Examples: move a PostgreSQL task to an LSN or to its slot's position; skip a gap in a copy task
   tidewire task pause orders --wait
@@ -110,12 +113,21 @@ pub(crate) enum TaskCommand {
   tidewire task tail orders
   tidewire task tail orders --topic 'shop.*' -n 100 -f -o json")]
     Tail(TailArgs),
-    /// Compare a PostgreSQL task's topics with its tables; exits with 0 if they match, 1 if they
-    /// differ and 4 if that cannot be determined.
+    /// Compare a task's target with its source; exits with 0 if they match, 1 if they differ and 4 if
+    /// that cannot be determined.
     #[command(after_help = "Examples:
   tidewire task verify orders
-  tidewire task verify orders --table public.orders --show-keys -o json")]
+  tidewire task verify orders --table public.orders --show-keys -o json
+  tidewire task verify mirror --topic clicks")]
     Verify(VerifyArgs),
+    /// End the copy of topics, so that their clients can move to the target: check that producers have
+    /// stopped, copy the rest, and translate consumer group offsets. Repeat the command to continue an
+    /// interrupted cutover.
+    #[command(after_help = "Examples: check only; one topic; all topics after the source was lost
+  tidewire task cutover mirror --dry-run
+  tidewire task cutover mirror --topic orders
+  tidewire task cutover mirror --force")]
+    Cutover(CutoverArgs),
     /// Show one task.
     #[command(after_help = "Example:
   tidewire task get orders -o json")]
@@ -214,6 +226,31 @@ pub(crate) struct TaskActionArgs {
     /// Wait until the task reaches a phase; defaults to the phase that this command leads to.
     #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
     pub(crate) wait: Option<Goal>,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct PauseArgs {
+    #[command(flatten)]
+    pub(crate) change: TaskActionArgs,
+    /// Only this source topic of a copy task; can be repeated.
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
+    pub(crate) topics: Vec<String>,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct CutoverArgs {
+    /// Name of a copy task.
+    pub(crate) name: TaskName,
+    /// A source topic; can be repeated. Defaults to all topics, and then also pauses the task.
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
+    pub(crate) topics: Vec<String>,
+    /// Only check and report; exits with 4 if something prevents the cutover.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Stop at the offsets copied so far, even if the source is unreachable or still in use. Later
+    /// records are not copied.
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, ClapArgs)]

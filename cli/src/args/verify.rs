@@ -10,6 +10,9 @@ pub(crate) struct VerifyArgs {
     /// A table of the task, as TABLE or SCHEMA.TABLE; can be repeated. Defaults to all tables.
     #[arg(long = "table", value_name = "TABLE")]
     pub(crate) tables: Vec<String>,
+    /// A source topic of a copy task; can be repeated. Defaults to all topics.
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
+    pub(crate) topics: Vec<String>,
     /// Show up to 10 keys each of missing, extra, different and unverified rows.
     #[arg(long)]
     pub(crate) show_keys: bool,

@@ -1,6 +1,7 @@
 //! Implements `tidewire task`.
 
 pub(super) mod change;
+mod cutover;
 mod logs;
 mod rewind;
 mod snapshot;
@@ -16,12 +17,13 @@ use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Managed, PostgresSource};
-use tidewire_shared::{Phase, ShardId, TaskName, TaskSpec};
+use tidewire_shared::{Desired, Phase, ShardId, TaskName, TaskSpec};
+use tonic::{Request, Response};
 
 use super::{confirm, tail, wait};
 use crate::args::apply::TaskOptions;
 use crate::args::task::{
-    PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskActionArgs, TaskCommand,
+    PauseArgs, PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskActionArgs, TaskCommand,
 };
 use crate::input;
 use crate::output::history::{HistoryView, history_table};
@@ -50,14 +52,16 @@ pub(super) async fn run(
             let task = change::start(client, &args.name, waive, format).await?;
             finish(client, task, args, Phase::Synchronizing, format).await
         }
-        TaskCommand::Pause(args) => {
+        TaskCommand::Pause(PauseArgs { change: args, topics }) if topics.is_empty() => {
             let task = change::request(client, &args.name, Admin::pause_task).await?.task;
             finish(client, task.unwrap_or_default(), args, Phase::Paused, format).await
         }
-        TaskCommand::Resume(args) => {
+        TaskCommand::Resume(PauseArgs { change: args, topics }) if topics.is_empty() => {
             let task = change::request(client, &args.name, Admin::resume_task).await?.task;
             finish(client, task.unwrap_or_default(), args, Phase::Synchronizing, format).await
         }
+        TaskCommand::Pause(args) => hold_topics(client, args, Admin::pause_topics, format).await,
+        TaskCommand::Resume(args) => hold_topics(client, args, Admin::resume_topics, format).await,
         TaskCommand::Terminate(args) => {
             let task = change::request(client, &args.name, Admin::terminate_task).await?.task;
             let task = task.unwrap_or_default();
@@ -95,6 +99,7 @@ pub(super) async fn run(
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
         TaskCommand::Tail(args) => tail::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
+        TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { name, goal } => {
@@ -141,6 +146,27 @@ async fn precheck(client: &Client, args: PrecheckArgs, format: Format) -> Result
     }
     // Omit the details: the printed report already lists every item.
     Err(Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) })
+}
+
+/// Pauses or resumes single topics. `--wait` waits until the shards have restarted.
+async fn hold_topics(
+    client: &Client,
+    PauseArgs { change, topics }: PauseArgs,
+    send: impl AsyncFn(
+        &mut Admin,
+        Request<pb::TopicsRequest>,
+    ) -> tonic::Result<Response<pb::TaskResponse>>,
+    format: Format,
+) -> Result<(), Failure> {
+    let request =
+        pb::TopicsRequest { request_id: request_id(), name: change.name.to_string(), topics };
+    let task =
+        client.call(&object_name(&change.name), request, send).await?.task.unwrap_or_default();
+    let phase = match task.desired == Desired::Running.as_str() {
+        true => Phase::Synchronizing,
+        false => task.phase.parse().unwrap_or(Phase::Paused),
+    };
+    finish(client, task, change, phase, format).await
 }
 
 async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failure> {

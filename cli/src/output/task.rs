@@ -13,7 +13,7 @@ mod position;
 pub(crate) mod tables;
 mod topics;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::alert::AlertView;
 use super::precheck::{PrecheckView, precheck_table};
@@ -59,6 +59,9 @@ pub(crate) struct TaskView {
     /// Absent in a list of tasks, and for a PostgreSQL source.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic_problems: Option<Vec<TopicProblem>>,
+    /// The state of each topic that is paused or cut over. Absent like `topic_problems`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held_topics: Option<BTreeMap<String, String>>,
 }
 
 /// A pending or rejected revision.
@@ -234,6 +237,7 @@ impl TryFrom<pb::Task> for TaskView {
             alerts: alerts.collect::<Result<_, _>>()?,
             tables: Some(tables),
             topic_problems,
+            held_topics: is_copy.then(|| task.held_topics.into_iter().collect()),
         })
     }
 }
@@ -336,7 +340,9 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     if let Some(tables) = task.tables.as_ref().and_then(|it| tables::render(it, &task.name)) {
         text.push_str(&format!("\n\n{tables}"));
     }
-    for paragraph in topics::render(task.topic_problems.as_deref().unwrap_or_default(), &task.name)
+    let problems = topics::render(task.topic_problems.as_deref().unwrap_or_default(), &task.name);
+    for paragraph in
+        task.held_topics.iter().flat_map(|it| topics::render_held(it, &task.name)).chain(problems)
     {
         text.push_str(&format!("\n\n{paragraph}"));
     }
@@ -384,7 +390,7 @@ fn shard_table(shards: &[ShardView]) -> String {
 impl TaskView {
     /// Converts an item of a task list, for which the coordinator sends no tables.
     pub(crate) fn listed(task: pb::Task) -> Result<Self, ConvertError> {
-        Ok(Self { tables: None, topic_problems: None, ..task.try_into()? })
+        Ok(Self { tables: None, topic_problems: None, held_topics: None, ..task.try_into()? })
     }
 
     fn is_copy(&self) -> bool {

@@ -1,11 +1,14 @@
 //! The report of `tidewire task verify`.
 
+mod partitions;
+
 use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
 
 use super::Table;
+use partitions::PartitionView;
 
-/// The verdict on a table or a task. The greatest one of its tables is that of the task.
+/// The verdict on a table, a partition or a task. The greatest one of its parts is that of the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
@@ -18,7 +21,10 @@ pub(crate) enum Verdict {
 pub(crate) struct VerificationView {
     task: String,
     pub(crate) result: Verdict,
+    /// Empty for a copy task.
     tables: Vec<TableView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    partitions: Vec<PartitionView>,
 }
 
 #[derive(Serialize)]
@@ -48,16 +54,39 @@ struct ReasonView {
     remedy: String,
 }
 
+impl From<pb::Verdict> for Verdict {
+    fn from(verdict: pb::Verdict) -> Self {
+        match verdict {
+            pb::Verdict::Match => Self::Match,
+            pb::Verdict::Differs => Self::Differs,
+            pb::Verdict::Inconclusive | pb::Verdict::Unspecified => Self::Inconclusive,
+        }
+    }
+}
+
+impl Verdict {
+    fn label(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+impl From<pb::InconclusiveReason> for ReasonView {
+    fn from(pb::InconclusiveReason { message, remedy }: pb::InconclusiveReason) -> Self {
+        Self { message, remedy }
+    }
+}
+
+impl ReasonView {
+    fn lines(&self) -> String {
+        format!("  why: {}\n  do:  {}", self.message, self.remedy)
+    }
+}
+
 impl From<pb::Comparison> for TableView {
     fn from(it: pb::Comparison) -> Self {
-        let reason = |pb::InconclusiveReason { message, remedy }| ReasonView { message, remedy };
         let key = |pb::MismatchedKey { kind, key }| KeyView { kind, key };
         Self {
-            result: match it.verdict() {
-                pb::Verdict::Match => Verdict::Match,
-                pb::Verdict::Differs => Verdict::Differs,
-                pb::Verdict::Inconclusive | pb::Verdict::Unspecified => Verdict::Inconclusive,
-            },
+            result: it.verdict().into(),
             table: it.source,
             topic: it.topic,
             rows: it.rows,
@@ -67,40 +96,61 @@ impl From<pb::Comparison> for TableView {
             unverified: it.unverified,
             columns: it.columns,
             keys: it.keys.into_iter().map(key).collect(),
-            reasons: it.reasons.into_iter().map(reason).collect(),
+            reasons: it.reasons.into_iter().map(Into::into).collect(),
         }
     }
 }
 
 impl VerificationView {
     pub(crate) fn new(task: &str, comparisons: Vec<pb::Comparison>) -> Self {
-        let mut tables: Vec<_> = comparisons.into_iter().map(TableView::from).collect();
+        let result = comparisons.iter().map(|it| it.verdict().into()).max();
+        let (partitions, tables): (Vec<_>, Vec<_>) =
+            comparisons.into_iter().partition(|it| it.partition.is_some());
+        let mut tables: Vec<_> = tables.into_iter().map(TableView::from).collect();
         tables.sort_by(|one, other| one.table.cmp(&other.table));
-        let result = tables.iter().map(|it| it.result).max().unwrap_or(Verdict::Inconclusive);
-        Self { task: task.to_owned(), result, tables }
+        let partitions = partitions::sorted(partitions);
+        Self {
+            task: task.to_owned(),
+            result: result.unwrap_or(Verdict::Inconclusive),
+            tables,
+            partitions,
+        }
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        !self.partitions.is_empty()
     }
 
     /// Explains a result other than a match.
     pub(crate) fn summary(&self) -> String {
-        let count = self.tables.iter().filter(|table| table.result == self.result).count();
-        match (self.result, self.tables.len()) {
-            (_, 0) => "has no tables".to_owned(),
-            (Verdict::Differs, all) => format!("the target differs in {count} of {all} tables"),
-            (_, all) => format!("{count} of {all} tables could not be compared"),
+        let results = self
+            .tables
+            .iter()
+            .map(|it| it.result)
+            .chain(self.partitions.iter().map(|it| it.result));
+        let count = results.clone().filter(|result| *result == self.result).count();
+        let parts = if self.is_copy() { "partitions" } else { "tables" };
+        match (self.result, results.count()) {
+            (_, 0) => "has no tables or topics".to_owned(),
+            (Verdict::Differs, all) => format!("the target differs in {count} of {all} {parts}"),
+            (_, all) => format!("{count} of {all} {parts} could not be compared"),
         }
     }
 
     pub(crate) fn report(&self, wide: bool) -> String {
+        if self.is_copy() {
+            return partitions::report(&self.partitions, wide);
+        }
         let table = Table::of(&self.tables)
             .column("TABLE", |it| &it.table)
             .column_if(wide, "TOPIC", |it| &it.topic)
-            .column("RESULT", |it| format!("{:?}", it.result).to_lowercase())
+            .column("RESULT", |it| it.result.label())
             .column("ROWS", |it| it.rows)
             .column("MISSING", |it| it.missing)
             .column("EXTRA", |it| it.extra)
             .column("DIFFERENT", |it| it.different)
             .column("UNVERIFIED", |it| it.unverified);
-        let mut lines = vec![table.render_or("the task has no tables")];
+        let mut lines = vec![table.render_or("the task has no tables or topics")];
         for table in &self.tables {
             let details = table.details();
             if !details.is_empty() {
@@ -118,8 +168,7 @@ impl TableView {
         let columns = columns.into_iter().map(|names| format!("  columns: {names}"));
         // A key may contain control characters.
         let keys = self.keys.iter().map(|it| format!("  {}: {}", it.kind, it.key.escape_debug()));
-        let reasons = self.reasons.iter();
-        let reasons = reasons.map(|it| format!("  why: {}\n  do:  {}", it.message, it.remedy));
+        let reasons = self.reasons.iter().map(ReasonView::lines);
         columns.chain(keys).chain(reasons).collect()
     }
 }

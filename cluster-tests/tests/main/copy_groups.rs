@@ -126,3 +126,21 @@ fn consumer_group_resumes_on_target_at_translated_offsets() {
     until("the group has read all copied records", || unread().len() <= 2);
     assert_eq!(unread(), [(0, b"new".to_vec()), (1, b"new".to_vec())]);
 }
+
+#[test]
+#[ignore = "long"]
+fn drained_group_is_translated_across_many_aborted_records() {
+    let fixture = CopyFixture::start(1, 1).unwrap();
+    fixture.source.create_topic("orders", 2, &[]).unwrap();
+    let mut writer = Writer::start(&fixture.source, "lz4", Some("writer")).unwrap();
+    let written = write(&mut writer, 0..3);
+    writer.begin().unwrap();
+    writer.send("orders", &vec![ProducerRecord::value("aborted"); 500]).unwrap();
+    writer.abort().unwrap();
+    let all = Reader::as_group(&fixture.source, ("app-all", true), "orders", written).unwrap();
+    fixture.copy(&format!("{SYNC}\n{TOPICS}")).unwrap();
+    let next = expected_target_offsets(&fixture, &all);
+    until("the group is at the end", || {
+        fixture.target.group_offsets("app-all", "dr.orders").unwrap() == next
+    });
+}

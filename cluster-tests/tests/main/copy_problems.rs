@@ -65,6 +65,7 @@ fn deleted_topics_and_lost_records_block_nothing_else() {
         });
         let task = fixture.cluster.task(COPY).unwrap();
         assert_eq!((&task["health"], &task["caughtUp"]), (&"degraded".into(), &false.into()));
+        assert!(task["delayMs"].as_u64() > Some(2_000), "blocked partitions fall behind: {task}");
         if round == 0 {
             kill_owner(&mut fixture).unwrap();
         }

@@ -120,4 +120,13 @@ fn bad_record_is_named_then_dead_lettered_or_skipped() {
     });
     fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
     assert_eq!(copied(), 4);
+
+    // The running pipeline must not skip by a limit that has since been raised.
+    fixture.target.alter_topic_config("orders", &[(LIMIT, Some("100000"))]).unwrap();
+    until("the limit is raised", || {
+        fixture.target.config_overrides("orders").unwrap()[LIMIT] == "100000"
+    });
+    writer.send("orders", &[noise(80_000)]).unwrap();
+    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
+    assert_eq!(copied(), 5);
 }

@@ -4,7 +4,7 @@
 //! Later releases must be able to read the log: only append variants, and never change a variant's
 //! fields. To change a command, add a new variant gated by a higher cluster version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{
     Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault, Lsn, NodeName,
-    SecretName, ShardId, TaskId, TaskSpec,
+    SecretName, ShardId, TaskId, TaskSpec, TopicHold,
 };
 
 use crate::activity::ActivityUpdate;
@@ -345,6 +345,17 @@ pub enum CommandKind {
         tables: BTreeMap<u32, String>,
         /// Whether to cancel the snapshots instead of starting them.
         cancel: bool,
+    },
+    /// Stops or continues copying single topics of a task.
+    HoldTopics {
+        /// The task.
+        task: TaskId,
+        /// The source topics.
+        topics: BTreeSet<String>,
+        /// Their new state. `None` resumes them.
+        hold: Option<TopicHold>,
+        /// Details for the audit log, such as the last copied offsets.
+        notes: Vec<String>,
     },
 }
 

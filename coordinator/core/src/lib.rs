@@ -28,6 +28,7 @@ mod slot;
 mod snapshot_request;
 mod spec_text;
 mod task_health;
+mod topic_holds;
 mod upgrade;
 
 pub mod activity;
@@ -80,4 +81,5 @@ pub use state::{
     Shard, Task,
 };
 pub use task_health::ObjectFault;
+pub use topic_holds::{MAX_HELD_TOPICS, TopicHolds};
 pub use vault::{Sealed, SecretUsers};

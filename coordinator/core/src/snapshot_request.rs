@@ -10,7 +10,6 @@ use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Phase, SnapshotRequest, TaskId, TaskName};
 
 use crate::apply::ApplyResult;
-use crate::connection::SpecRevisions;
 use crate::lifecycle::settled_phase;
 use crate::outcome::{Outcome, Rejection, RejectionCode};
 use crate::state::{ClusterState, Task};
@@ -80,10 +79,7 @@ pub(crate) fn apply(
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
     task.check_snapshot_request()?;
-    for owner in task.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
-        owner.given = SpecRevisions::default();
-    }
-    task.updated_at_ms = at_ms;
+    task.restart_shards(at_ms);
     let requests = state.snapshot_requests.entry(task.name().clone()).or_default();
     // The time keeps IDs rising after a restore, when position records may have later IDs than the state.
     let next = requests.last().map_or(0, |last| last.id).saturating_add(1);

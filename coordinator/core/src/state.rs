@@ -25,6 +25,7 @@ use crate::restore::Restored;
 use crate::revision::{Document, Draft, Revision, TaskHistoryEntry};
 use crate::ring::Ring;
 use crate::token::Tokens;
+use crate::topic_holds::TopicHolds;
 use crate::vault::Sealed;
 
 /// A task is quarantined after a shard crashes on this many different nodes.
@@ -63,6 +64,8 @@ pub struct ClusterState {
     pub(crate) restored: Option<Restored>,
     /// Keyed by name, so that placement finds them from a spec. They are removed with their task.
     pub(crate) snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    /// Keyed and removed like `snapshot_requests`. No entry is empty.
+    pub(crate) topic_holds: BTreeMap<TaskName, TopicHolds>,
 }
 
 impl ClusterState {

@@ -28,7 +28,7 @@ use crate::token::Tokens;
 use crate::{
     Alerts, Assignment, AuditEntry, Checkpoint, ClusterState, Draft, Failure, Generation,
     Indicators, Leftovers, Node, PrecheckState, Registered, RemovedTask, Revision, Sealed, Shard,
-    Task, TaskHistoryEntry,
+    Task, TaskHistoryEntry, TopicHolds,
 };
 
 /// Format 5: the state before it held secrets and Kafka cluster IDs.
@@ -96,6 +96,8 @@ struct ClusterStateV5 {
     restored: Option<Restored>,
     #[serde(skip)]
     snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    #[serde(skip)]
+    topic_holds: BTreeMap<TaskName, TopicHolds>,
 }
 
 #[derive(Serialize, Deserialize)]

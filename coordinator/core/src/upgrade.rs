@@ -28,6 +28,7 @@ impl CommandKind {
             Self::RecordActivity { .. } => Some(Feature::ACTIVITY),
             Self::ResealSecrets { .. } => Some(Feature::RESEAL),
             Self::RequestSnapshot { .. } => Some(Feature::SNAPSHOTS),
+            Self::HoldTopics { .. } => Some(Feature::CUTOVER),
             Self::Bootstrap { .. }
             | Self::RaiseClusterVersion { .. }
             | Self::RegisterNode { .. }
@@ -84,13 +85,14 @@ impl ClusterState {
     }
 
     /// Returns the newest feature that a node needs to run a spec in this cluster, counting its
-    /// connections and the snapshot requests of its task.
+    /// connections and the snapshot requests and held topics of its task.
     pub(crate) fn newest_feature(&self, spec: &TaskSpec) -> Option<Feature> {
         let names = connection_names(spec).into_iter().flatten();
         let features = names.filter_map(|name| self.connection(name)?.document().newest_feature());
         let requests = self.snapshot_requests.get(spec.name()).map(|_| Feature::SNAPSHOTS);
+        let holds = self.topic_holds.get(spec.name()).map(|_| Feature::CUTOVER);
         let restore = self.restored.map(|_| Feature::RESTORE);
-        features.chain(spec.newest_feature()).chain(requests).chain(restore).max()
+        features.chain(spec.newest_feature()).chain(requests).chain(holds).chain(restore).max()
     }
 }
 

@@ -4,15 +4,17 @@ use tidewire_coordinator_core::TaskAction::{Pause, Resume, Start, Terminate};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse};
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
+use tidewire_shared::TopicHold;
 
 use super::context::ApiContext;
 use super::relay::leader_service;
 use super::{
-    alert, audit, cluster, connection, document, inspect, lifecycle, rewind, secret, snapshot,
-    tail, task, verify,
+    alert, audit, cluster, connection, cutover, document, inspect, lifecycle, rewind, secret,
+    snapshot, tail, task, topics, verify,
 };
 
 /// The `AdminService` implementation.
@@ -29,6 +31,9 @@ leader_service! {
         Write start_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Start;
         Write pause_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Pause;
         Write resume_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Resume;
+        Write pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
+        Write resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
+        Write cut_over_task(CutOverTaskRequest) -> CutOverTaskResponse = cutover::step;
         Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Terminate;
         Write delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = task::delete;
         Read get_task(pb::GetTaskRequest) -> pb::TaskResponse = task::get;

@@ -72,7 +72,8 @@ pub(super) async fn source_end(
     let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-    let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
+    let (spec, _) = state.apply_topic_holds(task.spec());
+    let spec = leader.resolve_spec(&Arc::new(spec)).map_err(|error| work_failed(&object, error))?;
     let order = ReadSourceEnd { spec: Some(spec), task_id: id.to_string() };
     match leader.run_work(Work::ReadSourceEnd(order)).await {
         Ok(Outcome::SourceEnd(end)) => Ok(end),

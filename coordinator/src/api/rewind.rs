@@ -1,12 +1,13 @@
 //! `RewindTask`: changes the positions from which a stopped task resumes. A node moves the
 //! positions, and the Raft log records the caller and the result.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_coordinator_core::{
     Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, Outcome, PositionHint, Task,
-    settled_phase,
+    TaskAction, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each, required};
@@ -16,19 +17,72 @@ use tidewire_proto::node::v1::{RewindCopy, RewindDone, RewindLog, Rewound, Shard
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
     CopyRewindTarget, Desired, Epoch, Fault, FaultKind, Lsn, Phase, RetryClass, ShardId, TaskId,
-    TaskSpec, WalRewindTarget,
+    TaskSpec, TopicHold, WalRewindTarget,
 };
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::context::{request_id, resolve};
+use super::context::{propose, request_id, resolve, with_term};
 use super::error::{self, task_not_found, work_failed};
 use super::task::view_task;
 use crate::clock;
-use crate::leader::{Leader, WorkError, wire_generation, wire_hint};
+use crate::leader::{Leader, Term, WorkError, wire_generation, wire_hint};
 use crate::raft::ProposeError;
 
 pub(super) async fn rewind(
+    leader: Leader,
+    request: pb::RewindTaskRequest,
+) -> Result<pb::RewindTaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let idle = with_term(&leader, |term| idle_topics(&state, task, term))?;
+    if request.places.is_empty() || !request.places.iter().all(|it| idle.contains(&it.topic)) {
+        return rewind_stopped(leader, request).await;
+    }
+    // The task must be resumed even if the client disconnects.
+    let rewound =
+        tokio::spawn(rewind_between_pause_and_resume(leader, request, id, object.clone()));
+    rewound.await.map_err(|_| unknown_outcome(&object))?
+}
+
+/// Returns the topics that a running copy task can rewind: those that are paused or have a block.
+pub(super) fn idle_topics(state: &ClusterState, task: &Task, term: &Term) -> BTreeSet<String> {
+    let held =
+        state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold == TopicHold::Paused);
+    let blocked = term.observed.topic_problems(task, clock::mono_ms()).filter(|it| it.blocked);
+    let topics = held.map(|(topic, _)| topic).chain(blocked.map(|it| &it.topic));
+    topics.filter(|_| task.may_run()).cloned().collect()
+}
+
+/// A shard has one position record for all of its topics, and only one writer of it at a time.
+async fn rewind_between_pause_and_resume(
+    leader: Leader,
+    request: pb::RewindTaskRequest,
+    id: TaskId,
+    object: String,
+) -> Result<pb::RewindTaskResponse, Status> {
+    let set = async |action| {
+        let kind = CommandKind::SetDesired { task: id.clone(), action };
+        propose(&leader, request_id(String::new())?, kind, &object).await
+    };
+    let name = request.name.clone();
+    let left_paused = |_| {
+        let remedy = format!(
+            "check `tidewire positions show {name}`, then run `tidewire task resume {name}`"
+        );
+        error::refused(&object, "was paused for the rewind, and may still be paused", &remedy)
+    };
+    set(TaskAction::Pause).await?;
+    let rewound = rewind_stopped(leader.clone(), request).await;
+    set(TaskAction::Resume).await.map_err(left_paused)?;
+    Ok(pb::RewindTaskResponse {
+        moved: rewound?.moved,
+        task: Some(view_task(&leader, &id, &object)?),
+    })
+}
+
+async fn rewind_stopped(
     leader: Leader,
     request: pb::RewindTaskRequest,
 ) -> Result<pb::RewindTaskResponse, Status> {
@@ -151,7 +205,12 @@ fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, Status> {
         ));
     }
     if !should_stop(task) {
-        let remedy = format!("run `tidewire task pause {name} --wait`, then rewind it");
+        let only = if task.spec().as_copy().is_some() {
+            "; add --topic to pause only those topics"
+        } else {
+            ""
+        };
+        let remedy = format!("run `tidewire task pause {name} --wait`, then rewind it{only}");
         return Err(error::refused(object, "only a paused or failed task can be rewound", &remedy));
     }
     if is_owned(task) {

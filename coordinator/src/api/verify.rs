@@ -22,11 +22,34 @@ pub(super) async fn run(
     let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-    if task.spec().as_postgres().is_none() {
-        let message = "only tasks that read from PostgreSQL can be verified";
-        return Err(error::refused(&object, message, "inspect the copy with `tidewire task tail`"));
-    }
-    let tables = Verification::tables(&leader, task).map_err(|it| work_failed(&object, it))?;
+    let is_copy = task.spec().as_copy().is_some();
+    let tables = match (is_copy, request.tables.is_empty(), request.topics.is_empty()) {
+        (true, false, _) => {
+            return Err(error::invalid(
+                &object,
+                "copies topics, so it has no tables",
+                "use --topic",
+            ));
+        }
+        (false, _, false) => {
+            return Err(error::invalid(
+                &object,
+                "reads tables, so it has no source topics",
+                "use --table",
+            ));
+        }
+        (true, ..) if task.has_run() => Vec::new(),
+        (true, ..) => {
+            return Err(error::refused(
+                &object,
+                "has not copied anything yet",
+                "start the task first",
+            ));
+        }
+        (false, ..) => {
+            Verification::tables(&leader, task).map_err(|it| work_failed(&object, it))?
+        }
+    };
     for name in &mut request.tables {
         let table = find_published(&tables, name, task.name())?;
         name.clone_from(&table.name);

@@ -1,5 +1,7 @@
 //! Builds the API views of tasks and nodes from the replicated state and the latest node reports.
 
+use std::collections::HashMap;
+
 use tidewire_coordinator_core::{
     ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, allowed_actions,
     immutable_keys, node_state, phase_of, settled_phase,
@@ -53,13 +55,16 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes the immutable keys, and the tables and topic problems in the shard
+/// Like [`task()`], but includes the immutable keys and held topics, and the tables and topic problems in the shard
 /// reports.
 pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task(state, stored, term);
     if stored.has_run() {
         view.immutable_keys = immutable_keys().map(str::to_owned).collect();
     }
+    let holds = state.topic_holds(stored.name()).iter();
+    view.held_topics =
+        holds.map(|(topic, hold)| (topic.clone(), hold.as_str().to_owned())).collect();
     let table = |table: &TableReport| {
         let fault = table.fault.clone().map(|fault| fault.of_task(stored.name()));
         TableReport { fault, ..table.clone() }.into()
@@ -134,7 +139,8 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         lag: term.lag(task, now.mono_ms),
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
-        actions: actions(task, phase),
+        actions: actions(state, task, term, phase),
+        held_topics: HashMap::new(),
         immutable_keys: Vec::new(),
         shards,
         alerts: task_alerts(state, task, term),
@@ -142,14 +148,15 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
 }
 
 /// Returns what a user can do with a task in the reported `phase`.
-fn actions(task: &Task, phase: Phase) -> Vec<String> {
-    let settled = settled_phase(task);
+fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<String> {
+    let (settled, is_copy) = (settled_phase(task), task.spec().as_copy().is_some());
     let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
     let others = [
         ("modify", settled != Phase::Terminated),
         ("snapshot", task.check_snapshot_request().is_ok()),
-        ("verify", phase == Phase::Synchronizing && task.spec().as_postgres().is_some()),
-        ("rewind", rewind::is_possible(task)),
+        ("verify", if is_copy { task.has_run() } else { phase == Phase::Synchronizing }),
+        ("rewind", rewind::is_possible(task) || !rewind::idle_topics(state, task, term).is_empty()),
+        ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
     lifecycle.chain(others).map(str::to_owned).collect()

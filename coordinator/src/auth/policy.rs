@@ -33,7 +33,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "ApplyDocuments", "ApplyTask", "StartTask", "PauseTask", "ResumeTask", "TerminateTask",
         "DeleteTask", "RewindTask", "SnapshotTask", "MoveTask", "ForgetLeftovers",
         "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
-        "DeleteChannel", "DrainNode", "ResumeNode",
+        "DeleteChannel", "DrainNode", "ResumeNode", "PauseTopics", "ResumeTopics", "CutOverTask",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
         "VerifyTask", "DiscoverColumns",

@@ -96,34 +96,41 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
             hint,
             record,
             resumed_over,
-        } => Message::Assign(Assign {
-            task_id: shard.task.to_string(),
-            shard: shard.index,
-            epoch: epoch.0,
-            spec: Some(vault.for_node(state, spec)?),
-            revision: *revision,
-            ordinal: *ordinal,
-            hint: hint.map(wire_hint),
-            record: record.clone(),
-            first_shard: *first,
-            shard_count: *count,
-            before: before.iter().map(wire_generation).collect(),
-            resumed_over: resumed_over.clone(),
-            lineage: state.task(&shard.task).map(|task| Lineage {
-                restored_at_ms: state.restored().unwrap_or_default().at_ms,
-                task_created_at_ms: task.created_at_ms(),
+        } => {
+            let (held_spec, paused_topics) = state.apply_topic_holds(spec);
+            Message::Assign(Assign {
+                task_id: shard.task.to_string(),
+                shard: shard.index,
+                epoch: epoch.0,
+                spec: Some(vault.for_node(state, &held_spec)?),
+                paused_topics,
                 revision: *revision,
+                ordinal: *ordinal,
+                hint: hint.map(wire_hint),
+                record: record.clone(),
+                first_shard: *first,
                 shard_count: *count,
-            }),
-            backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
-            unstarted_task_ids: state.unstarted_in_backup().map(|it| it.id().to_string()).collect(),
-            snapshot_requests: state
-                .snapshot_requests(spec.name())
-                .iter()
-                .cloned()
-                .map(Into::into)
-                .collect(),
-        }),
+                before: before.iter().map(wire_generation).collect(),
+                resumed_over: resumed_over.clone(),
+                lineage: state.task(&shard.task).map(|task| Lineage {
+                    restored_at_ms: state.restored().unwrap_or_default().at_ms,
+                    task_created_at_ms: task.created_at_ms(),
+                    revision: *revision,
+                    shard_count: *count,
+                }),
+                backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
+                unstarted_task_ids: state
+                    .unstarted_in_backup()
+                    .map(|it| it.id().to_string())
+                    .collect(),
+                snapshot_requests: state
+                    .snapshot_requests(spec.name())
+                    .iter()
+                    .cloned()
+                    .map(Into::into)
+                    .collect(),
+            })
+        }
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
             task_id: shard.task.to_string(),
             shard: shard.index,

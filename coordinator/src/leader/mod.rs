@@ -15,6 +15,7 @@ mod activity;
 mod cluster_id_check;
 mod dispatch;
 mod drill;
+mod failback;
 mod idle_wal;
 mod indicators;
 mod limits;

@@ -146,17 +146,15 @@ pub(crate) fn target_topic_rules(spec: &TaskSpec) -> Vec<TopicRule> {
 fn copy_target_rule(rule: &TopicRule) -> TopicRule {
     // With a fixed target name, a renamed exclusion would match the rule's only topic.
     let exclude = rule.exclude.iter().filter(|_| rule.rename.contains(TopicRule::SAME_NAME));
-    selecting(copy_topics(rule), exclude.map(|topic| rule.renamed(&topic.to_string())))
+    selecting(copy_topics(rule), exclude.map(|topic| topic.renamed(&rule.rename)))
 }
 
 fn selecting(
     topics: impl IntoIterator<Item = String>,
     exclude: impl IntoIterator<Item = String>,
 ) -> TopicRule {
-    let pattern = |name: String| match name.contains(['*', '?']) {
-        true => NamePattern::Glob(name),
-        false => NamePattern::Exact(name),
-    };
+    let pattern =
+        |text: String| NamePattern::parse_topic(&text).unwrap_or(NamePattern::Exact(text));
     TopicRule {
         topics: topics.into_iter().map(pattern).collect(),
         exclude: exclude.into_iter().map(pattern).collect(),
@@ -164,12 +162,12 @@ fn selecting(
     }
 }
 
-/// Returns the target topics of a copy rule. Patterns keep their `*` and `?` wildcards.
+/// Returns the target topics of a copy rule. Globs and regular expressions remain patterns.
 fn copy_topics(rule: &TopicRule) -> Vec<String> {
     if rule.topics.is_empty() {
         return vec![rule.renamed("*")];
     }
-    rule.topics.iter().map(|topic| rule.renamed(&topic.to_string())).collect()
+    rule.topics.iter().map(|topic| topic.renamed(&rule.rename)).collect()
 }
 
 /// Returns the target topics of a CDC task. Table patterns keep their `*` and `?` wildcards.
@@ -193,12 +191,10 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
             .replace("{table}", &sanitize(table))
     };
     let exact = rule.tables.iter().map(|name| filled(&name.schema, &name.table));
-    let patterns = rule.patterns.iter().map(|TablePattern { schema, table }| {
-        let text = |pattern: &NamePattern| match pattern {
-            NamePattern::Exact(text) | NamePattern::Glob(text) => text.clone(),
-        };
-        filled(&text(schema), &text(table))
-    });
+    let patterns = rule
+        .patterns
+        .iter()
+        .map(|TablePattern { schema, table }| filled(&schema.to_string(), &table.to_string()));
     exact.chain(patterns).collect()
 }
 

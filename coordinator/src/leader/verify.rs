@@ -9,9 +9,10 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Neighbour, Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
-use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId};
+use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId, TopicHold};
 
 use super::neighbours::WorkContext;
+use super::work::copy_shards;
 use super::{Leader, WorkError};
 use crate::clock;
 
@@ -49,7 +50,7 @@ impl Verification {
         Ok(term.observed.tables(task, clock::mono_ms()).to_vec())
     }
 
-    /// Starts to verify a task that has these `tables`.
+    /// Starts to verify a task. A CDC task has these `tables`.
     pub(crate) async fn start(
         leader: Leader,
         task: &Task,
@@ -57,12 +58,17 @@ impl Verification {
         request: VerifyTaskRequest,
     ) -> Result<Self, WorkError> {
         let pending = tables.iter().filter(|it| it.snapshot.is_some() || !it.published);
+        let state = leader.handle().state();
+        let cut_over =
+            state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold != TopicHold::Paused);
         let start = VerifyStart {
             spec: Some(leader.resolve_spec(task.spec())?),
             task_id: task.id().to_string(),
             request: Some(request),
             pending_tables: pending.map(|table| table.oid).collect(),
-            other_topics: other_topics(&leader.handle().state(), task),
+            other_topics: other_topics(&state, task),
+            shards: copy_shards(task),
+            cut_over_topics: cut_over.map(|(topic, _)| topic.clone()).collect(),
         };
         let id = rand::random();
         let order = Verify { id, start: Some(start), ..Verify::default() };
@@ -75,6 +81,10 @@ impl Verification {
     pub(crate) async fn poll(&self) -> Result<VerifyTaskResponse, WorkError> {
         let state = self.leader.handle().state();
         let task = state.task(&self.task).filter(|task| task.revision() == self.revision);
+        // A copy is compared up to the positions that it had at the beginning.
+        if task.is_some_and(|task| task.spec().as_copy().is_some()) {
+            return self.send(Verify::default()).await;
+        }
         let status = task.map(|task| status(&self.leader, task)).transpose()?;
         let Some((Phase::Synchronizing | Phase::Initializing | Phase::Retrying, report)) = status
         else {

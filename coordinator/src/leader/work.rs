@@ -12,7 +12,9 @@ use tidewire_coordinator_core::{
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
-use tidewire_proto::node::v1::{CleanUp, Precheck, ShardAtRest, ShardPlace, WorkDone, WorkOrder};
+use tidewire_proto::node::v1::{
+    CleanUp, CopyTask, Precheck, ShardAtRest, ShardPlace, WorkDone, WorkOrder,
+};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::version::Feature;
@@ -181,6 +183,8 @@ impl Leader {
                 | Outcome::Tail(_)
                 | Outcome::Verify(_)
                 | Outcome::Drill(_)
+                | Outcome::Cutover(_)
+                | Outcome::Failback(_)
                 | Outcome::Rewind(_)),
                 Purpose::Call(call),
             ) => {
@@ -341,6 +345,15 @@ impl Leader {
         self.vault.for_node(&state, &spec).map_err(|fault| WorkError::Failed(Box::new(fault)))
     }
 
+    /// Describes a copy task to a node that inspects it. Topics that are cut over stay selected.
+    ///
+    /// # Errors
+    /// See [`Self::resolve_spec`].
+    pub(crate) fn copy_task(&self, task: &Task) -> Result<CopyTask, WorkError> {
+        let spec = Some(self.resolve_spec(task.spec())?);
+        Ok(CopyTask { spec, task_id: task.id().to_string(), shards: copy_shards(task) })
+    }
+
     /// Runs a precheck on a connected node. Returns the report and the IDs of the task's Kafka
     /// clusters.
     ///
@@ -480,6 +493,7 @@ fn newest_feature(work: &Work) -> Option<Feature> {
         Work::ReadSourceEnd(order) => (Some(Feature::READ_SOURCE_END), &order.spec),
         Work::Tail(order) => (Some(Feature::TAIL), &order.spec),
         Work::Verify(_) => return Some(Feature::VERIFY),
+        Work::Cutover(_) | Work::Failback(_) => return Some(Feature::CUTOVER),
         Work::Drill(_) => return Some(Feature::DRILLS),
         Work::Test(order) | Work::Discover(order) => {
             return Connection::try_from(order.connection.clone()?).ok()?.newest_feature();
@@ -511,10 +525,14 @@ pub(super) fn running_spec(state: &ClusterState, id: &TaskId) -> Option<wire::Ta
     Some(state.resolve(task.spec()).ok()?.as_ref().clone().into())
 }
 
-/// Returns the current and retired shards of a copy task, whose positions show what it has copied.
-/// Empty before the first start.
+/// Returns [`copy_shards`] for a precheck, which needs none before the first start.
 pub(super) fn copying_shards(task: &Task) -> Vec<ShardAtRest> {
-    if !matches!(task.spec().as_ref(), TaskSpec::KafkaToKafka(_)) || !task.started_before() {
+    if task.started_before() { copy_shards(task) } else { Vec::new() }
+}
+
+/// Returns the current and retired shards of a copy task, whose positions show what it has copied.
+pub(super) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
+    if task.spec().as_copy().is_none() {
         return Vec::new();
     }
     let to_wire = |number: u32, ordinal, checkpoint: Option<&Checkpoint>| ShardAtRest {

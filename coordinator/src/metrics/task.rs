@@ -8,7 +8,7 @@ use tidewire_coordinator_core::alert::facts;
 use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;
-use tidewire_shared::{Desired, Health, TableReport, TableState, TopicProblem};
+use tidewire_shared::{Desired, Health, TableReport, TableState, TopicHold, TopicProblem};
 
 use crate::leader::Term;
 
@@ -44,6 +44,10 @@ pub(super) fn collect(
             Some(_) => collect_tables(scrape, name, term.observed.tables(task, now.mono_ms)),
             None => collect_topics(scrape, name, term.observed.topic_problems(task, now.mono_ms)),
         }
+    }
+    for hold in TopicHold::ALL.into_iter().filter(|_| source.is_none()) {
+        let count = state.topic_holds(task.name()).values().filter(|it| **it == hold).count();
+        scrape.add(leader::TASK_HELD_TOPICS, [name, hold.as_str()], count);
     }
     if !awaits_first_heartbeat(task, term, now) {
         collect_totals(scrape, task, term.activity.task_totals(task.id()));

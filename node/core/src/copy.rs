@@ -20,11 +20,12 @@ mod rewind;
 mod start;
 mod target_limits;
 mod tombstones;
+pub mod verify;
 
 pub use acls::{MissingAcls, TopicAcl, missing_acls};
 pub use blocks::Blocks;
 pub use configs::{
-    config_changes, defer_compaction, is_synced_config, may_relax, new_topic_configs,
+    compacts, config_changes, defer_compaction, is_synced_config, may_relax, new_topic_configs,
     replication_factor, synced_configs,
 };
 pub use dead_letter::RejectedRecord;

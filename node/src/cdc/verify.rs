@@ -174,7 +174,8 @@ impl Run<'_> {
     }
 
     fn has_other_task(&self, topic: &str) -> bool {
-        self.order.other_topics.iter().any(|other| NamePattern::Glob(other.clone()).matches(topic))
+        let mut others = self.order.other_topics.iter().flat_map(|it| NamePattern::parse_topic(it));
+        others.any(|other| other.matches(topic))
     }
 
     /// Compares the tables of one topic. Returns their tallies by [`Table::index`].

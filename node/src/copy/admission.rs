@@ -36,6 +36,8 @@ pub(super) enum Decision {
     /// It fits only if it compresses well, so its delivery must be awaited.
     Probe,
     Reject(Fault),
+    /// It may be valid, so `onBadRecord` does not apply.
+    Block(Fault),
 }
 
 /// A target topic of the shard.
@@ -45,6 +47,8 @@ pub(super) struct TargetTopic {
     pub(super) is_compressed: bool,
     /// Settings that could not be relaxed in this pipeline.
     pub(super) fixed: BTreeSet<&'static str>,
+    /// The arrival time of the batch for which `limits` were last read again.
+    pub(super) read_at_ms: i64,
 }
 
 /// Checks the records of one pipeline.
@@ -76,13 +80,16 @@ impl Admission {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
         let mut bytes = length(record.key) + length(record.value);
         let reject = |reason: &str, fix: &str| {
-            Ok(Decision::Reject(bad_record(slot, record.offset, reason, fix)))
+            let fix = format!("{fix}; or set onBadRecord to skip or to {{deadLetterTopic: NAME}}");
+            Ok(Decision::Reject(bad_record(slot, record.offset, reason).remedy(fix)))
         };
         if !self.supports_headers && !record.headers.is_empty() {
-            return reject(
-                "has headers, which target brokers before 0.11 do not support",
-                "upgrade the target brokers",
-            );
+            // The broker version is a guess: a newer broker may just have reported no settings.
+            let reason = "has headers, which target brokers before 0.11 do not support";
+            return Ok(Decision::Block(bad_record(slot, record.offset, reason).remedy(
+                "upgrade the target brokers; if they are newer, grant the task's user DescribeConfigs \
+                 on the target topics",
+            )));
         }
         let limit = self.record_limit.unwrap_or(Limits::MAX_RECORD_BYTES.0);
         if bytes > limit {
@@ -94,7 +101,7 @@ impl Admission {
         if bytes + HEADER_BYTES > self.capacity {
             self.state.lock().largest_record = bytes;
             self.kill.rebuild();
-            return Err(bad_record(slot, record.offset, "needs a larger producer queue", "wait"));
+            return Err(bad_record(slot, record.offset, "needs a larger producer queue"));
         }
         if self.counts_headers {
             // Each of a header's two lengths takes up to five bytes.
@@ -110,14 +117,14 @@ impl Admission {
             timestamp: record.timestamp.millis(),
         };
         while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
-            if self.relax(slot.target, violation)? {
+            if self.refresh_limits(slot.target, now_ms)? || self.relax(slot.target, violation)? {
                 continue;
             }
             let TargetTopic { copied, limits, is_compressed, .. } = &self.topics[slot.target];
             let id = (slot.topic.clone(), slot.partition, record.offset);
             if matches!(violation, Violation::TooLarge(_))
                 && *is_compressed
-                && !self.state.lock().oversized.contains(&id)
+                && self.state.lock().oversized.get(&id) != Some(&limits.max_bytes())
             {
                 return Ok(Decision::Probe);
             }
@@ -134,8 +141,22 @@ impl Admission {
 
     /// Records that a probe has failed, and rebuilds the pipeline, whose producer is now unusable.
     pub(super) fn on_oversized(&self, slot: &PartitionSlot, offset: i64) {
-        self.state.lock().oversized.insert((slot.topic.clone(), slot.partition, offset));
+        let limit = self.topics[slot.target].limits.max_bytes();
+        self.state.lock().oversized.insert((slot.topic.clone(), slot.partition, offset), limit);
         self.kill.rebuild();
+    }
+
+    /// Reads a topic's limits again, because an operator may have raised them. Does so at most once per
+    /// batch, and returns whether it did.
+    fn refresh_limits(&mut self, index: usize, batch_ms: i64) -> Result<bool, Fault> {
+        let topic = &mut self.topics[index];
+        if std::mem::replace(&mut topic.read_at_ms, batch_ms) == batch_ms {
+            return Ok(false);
+        }
+        for (_, config) in self.target.all_configs(&[&topic.copied.target], REQUEST_TIMEOUT)? {
+            topic.limits = TargetLimits::new(&config?.unwrap_or_default());
+        }
+        Ok(true)
     }
 
     /// Changes a target topic so that a violation disappears. Returns `false` if it may not.
@@ -207,8 +228,7 @@ impl Admission {
     }
 }
 
-fn bad_record(slot: &PartitionSlot, offset: i64, reason: &str, fix: &str) -> Fault {
+fn bad_record(slot: &PartitionSlot, offset: i64, reason: &str) -> Fault {
     let object = format!("source topic {}, partition {}", slot.topic, slot.partition);
     Fault::new(FaultKind::Encode, object, format!("the record at offset {offset} {reason}"))
-        .remedy(format!("{fix}; or set onBadRecord to skip or to {{deadLetterTopic: NAME}}"))
 }

@@ -150,6 +150,10 @@ impl CopyBatchWriter {
         }
         slot.end = slot.end.max(record.offset + 1);
         self.progress_changed = true;
+        if let Decision::Block(fault) = decision {
+            self.stopped_by = Some(fault);
+            return Ok(0);
+        }
         if let Decision::Reject(fault) = decision {
             if self.checks.bad_records.handle(
                 (slot, record),

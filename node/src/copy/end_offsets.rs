@@ -19,14 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout of one offset request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Refreshes the shard's source end offsets whenever it is stalled. Never returns.
+/// Refreshes the shard's source end offsets whenever it is stalled or leaves out partitions. Never returns.
 pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
     let (mut before, mut client) = (meter.report(), Client(None));
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = meter.report();
-        if !is_stalled(&before, &now) {
+        if !is_stalled(&before, &now) && !meter.has_unread_partitions() {
             client = Client(None);
         } else if let Err(fault) = refresh(task, &mut client, now.partitions.clone(), meter).await {
             tracing::debug!(%fault, "could not fetch the source end offsets");
@@ -35,12 +35,9 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter) {
     }
 }
 
-/// Returns whether a shard with a backlog committed nothing between two reports, or does not read
-/// some of its partitions.
+/// Returns whether a shard with a backlog committed nothing between two reports.
 fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
-    !now.caught_up
-        && !now.partitions.is_empty()
-        && (before.position == now.position || now.topic_problems.iter().any(|it| it.blocked))
+    !now.caught_up && !now.partitions.is_empty() && before.position == now.position
 }
 
 /// A source client that is dropped on a separate thread. librdkafka joins threads that may be

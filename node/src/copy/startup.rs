@@ -32,7 +32,7 @@ use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 use predecessors::final_positions;
 use target_topics::TargetTopics;
 
-pub(crate) use predecessors::copied_topics;
+pub(crate) use predecessors::latest_positions;
 pub(crate) use rewind::rewind;
 
 /// The source and target state of a copy shard during startup.
@@ -375,7 +375,8 @@ impl RouteStartup for KafkaStartup<'_> {
         position: &KafkaPosition,
     ) -> Result<Fact<KafkaPosition>, Fault> {
         // The shard has a position now, also on its first start.
-        self.state.lock().layout = Some(self.layout.clone());
+        let layout = self.state.lock().blocks.apply(std::mem::take(&mut self.layout));
+        (self.state.lock().layout, self.layout) = (Some(layout.clone()), layout);
         self.check_unlisted_topics(position).await?;
         self.fetch_partition_bounds().await?;
         let verdict = verify_source(&self.layout, position, &self.facts);

@@ -1,7 +1,7 @@
 //! What a copy shard learns in one pipeline and needs in the next: blocked topics, warnings, and
 //! records that need special handling.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::copy::{Blocks, Layout};
@@ -26,11 +26,16 @@ pub(crate) struct State {
     pub(super) setting_warnings: Vec<TopicProblem>,
     /// The size of a record that was too large for an earlier producer.
     pub(super) largest_record: u64,
-    /// The topic, partition and offset of records that were too large even after compression.
-    pub(super) oversized: BTreeSet<(String, u32, i64)>,
+    /// The topic, partition and offset of records that were too large even after compression, with
+    /// the limit that rejected them.
+    pub(super) oversized: BTreeMap<(String, u32, i64), u64>,
 }
 
 impl CopyState {
+    pub(crate) fn new(paused_topics: Vec<String>) -> Self {
+        Self(Arc::new(Mutex::new(State { blocks: Blocks::new(paused_topics), ..State::default() })))
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -30,7 +30,12 @@ pub(crate) async fn previous_targets(
     if shards.is_empty() {
         return None;
     }
-    let previous = startup::copied_topics(task, first, shards, cluster);
+    let (task, first, cluster) = (task.clone(), first.clone(), cluster.clone());
+    let previous = blocking(move || {
+        let positions = startup::latest_positions(&task, &first, shards, &cluster)?;
+        let topics = positions.into_iter().flat_map(|position| position.topics);
+        Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
+    });
     let previous = tokio::time::timeout(TIMEOUT, previous).await.ok()?;
     previous
         .inspect_err(

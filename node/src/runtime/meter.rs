@@ -40,6 +40,10 @@ struct State {
     /// Serial of the latest position that the coordinators have acknowledged.
     persisted_serial: u64,
     rate: Rate,
+    /// Whether the pipeline leaves out partitions, because they are blocked or paused.
+    has_unread_partitions: bool,
+    /// The source time up to which the blocked partitions are complete.
+    blocked_as_of: Option<i64>,
 }
 
 /// The start of the current window for measuring records per second.
@@ -81,6 +85,8 @@ impl Meter {
             owned_since: ClockReading::now().monotonic_ms,
             persisted_serial: 0,
             rate,
+            has_unread_partitions: false,
+            blocked_as_of: None,
         };
         Self { state: Arc::new(Mutex::new(state)), log, task, commit_latency: Latency::default() }
     }
@@ -110,12 +116,33 @@ impl Meter {
         state.advance_rate();
         let mut report = state.report.clone();
         report.caught_up &= state.source_responsive;
-        report.delay_ms =
-            if report.caught_up { 0 } else { state.delay_ms(ClockReading::now().monotonic_ms) };
+        let now = ClockReading::now().monotonic_ms;
+        report.delay_ms = if report.caught_up { 0 } else { state.delay_ms(now) };
         // The delay is that of changes, which a snapshot does not hold back.
         report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
-        report.caught_up &= !report.topic_problems.iter().any(|problem| problem.blocked);
+        report.caught_up &= !state.has_unread_partitions;
+        if report.topic_problems.iter().any(|problem| problem.blocked) {
+            let as_of = *state.blocked_as_of.get_or_insert(now);
+            report.delay_ms = report.delay_ms.max(u64::try_from(now - as_of).unwrap_or(0));
+            report.caught_up = false;
+        } else {
+            state.blocked_as_of = None;
+        }
         report
+    }
+
+    /// Records whether the pipeline leaves out partitions, and up to when the blocked ones among them
+    /// are known to be complete, in Unix milliseconds.
+    pub(crate) fn set_unread_partitions(&self, has_any: bool, blocked_as_of_ms: Option<i64>) {
+        let mut state = self.state();
+        let as_of = blocked_as_of_ms.map(|ms| ClockReading::now().to_monotonic(ms));
+        (state.has_unread_partitions, state.blocked_as_of) =
+            (has_any, as_of.or(state.blocked_as_of));
+    }
+
+    /// Returns whether the pipeline leaves out partitions.
+    pub(crate) fn has_unread_partitions(&self) -> bool {
+        self.state().has_unread_partitions
     }
 
     /// Returns whether everything that the pipeline reads is durable, whatever is blocked.

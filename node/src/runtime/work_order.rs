@@ -21,6 +21,7 @@ pub(crate) fn stopped_assignment(
         predecessors: Vec::new(),
         resumed_over: Vec::new(),
         snapshot_requests: Vec::new(),
+        paused_topics: Vec::new(),
         lineage: None,
         backup_at_ms: 0,
         unstarted_tasks: Vec::new(),

@@ -48,6 +48,7 @@ impl Command {
             backup_at_ms: assign.backup_at_ms,
             unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
             resumed_over: assign.resumed_over,
+            paused_topics: assign.paused_topics,
             snapshot_requests: assign.snapshot_requests.into_iter().map(Into::into).collect(),
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))

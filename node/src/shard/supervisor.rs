@@ -78,7 +78,8 @@ impl Supervisor {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
         let meter = Meter::new(assignment.spec.name().clone(), report, log);
-        Self { assignment, context, stop, meter, copy: CopyState::default() }
+        let copy = CopyState::new(assignment.paused_topics.clone());
+        Self { assignment, context, stop, meter, copy }
     }
 
     pub(crate) fn meter(&self) -> &Meter {

@@ -15,7 +15,7 @@ use tidewire_shared::spec::{
     PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
     SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
     StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
-    TlsMode, TopicChange, TopicRule, WalBudget,
+    TlsMode, TopicChange, TopicRegex, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -48,7 +48,10 @@ map_value!(SecretRef => pb::SecretRef,
 );
 message_conversions!(SecretRef => pb::SecretRef);
 
-map_oneof!(NamePattern => pb::name_pattern::Form, [Exact as Exact = "exact", Glob as Glob = "glob"]);
+map_value!(TopicRegex => String, |regex| regex.into(), |text, decoder| decoder.check(text.try_into()));
+map_oneof!(NamePattern => pb::name_pattern::Form,
+    [Exact as Exact = "exact", Glob as Glob = "glob", Regex as Regex = "regex"]
+);
 map_value!(NamePattern => pb::NamePattern,
     |pattern| pb::NamePattern { form: pattern.encode() },
     |wire, decoder| Self::decode(wire.form, decoder).or_else(|| Some(Self::Glob("*".into())))

@@ -1,10 +1,11 @@
 //! The admin API client that the CLI and the console share.
 //!
-//! [`Client`] calls the coordinators, [`Failure`] is the error that users see, and [`task`] derives
-//! values from a task's status.
+//! [`Client`] calls the coordinators, [`Failure`] is the error that users see, [`task`] derives
+//! values from a task's status, and [`report`] words the results of verifications and cutovers.
 
 mod client;
 mod failure;
+pub mod report;
 mod service;
 pub mod task;
 

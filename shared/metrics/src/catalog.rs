@@ -118,6 +118,8 @@ catalog! {
         /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for Kafka
         /// sources, while the task is healthy or degraded.
         TASK_TOPIC_PROBLEMS: GAUGE "tidewire_task_topic_problems" [task, problem];
+        /// Number of topics that are `paused`, `cutting_over` or `cut_over`. Only for Kafka sources.
+        TASK_HELD_TOPICS: GAUGE "tidewire_task_held_topics" [task, state];
         /// Rows that the table's snapshot has read. Only while the snapshot is queued or running.
         SNAPSHOT_ROWS: GAUGE "tidewire_task_snapshot_rows" [task, table];
         /// Estimated part of the table that its snapshot has read, from 0 to 0.99.

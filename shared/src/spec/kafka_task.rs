@@ -81,6 +81,13 @@ impl KafkaTask {
         (limit != Limits::default().record_bytes).then_some(limit.0)
     }
 
+    /// Removes a topic from the selection of every rule.
+    pub fn exclude(&mut self, topic: &str) {
+        for rule in self.topics.iter_mut().filter(|rule| rule.selects(topic)) {
+            rule.exclude.push(NamePattern::Exact(topic.to_owned()));
+        }
+    }
+
     /// Returns `syncConfigs`, which also excludes the keys that `newTopics.configs` sets.
     #[must_use]
     pub fn effective_sync(&self) -> SyncConfigs {
@@ -230,8 +237,8 @@ pub enum ExistingData {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TopicRule {
-    /// Topics to copy, by name or with `*` and `?`. Internal topics match only by exact name. A
-    /// rule without any (`all: true`) selects all except internal ones.
+    /// Topics to copy: names, globs with `*` and `?`, or regular expressions between slashes.
+    /// Internal topics match only by exact name. A rule without any (`all: true`) selects all except internal ones.
     #[serde(default)]
     #[schemars(rename = "match", with = "Vec<TopicPattern>", transform = non_empty())]
     pub topics: Vec<NamePattern>,

@@ -6,6 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{InvalidRegex, TopicRegex, TopicRule};
 use crate::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
 
 /// A set of tables and their replication settings.
@@ -95,7 +96,7 @@ impl TablePattern {
     }
 }
 
-/// An exact name or a glob.
+/// An exact name, a glob or a regular expression.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum NamePattern {
@@ -103,6 +104,8 @@ pub enum NamePattern {
     Exact(String),
     /// `*` matches any number of characters, and `?` matches one.
     Glob(String),
+    /// Only for topics. It is written between slashes, which a topic name cannot contain.
+    Regex(TopicRegex),
 }
 
 impl fmt::Display for TablePattern {
@@ -114,17 +117,53 @@ impl fmt::Display for TablePattern {
 /// Formats the pattern without quotes, for messages.
 impl fmt::Display for NamePattern {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Exact(name) | Self::Glob(name)) = self;
-        out.write_str(name)
+        match self {
+            Self::Exact(name) | Self::Glob(name) => out.write_str(name),
+            Self::Regex(regex) => write!(out, "/{}/", regex.as_str()),
+        }
     }
 }
 
 impl NamePattern {
+    /// Returns a glob if `text` has a wildcard, and otherwise an exact name.
+    #[must_use]
+    pub fn name_or_glob(text: &str) -> Self {
+        let form = if text.contains(['*', '?']) { Self::Glob } else { Self::Exact };
+        form(text.to_owned())
+    }
+
+    /// Parses a topic name, a glob or `/REGEX/`.
+    ///
+    /// # Errors
+    /// If the regular expression is invalid.
+    pub fn parse_topic(text: &str) -> Result<Self, InvalidRegex> {
+        match text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')) {
+            Some(regex) => regex.to_owned().try_into().map(Self::Regex),
+            None => Ok(Self::name_or_glob(text)),
+        }
+    }
+
+    /// Returns the text of a pattern for the names that a `rename` template gives to matching topics.
+    #[must_use]
+    pub fn renamed(&self, template: &str) -> String {
+        match self {
+            Self::Exact(text) | Self::Glob(text) => template.replace(TopicRule::SAME_NAME, text),
+            Self::Regex(regex) => format!("/{}/", regex.renamed(template)),
+        }
+    }
+
+    /// Whether this is a regular expression.
+    #[must_use]
+    pub fn is_regex(&self) -> bool {
+        matches!(self, Self::Regex(_))
+    }
+
     /// Whether `name` matches.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         match self {
             Self::Exact(exact) => exact == name,
+            Self::Regex(regex) => regex.matches(name),
             Self::Glob(glob) => {
                 let glob: Vec<char> = glob.chars().collect();
                 let name: Vec<char> = name.chars().collect();

@@ -2,13 +2,13 @@
 
 use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Phase, RewindTarget};
+use tidewire_shared::{Desired, Phase, RewindTarget};
 
 use crate::args::task::RewindArgs;
 use crate::command::confirm;
 use crate::output::note;
 
-/// Moves an inactive task to another position. Requires confirmation, because records are
+/// Moves an inactive task, or its inactive topics, to another position. Requires confirmation, because records are
 /// duplicated or skipped.
 pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, Failure> {
     let RewindArgs { name, to, yes } = args;
@@ -46,6 +46,9 @@ pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, F
     })?;
     response.moved.iter().for_each(|moved| note(moved));
     let task = response.task.unwrap_or_default();
+    if task.desired == Desired::Running.as_str() && !task.actions.iter().any(|it| it == "start") {
+        return Ok(task);
+    }
     let verb = if task.phase == Phase::PrecheckFailed.as_str() { "start" } else { "resume" };
     note(&format!("to {verb} the task, run `tidewire task {verb} {name}`"));
     Ok(task)

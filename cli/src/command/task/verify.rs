@@ -15,15 +15,15 @@ use crate::output::{Format, print, progress};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
-    let VerifyArgs { name, tables, show_keys } = args;
+    let VerifyArgs { name, tables, topics, show_keys } = args;
     let object = format!("task {name}");
-    let request = VerifyTaskRequest { name: name.to_string(), tables, show_keys };
+    let request = VerifyTaskRequest { name: name.to_string(), tables, topics, show_keys };
     let comparisons = tokio::select! {
         comparisons = Box::pin(compare(client, &object, request, format)) => comparisons,
         () = tokio::time::sleep_until(client.deadline().into()), if client.timeout_is_explicit => {
             let reason = "was not verified within the timeout";
             Err(Failure::new(Exit::Unreachable, "timeout", &object, reason)
-                .remedy("raise or omit --timeout, or select fewer tables with --table"))
+                .remedy("raise or omit --timeout, or select less with --table or --topic"))
         }
     };
     // Exit code 1 is reserved for a difference.
@@ -35,6 +35,14 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
     print(format, &view, |wide| view.report(wide))?;
     let (exit, code, remedy) = match view.result {
         Verdict::Match => return Ok(()),
+        Verdict::Differs if view.is_copy() => (
+            Exit::Failed,
+            "differs",
+            format!(
+                "check `tidewire task history {name}` for rewinds, `tidewire task logs {name}` for skipped \
+                 records, and the target for other producers"
+            ),
+        ),
         Verdict::Differs => (
             Exit::Failed,
             "differs",
@@ -70,7 +78,7 @@ async fn compare(
             return Ok(comparisons);
         }
         let (done, total) = (comparisons.len(), update.total);
-        let line = format!("{done} of {total} tables done; {} is {}", update.node, update.activity);
+        let line = format!("{done} of {total} done; {} is {}", update.node, update.activity);
         if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {
             progress(format, &line);
             printed_at = Instant::now();

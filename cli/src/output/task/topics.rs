@@ -1,10 +1,12 @@
-//! Text output for the blocked topics and the warnings of a copy task.
+//! Text output for the held and blocked topics and the warnings of a copy task.
 
-use tidewire_shared::{Fault, TopicProblem};
+use std::collections::BTreeMap;
+
+use tidewire_shared::{Fault, TopicHold, TopicProblem};
 
 use super::fault_lines;
 
-/// Number of problems in text output. JSON output has all.
+/// Number of problems, or of topics in one state, in text output. JSON output has all.
 const SHOWN_MAX: usize = 10;
 
 /// Returns one paragraph for each problem.
@@ -14,6 +16,29 @@ pub(super) fn render(problems: &[TopicProblem], task: &str) -> Vec<String> {
         paragraphs.push(format!("and {omitted} more; see `tidewire task get {task} -o json`"));
     }
     paragraphs
+}
+
+/// Returns one paragraph for each state in which a topic is held.
+pub(super) fn render_held(held: &BTreeMap<String, String>, task: &str) -> Vec<String> {
+    let paragraph = |hold: TopicHold| {
+        let topics: Vec<_> =
+            held.iter().filter(|it| it.1 == hold.as_str()).map(|it| it.0.as_str()).collect();
+        let mut names = topics.iter().take(SHOWN_MAX).copied().collect::<Vec<_>>().join(", ");
+        if let omitted @ 1.. = topics.len().saturating_sub(SHOWN_MAX) {
+            names.push_str(&format!(" and {omitted} more"));
+        }
+        let resume = format!("`tidewire task resume {task} --topic {}`", topics.first()?);
+        Some(match hold {
+            TopicHold::Paused => format!("paused topics: {names}\n  to continue, run {resume}"),
+            TopicHold::CuttingOver => {
+                format!(
+                    "topics in an unfinished cutover: {names}\n  repeat the cutover, or abandon it with {resume}"
+                )
+            }
+            TopicHold::CutOver => format!("topics that are cut over: {names}"),
+        })
+    };
+    TopicHold::ALL.into_iter().filter_map(paragraph).collect()
 }
 
 fn paragraph(TopicProblem { topic, partition, blocked, fault }: &TopicProblem) -> String {

@@ -33,6 +33,19 @@ pub(crate) async fn request(cx: Arc<Context>) -> Page {
     recorded(&format!("/tasks/{}", response?.task.unwrap_or_default().name))
 }
 
+/// Pauses or resumes one topic of a copy task.
+pub(crate) async fn hold_topic(cx: Arc<Context>) -> Page {
+    let (client, object, pauses) =
+        (cx.worker(), format!("task {}", cx.name()), cx.params.has("pause"));
+    let topics = cx.params.all(if pauses { "pause" } else { "resume" });
+    let request = pb::TopicsRequest { request_id: request_id(), name: cx.name(), topics };
+    let response = match pauses {
+        true => client.call(&object, request, Admin::pause_topics).await,
+        false => client.call(&object, request, Admin::resume_topics).await,
+    };
+    recorded(&format!("/tasks/{}/partitions", response?.task.unwrap_or_default().name))
+}
+
 pub(crate) async fn terminate(cx: Arc<Context>) -> Page {
     cx.require("TerminateTask")?;
     let page = Header::fetch(&cx).await?;

@@ -3,6 +3,7 @@
 
 pub(crate) mod actions;
 mod activity;
+mod cutover;
 mod objects;
 mod overview;
 mod status;
@@ -17,6 +18,7 @@ use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
 
 pub(crate) use self::activity::{history, logs, shards};
+pub(crate) use self::cutover::cutover;
 pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
 pub(crate) use self::status::Status;
@@ -28,7 +30,7 @@ use crate::document::Document;
 use crate::format::{Moment, Text};
 
 /// The RPC behind each action of a task.
-const ACTIONS: [(&str, &str); 9] = [
+const ACTIONS: [(&str, &str); 10] = [
     ("start", "StartTask"),
     ("resume", "ResumeTask"),
     ("pause", "PauseTask"),
@@ -36,6 +38,7 @@ const ACTIONS: [(&str, &str); 9] = [
     ("snapshot", "SnapshotTask"),
     ("verify", "VerifyTask"),
     ("rewind", "RewindTask"),
+    ("cutover", "CutOverTask"),
     ("terminate", "TerminateTask"),
     ("delete", "DeleteTask"),
 ];

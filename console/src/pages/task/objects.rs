@@ -44,6 +44,8 @@ struct Partitions<'a> {
     page: &'a Header<'a>,
     partitions: Paged<Partition<'a>>,
     problems: Vec<TopicProblem>,
+    /// The paused and cut-over topics, with their states.
+    held: Vec<(&'a String, &'a String)>,
     /// The scale of the bars.
     lag_max: i64,
 }
@@ -70,5 +72,8 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     let partitions = Paged::new(partitions, cx.params.number("page"));
     let mut problems = tidewire_client::task::topic_problems(&page.task)?;
     problems.retain(|it| search.matches(&[&it.topic]));
-    page.render(&Partitions { page, partitions, problems, lag_max })
+    let mut held: Vec<_> =
+        page.task.held_topics.iter().filter(|it| search.matches(&[it.0])).collect();
+    held.sort();
+    page.render(&Partitions { page, partitions, problems, held, lag_max })
 }

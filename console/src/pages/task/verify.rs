@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::report::describe_difference;
 use tidewire_client::{Admin, Failure};
 use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
 use tokio::sync::watch;
@@ -86,10 +87,11 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
 
 async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
     let (params, object) = (&page.cx.params, page.object());
-    let table = Some(params.get("table")).filter(|table| !table.is_empty());
+    let selected = |name| params.all(name).into_iter().filter(|it| !it.is_empty()).collect();
     let request = VerifyTaskRequest {
         name: page.task.name.clone(),
-        tables: table.into_iter().map(str::to_owned).collect(),
+        tables: selected("table"),
+        topics: selected("topic"),
         show_keys: params.has("keys"),
     };
     let updates = page.cx.worker().stream(&object, request, Admin::verify_task).await?;

@@ -4,12 +4,23 @@ use tidewire_shared::{Epoch, NodeName, ShardId};
 
 use super::ApplyResult;
 use super::task::refused;
+use crate::connection::SpecRevisions;
 use crate::lifecycle::{allowed_actions, settled_phase};
 use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::{Assignment, ClusterState, Shard};
+use crate::state::{Assignment, ClusterState, Shard, Task};
 
 /// No cluster issues this many epochs, so a claim with a higher epoch was not written by Tidewire.
 const MAX_PLAUSIBLE_EPOCH: Epoch = Epoch(1 << 62);
+
+impl Task {
+    /// Has every shard reassigned to its owner, which then reads the requests in its assignment again.
+    pub(crate) fn restart_shards(&mut self, at_ms: i64) {
+        for owner in self.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
+            owner.given = SpecRevisions::default();
+        }
+        self.updated_at_ms = at_ms;
+    }
+}
 
 pub(super) fn assign(
     state: &mut ClusterState,

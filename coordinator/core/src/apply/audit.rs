@@ -8,6 +8,7 @@ use crate::command::{Command, CommandKind, DrainCause};
 use crate::lifecycle::TaskAction;
 use crate::revision::{MAX_TASK_HISTORY, TaskHistoryEntry};
 use crate::state::{AuditEntry, ClusterState, MAX_AUDIT_ENTRIES, Task};
+use crate::topic_holds;
 
 /// Maximum number of partitions or tables listed in one entry.
 const MAX_LISTED_ITEMS: usize = 50;
@@ -91,6 +92,7 @@ fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &C
         | CommandKind::RecordMove { task, .. }
         | CommandKind::Reshard { task }
         | CommandKind::RequestSnapshot { task, .. }
+        | CommandKind::HoldTopics { task, .. }
         | CommandKind::Waive { task, .. } => task,
         CommandKind::TaskFailed { shard, .. }
         | CommandKind::MoveShard { shard, .. }
@@ -181,6 +183,11 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
                 false => bounded_list(tables.values(), ", "),
             };
             (task(id), format!("{verb} {tables}"))
+        }
+        CommandKind::HoldTopics { task: id, topics, hold, notes } => {
+            let (verb, topics) = (topic_holds::verb(*hold), bounded_list(topics.iter(), ", "));
+            let separator = if notes.is_empty() { "" } else { ": " };
+            (task(id), format!("{verb} {topics}{separator}{}", bounded_list(notes.iter(), "; ")))
         }
         CommandKind::RecordAction { object, action, .. } => (object.clone(), action.clone()),
         CommandKind::RegisterNode { .. }

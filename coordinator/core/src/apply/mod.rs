@@ -130,6 +130,9 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::RequestSnapshot { task, tables, cancel } => {
             crate::snapshot_request::apply(state, task, tables, *cancel, at_ms)
         }
+        CommandKind::HoldTopics { task, topics, hold, .. } => {
+            crate::topic_holds::apply(state, task, topics, *hold, at_ms)
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

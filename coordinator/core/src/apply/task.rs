@@ -313,6 +313,7 @@ pub(super) fn remove(
     state.activity.retain_tasks(|task| task != id);
     if let Some(task) = state.tasks.remove(id) {
         state.snapshot_requests.remove(task.name());
+        state.topic_holds.remove(task.name());
         leftovers::insert(state, &task, left, at_ms);
     }
     Ok(Outcome::Done)

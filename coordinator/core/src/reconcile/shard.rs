@@ -7,7 +7,7 @@
 //! | failed | record the failure; move the shard if it crashed |
 //! | node is missing a secret | move the shard |
 //! | owner is draining | prepare the next owner, then revoke |
-//! | spec changed, or snapshot requested | reassign to the same owner under the next epoch |
+//! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
 //! | task must not run, or uses a feature that the owner does not support | revoke |
 //! | shard count changed | revoke; reshard once all shards are released |
 //! | revoked and stopped | assign or release |

@@ -126,6 +126,7 @@ fn writable_state_formats_are_written_unchanged() {
     assert!(codec::encode_state(&v8).expect("encode") == bytes);
     assert!(v7.tasks().all(|task| v8.task(task.id()) == Some(task)));
     assert_eq!(v8.last_snapshot_request(&"backfill".parse().expect("a name")), 1_790_000_071_000);
+    assert_eq!(v8.topic_holds(&"migration".parse().expect("a name")).len(), 2);
     assert_eq!(v8, replay());
 }
 

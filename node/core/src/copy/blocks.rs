@@ -21,6 +21,8 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
 /// The blocked topics and partitions of one shard.
 #[derive(Debug, Default)]
 pub struct Blocks {
+    /// Topics that an operator has paused. They are left out like blocked ones, but are no problem.
+    paused: Vec<String>,
     /// Oldest first.
     active: Vec<TopicProblem>,
     /// Blocks that are being retried. They are reported until the retry has succeeded.
@@ -33,10 +35,17 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Removes the blocked topics and partitions from a layout.
+    /// Starts without blocks.
+    #[must_use]
+    pub fn new(paused: Vec<String>) -> Self {
+        Self { paused, ..Self::default() }
+    }
+
+    /// Removes the blocked and paused topics and partitions from a layout.
     pub fn apply(&mut self, layout: Layout) -> Layout {
         self.is_changed = false;
-        layout.without(&self.active)
+        let blocked = self.active.iter().map(|it| (it.topic.clone(), it.partition));
+        layout.without(blocked.chain(self.paused.iter().map(|topic| (topic.clone(), None))))
     }
 
     /// Handles the error that ended an attempt. Returns whether another attempt can avoid it.
@@ -66,12 +75,10 @@ impl Blocks {
         let is_replaced = |it: &TopicProblem| {
             it.topic == topic && partition.is_none_or(|new| it.partition == Some(new))
         };
-        self.active.retain(|it| !is_replaced(it));
+        // Evidence of a truncated log must outlast a block of the whole topic, which may be lifted.
+        self.active.retain(|it| !is_replaced(it) || !is_repairable(it));
         self.retrying.retain(|it| !is_replaced(it));
-        let mut fault = fault.clone();
-        if fault.remedy.contains("tidewire task rewind") {
-            fault.remedy.push_str("; a rewind needs `tidewire task pause <task>` before and `tidewire task resume <task>` after it");
-        }
+        let fault = fault.clone();
         self.active.push(TopicProblem { topic: topic.to_owned(), partition, blocked: true, fault });
         self.is_changed = true;
     }
@@ -212,6 +219,12 @@ mod tests {
     }
 
     #[test]
+    fn paused_topic_is_left_out_without_being_a_problem() {
+        let blocks = &mut Blocks::new(vec!["a".to_owned()]);
+        assert_eq!((copied(blocks).as_str(), blocks.reported().count()), ("b0 b1 ", 0));
+    }
+
+    #[test]
     fn other_errors_are_not_confined() {
         for (kind, object) in [
             (SourceHistory, "source"),
@@ -250,6 +263,7 @@ mod tests {
         let facts = [crate::copy::PartitionFacts { low: 0, end: 9, high: 9 }; 4];
         assert_eq!(crate::copy::source_faults(&layout(), &position, &facts), []);
         confine(blocks, SourceHistory, "topic a, partition 1");
+        confine(blocks, TargetDenied, "topic dr.a");
         assert!(blocks.mark_diverged(&mut position) && !blocks.mark_diverged(&mut position));
         let faults = crate::copy::source_faults(&layout(), &position, &facts);
         assert_eq!(

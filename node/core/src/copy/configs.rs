@@ -81,7 +81,8 @@ pub fn may_relax(name: &str, sync: &SyncConfigs) -> bool {
 }
 
 /// Whether a `cleanup.policy` includes compaction.
-pub(super) fn compacts(policy: &str) -> bool {
+#[must_use]
+pub fn compacts(policy: &str) -> bool {
     policy.split(',').any(|word| word.trim() == "compact")
 }
 

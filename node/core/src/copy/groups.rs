@@ -6,7 +6,7 @@
 //! the group must restart from the beginning. If that cannot be guaranteed yet, no offset is
 //! returned.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Identifies a record independently of its offset.
@@ -30,6 +30,13 @@ impl RecordFingerprint {
         (key, value).hash(&mut hasher);
         headers.into_iter().for_each(|header| header.hash(&mut hasher));
         Self { millis, content: hasher.finish() }
+    }
+
+    /// Returns the fingerprint of a source record that matches this one whatever its timestamp. The
+    /// producer replaces the timestamp 0 with the current time.
+    #[must_use]
+    pub fn without_timestamp(self) -> Self {
+        Self { millis: 0, ..self }
     }
 }
 
@@ -86,8 +93,7 @@ impl UnreadSample {
     /// timestamp, because the producer replaces 0 with the current time.
     #[must_use]
     pub fn contains(&self, copy: RecordFingerprint) -> bool {
-        self.fingerprints.contains(&copy)
-            || self.fingerprints.contains(&RecordFingerprint { millis: 0, ..copy })
+        self.fingerprints.contains(&copy) || self.fingerprints.contains(&copy.without_timestamp())
     }
 }
 
@@ -96,7 +102,7 @@ impl UnreadSample {
 #[derive(Clone, Debug, Default)]
 pub struct TailSearch {
     /// The last records of the source partition, oldest first.
-    tail: Vec<RecordFingerprint>,
+    tail: VecDeque<RecordFingerprint>,
     /// The target offset after the latest of them that was found.
     after: Option<i64>,
     /// Whether the very last one was found.
@@ -106,12 +112,23 @@ pub struct TailSearch {
 }
 
 impl TailSearch {
-    /// Number of source offsets to sample. Transaction markers and aborted records occupy some.
-    pub const OFFSETS: i64 = 64;
+    /// The numbers of source offsets to read in turn, until they contain a record. Transaction markers
+    /// and aborted records occupy offsets too.
+    pub const WINDOWS: [i64; 3] = [64, 4_096, 262_144];
+    const MAX_RECORDS: usize = 64;
 
     /// Adds the next source record.
     pub fn push(&mut self, fingerprint: RecordFingerprint) {
-        self.tail.push(fingerprint);
+        if self.tail.len() == Self::MAX_RECORDS {
+            self.tail.pop_front();
+        }
+        self.tail.push_back(fingerprint);
+    }
+
+    /// Whether the last source record was found, so that [`Self::offset`] is not too early.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.has_last
     }
 
     /// Whether no source record was sampled.
@@ -135,7 +152,7 @@ impl TailSearch {
         // Without timestamps, a later match could be another producer's record.
         if self.tail.iter().any(matches) && !(self.has_last && is_restamped) {
             self.after = Some(offset + 1);
-            self.has_last |= self.tail.last().is_some_and(matches);
+            self.has_last |= self.tail.back().is_some_and(matches);
         } else {
             self.is_followed = self.has_last;
         }
@@ -171,10 +188,10 @@ pub struct TranslationBounds {
     /// Log start offset of the target. A group below it would be reset, possibly to the end of the
     /// log.
     pub low: i64,
-    /// Last stable offset of the target.
-    pub target_end: i64,
     /// High watermark of the target, which includes open transactions.
     pub high: i64,
+    /// Last stable offset of the target. It can exceed `high`, because it is fetched later.
+    pub target_end: i64,
     /// Last stable offset of the source.
     pub source_end: i64,
 }
@@ -192,7 +209,7 @@ impl TranslationBounds {
     /// does not qualify.
     #[must_use]
     pub fn is_drained(&self, read: i64) -> bool {
-        self.durable == self.source_end && self.target_end == self.high && read >= self.source_end
+        self.durable == self.source_end && self.target_end >= self.high && read >= self.source_end
     }
 
     /// Returns a lower bound for the search: the previous translation if the group has not moved

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{NamePattern, TopicRule};
-use tidewire_shared::{Clearing, Fault, FaultKind, TopicProblem};
+use tidewire_shared::{Clearing, Fault, FaultKind};
 
 /// Metadata of a source topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,9 +98,12 @@ impl Layout {
     }
 
     /// Leaves out blocked topics and partitions. The shard still owns them, and keeps their offsets.
-    pub(super) fn without(mut self, blocks: &[TopicProblem]) -> Self {
-        for block in blocks {
-            self.blocked.entry(block.topic.clone()).or_default().insert(block.partition);
+    pub(super) fn without(
+        mut self,
+        blocks: impl IntoIterator<Item = (String, Option<u32>)>,
+    ) -> Self {
+        for (topic, partition) in blocks {
+            self.blocked.entry(topic).or_default().insert(partition);
         }
         self
     }

@@ -67,6 +67,12 @@ impl TargetLimits {
         }
     }
 
+    /// Returns `max.message.bytes`.
+    #[must_use]
+    pub fn max_bytes(&self) -> u64 {
+        self.max_bytes
+    }
+
     /// Returns a reason why the topic would reject the record. Its size is checked last.
     #[must_use]
     pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<Violation> {

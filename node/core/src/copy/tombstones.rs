@@ -136,9 +136,9 @@ impl TombstoneWatch {
                 message,
             )
             .remedy(format!(
-                "raise delete.retention.ms of the source topic; to copy the topic again, pause the \
-                     task, delete the target topic, run `tidewire task rewind <task> --to \
-                     {name}=earliest --yes`, and resume the task"
+                "raise delete.retention.ms of the source topic; to copy the topic again, run \
+                 `tidewire task pause <task> --topic {name}`, delete the target topic, run `tidewire \
+                 task rewind <task> --to {name}=earliest --yes`, and resume the topic"
             ));
             TopicProblem { topic: name.clone(), partition: None, blocked: false, fault }
         })

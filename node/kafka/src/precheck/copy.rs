@@ -128,7 +128,7 @@ fn topics_to_inspect(task: &KafkaTask, listed: &[SourceTopic]) -> BTreeSet<Strin
         let excluded = |name: &str| rule.exclude.iter().any(|it| it.matches(name));
         rule.topics.iter().filter_map(move |pattern| match pattern {
             NamePattern::Exact(name) => (!excluded(name)).then_some(name),
-            NamePattern::Glob(_) => None,
+            NamePattern::Glob(_) | NamePattern::Regex(_) => None,
         })
     });
     names.extend(named.cloned());

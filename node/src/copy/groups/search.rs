@@ -1,13 +1,13 @@
 //! Translates a consumer group's offsets by searching the target topics for the first source
 //! records that it has not consumed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
-use tidewire_kafka::{Item, Settings, SourcePartition, SourceRecord, Timestamp};
+use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord, Timestamp};
 use tidewire_node_core::copy::{RecordFingerprint, TranslationBounds, UnreadSample};
 use tidewire_shared::Fault;
 
@@ -20,12 +20,27 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct OffsetSearch {
     pub(crate) source: ClusterClient,
     pub(crate) target: ClusterClient,
+    /// Whether `target` holds the originals, whose timestamps are then never replaced ones.
+    is_reversed: bool,
 }
 
+/// The offset below which each source partition has been copied, by topic and partition.
+pub(crate) type Durable = BTreeMap<(String, u32), i64>;
+
+/// The offset bounds of each partition in which some group has a committed offset.
+pub(super) type PartitionBounds<'l> = BTreeMap<PartitionPair<'l>, TranslationBounds>;
+
 /// Client settings and an admin client for one cluster.
+#[derive(Clone)]
 pub(crate) struct ClusterClient {
     pub(crate) settings: Settings,
     pub(crate) topics: Arc<Topics>,
+}
+
+impl ClusterClient {
+    pub(crate) fn new(settings: Settings) -> Result<Self, Fault> {
+        Ok(Self { topics: Arc::new(Topics::new(&settings)?), settings })
+    }
 }
 
 /// A group offset that can only be translated by searching the target partition.
@@ -55,6 +70,8 @@ pub(super) struct SearchProgress {
 pub(super) enum SearchOutcome {
     /// The target offset at which the group resumes.
     Found(i64),
+    /// A target offset that skips nothing, but may precede records that the group has consumed.
+    Earlier(i64),
     /// The group's next record has not been copied yet, or the search has not reached it.
     Pending(SearchProgress),
     /// The offset cannot be translated, for the given reason.
@@ -75,6 +92,40 @@ struct PartitionSearch<'o, 'l> {
 }
 
 impl OffsetSearch {
+    pub(crate) fn new(source: ClusterClient, target: ClusterClient) -> Self {
+        Self { source, target, is_reversed: false }
+    }
+
+    /// Returns the search for the source offsets that correspond to target offsets.
+    pub(super) fn reversed(&self) -> Self {
+        Self { source: self.target.clone(), target: self.source.clone(), is_reversed: true }
+    }
+
+    /// Fetches the offset bounds of partitions, omitting those for which either cluster returns none.
+    pub(super) fn fetch_bounds<'l>(
+        &self,
+        partitions: &BTreeSet<PartitionPair<'l>>,
+        durable: &Durable,
+    ) -> Result<PartitionBounds<'l>, Fault> {
+        let fetch = |cluster: &ClusterClient, name: fn(&PartitionPair<'l>) -> &'l str, spec| {
+            let names: Vec<_> = partitions.iter().map(|at| (name(at), at.partition)).collect();
+            let offsets = cluster.topics.offsets(&names, spec, REQUEST_TIMEOUT)?.into_iter();
+            Ok::<Vec<_>, Fault>(offsets.map(|offset| offset.ok().flatten()).collect())
+        };
+        let on_target = |spec| fetch(&self.target, |at| at.target_topic, spec);
+        let committed = OffsetSpec::Latest(Isolation::Committed);
+        let lows = on_target(OffsetSpec::Earliest)?;
+        let highs = on_target(OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let target_ends = on_target(committed)?;
+        let source_ends = fetch(&self.source, |at| at.topic, committed)?;
+        let bounds = partitions.iter().enumerate().filter_map(|(index, at)| {
+            let (durable, low, high) = (*durable.get(&at.key())?, lows[index]?, highs[index]?);
+            let (target_end, source_end) = (target_ends[index]?, source_ends[index]?);
+            Some((*at, TranslationBounds { durable, low, high, target_end, source_end }))
+        });
+        Ok(bounds.collect())
+    }
+
     /// Searches all partitions of one group concurrently, until cancelled. Omits partitions that
     /// could not be read from the source in time.
     pub(super) fn run<'o, 'l>(
@@ -90,7 +141,7 @@ impl OffsetSearch {
         let drained: Vec<_> = search.iter_mut().filter(|it| it.is_drained).collect();
         let requests: Vec<_> = drained.iter().map(|it| it.request).collect();
         for (search, end) in drained.into_iter().zip(self.find_ends(&requests, is_cancelled)?) {
-            search.outcome = end.map_or(search.outcome, SearchOutcome::Found);
+            search.outcome = end.unwrap_or(search.outcome);
         }
         Ok(search.into_iter().map(|search| (search.request, search.outcome)).collect())
     }
@@ -182,7 +233,9 @@ impl OffsetSearch {
         scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
             let PartitionSearch { request, unread, outcome, .. } = &mut *search[position];
             let (until, is_end) = match item {
-                Item::Record(SourceRecord { timestamp: Timestamp::LogAppend(_), .. }) => {
+                Item::Record(SourceRecord { timestamp: Timestamp::LogAppend(_), .. })
+                    if !self.is_reversed =>
+                {
                     *outcome = SearchOutcome::Untranslatable(RESTAMPED);
                     return false;
                 }
@@ -197,7 +250,7 @@ impl OffsetSearch {
             let all = until >= request.bounds.high;
             *outcome = match all && unread.are_copied(request.bounds.durable) {
                 // None of the records is in the target, so fall back to the safe lower bound.
-                true => SearchOutcome::Found(request.floor),
+                true => request.fallback(request.floor),
                 false => SearchOutcome::Pending(request.progress(until)),
             };
             !all && !is_end
@@ -207,6 +260,15 @@ impl OffsetSearch {
 }
 
 impl SearchRequest<'_> {
+    /// Returns the outcome for a lower bound of the group's offset.
+    pub(super) fn fallback(&self, offset: i64) -> SearchOutcome {
+        // Nothing can be read again if no record follows.
+        match offset >= self.bounds.target_end {
+            true => SearchOutcome::Found(offset),
+            false => SearchOutcome::Earlier(offset),
+        }
+    }
+
     fn progress(&self, until: i64) -> SearchProgress {
         SearchProgress { group: self.group, until }
     }
@@ -222,7 +284,7 @@ pub(super) fn partition(topic: &str, partition: u32, offset: i64) -> SourceParti
     SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
 }
 
-pub(super) fn fingerprint(record: &SourceRecord<'_>) -> RecordFingerprint {
+pub(crate) fn fingerprint(record: &SourceRecord<'_>) -> RecordFingerprint {
     RecordFingerprint::new(
         record.timestamp.millis(),
         record.key,

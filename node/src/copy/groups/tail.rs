@@ -10,7 +10,9 @@ use tidewire_node_core::copy::TailSearch;
 use tidewire_shared::Fault;
 
 use super::REQUEST_TIMEOUT;
-use super::search::{OffsetSearch, READ_TIMEOUT, SearchRequest, fingerprint, partition};
+use super::search::{
+    OffsetSearch, READ_TIMEOUT, SearchOutcome, SearchRequest, fingerprint, partition,
+};
 
 impl OffsetSearch {
     /// Returns the target offset after the last copied record of each partition, or `None` if the
@@ -19,7 +21,7 @@ impl OffsetSearch {
         &self,
         requests: &[&SearchRequest<'_>],
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<Vec<Option<i64>>, Fault> {
+    ) -> Result<Vec<Option<SearchOutcome>>, Fault> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
@@ -42,7 +44,7 @@ impl OffsetSearch {
         {
             let (SearchRequest { at, floor, .. }, tail) = (requests[number], &tails[number]);
             if tail.is_empty() {
-                ends[number] = Some(*floor);
+                ends[number] = Some(requests[number].fallback(*floor));
                 continue;
             }
             let start =
@@ -62,8 +64,13 @@ impl OffsetSearch {
                     )
             })?;
         for number in finished.into_iter().map(|position| numbers[position]) {
-            let SearchRequest { floor, bounds, .. } = requests[number];
-            ends[number] = Some(tails[number].offset(*floor, bounds.target_end));
+            let (request, tail) = (requests[number], &tails[number]);
+            let offset = tail.offset(request.floor, request.bounds.target_end);
+            ends[number] = Some(if tail.is_exact() {
+                SearchOutcome::Found(offset)
+            } else {
+                request.fallback(offset)
+            });
         }
         Ok(ends)
     }
@@ -77,17 +84,33 @@ impl OffsetSearch {
     ) -> Result<BTreeSet<usize>, Fault> {
         let names: Vec<_> = requests.iter().map(|it| (it.at.topic, it.at.partition)).collect();
         let lows = self.source.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
-        let from = requests.iter().zip(lows).map(|(SearchRequest { at, bounds, .. }, low)| {
-            let start = (bounds.source_end - TailSearch::OFFSETS).max(low?.unwrap_or_default());
-            Ok(partition(at.topic, at.partition, start))
-        });
-        let from = from.collect::<Result<Vec<_>, Fault>>()?;
-        scan(&self.source.settings, &from, READ_TIMEOUT, is_cancelled, |number, item| match item {
-            Item::Record(record) if record.offset < requests[number].bounds.source_end => {
-                tails[number].push(fingerprint(&record));
-                true
-            }
-            Item::Record(_) | Item::EndOfPartition { .. } => false,
-        })
+        let lows = lows.into_iter().map(|low| Ok(low?.unwrap_or_default()));
+        let lows = lows.collect::<Result<Vec<_>, Fault>>()?;
+        let (mut sampled, mut open) = (BTreeSet::new(), Vec::from_iter(0..requests.len()));
+        for window in TailSearch::WINDOWS {
+            let start =
+                |number: usize| (requests[number].bounds.source_end - window).max(lows[number]);
+            let from = open.iter().map(|number| {
+                let at = requests[*number].at;
+                partition(at.topic, at.partition, start(*number))
+            });
+            let (source, from) = (&self.source.settings, from.collect::<Vec<_>>());
+            let finished =
+                scan(source, &from, READ_TIMEOUT, is_cancelled, |index, item| match item {
+                    Item::Record(record)
+                        if record.offset < requests[open[index]].bounds.source_end =>
+                    {
+                        tails[open[index]].push(fingerprint(&record));
+                        true
+                    }
+                    Item::Record(_) | Item::EndOfPartition { .. } => false,
+                })?;
+            let (wider, done): (Vec<_>, Vec<_>) = (finished.into_iter().map(|index| open[index]))
+                .partition(|number| tails[*number].is_empty() && start(*number) > lows[*number]);
+            sampled.extend(done);
+            open = wider;
+        }
+        sampled.extend(open);
+        Ok(sampled)
     }
 }

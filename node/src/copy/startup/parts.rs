@@ -20,7 +20,7 @@ use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
 use crate::copy::delivery::{Checks, CopyBatchWriter, PartitionSlot};
-use crate::copy::groups::{ClusterClient, GroupSync, OffsetSearch};
+use crate::copy::groups::{ClusterClient, GroupSync, OffsetSearch, Translator};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
 use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
@@ -75,13 +75,10 @@ impl PipelineBuilder<'_> {
             "copying {count} partitions of {} topics",
             checks.admission.topics.len()
         ));
-        let batch_writer = CopyBatchWriter::new(
-            progress,
-            slots,
-            self.blocked_partitions(),
-            checks,
-            self.meter.clone(),
-        );
+        let blocked = self.blocked_partitions();
+        self.meter.set_unread_partitions(!blocked.is_empty(), self.blocked_as_of_ms());
+        let batch_writer =
+            CopyBatchWriter::new(progress, slots, blocked, checks, self.meter.clone());
         let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
         let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
         let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
@@ -138,6 +135,7 @@ impl PipelineBuilder<'_> {
             is_compressed: topic.compression.unwrap_or(self.task.target.compression)
                 != Compression::None,
             fixed: BTreeSet::new(),
+            read_at_ms: 0,
             copied,
         });
         let admission = Admission {
@@ -165,7 +163,14 @@ impl PipelineBuilder<'_> {
         Ok(Checks { source: self.identity(), admission, bad_records, tombstones })
     }
 
-    /// Returns the recorded offsets of the blocked partitions, so that their lag is still reported.
+    /// Returns the earliest time at which a blocked topic was recorded as complete.
+    fn blocked_as_of_ms(&self) -> Option<i64> {
+        let (state, recorded) = (self.state.lock(), &self.start.claim.position.topics);
+        let blocked = state.blocks.reported().filter_map(|it| recorded.get(&it.topic));
+        blocked.map(|topic| topic.complete_at_ms).filter(|ms| *ms > 0).min()
+    }
+
+    /// Returns the recorded offsets of blocked and paused partitions, so that their lag is still reported.
     fn blocked_partitions(&self) -> Vec<PartitionProgress> {
         let mut blocked = Vec::new();
         for (topic, recorded) in &self.start.claim.position.topics {
@@ -257,13 +262,14 @@ impl PipelineBuilder<'_> {
             settings: settings.clone(),
             topics: Arc::clone(topics),
         };
+        let (source, target) =
+            (cluster(&self.source, &self.clients.source), cluster(target, &self.clients.target));
         (!sync.is_off()).then(|| GroupSync {
-            sync,
-            search: OffsetSearch {
-                source: cluster(&self.source, &self.clients.source),
-                target: cluster(target, &self.clients.target),
-            },
-            layout: self.layout.clone(),
+            translator: Translator::new(
+                sync,
+                OffsetSearch::new(source, target),
+                self.layout.clone(),
+            ),
             meter: self.meter.clone(),
             kill: kill.clone(),
             ended,

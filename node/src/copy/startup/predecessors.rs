@@ -1,12 +1,11 @@
 //! Reads the positions of other shards: those of a shard's predecessors before its first claim, and
-//! those of running shards for a precheck.
+//! those of running shards for a work order.
 
 use std::thread::ScopedJoinHandle;
 
 use tidewire_kafka::{Positions, Settings, TransactionalProducer, positions};
 use tidewire_node_core::copy::LastPosition;
-use tidewire_node_core::copy::precheck::PreviousTargets;
-use tidewire_node_core::delivery::takeover::{PositionEntry, PriorProgress, missing_record};
+use tidewire_node_core::delivery::takeover::{PriorProgress, missing_record};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};
@@ -55,14 +54,14 @@ async fn fence_and_read(
     .await
 }
 
-/// Returns the source topics in these shards' positions, each with its target topic. Does not fence
-/// the shards, so they may be running.
-pub(crate) async fn copied_topics(
+/// Returns the latest positions of these shards, in order. Does not fence the shards, so they may be
+/// running. Blocks.
+pub(crate) fn latest_positions(
     task: &KafkaTask,
     first: &ShardId,
     shards: Vec<pb::ShardAtRest>,
     cluster: &ClusterId,
-) -> Result<PreviousTargets, Fault> {
+) -> Result<Vec<KafkaPosition>, Fault> {
     let shard = |shard: pb::ShardAtRest| {
         Ok(RetiredShard {
             shard: ShardId { index: shard.shard, ..first.clone() },
@@ -74,22 +73,17 @@ pub(crate) async fn copied_topics(
     let shards =
         shards.into_iter().map(shard).collect::<Result<Vec<_>, ConvertError>>().map_err(invalid)?;
     let settings = Settings::new(&task.target, task.limits.record_bytes)?;
-    let (delivery, cluster) = (task.delivery, cluster.clone());
-    let entries = blocking(move || match delivery {
+    let entries = match task.delivery {
         Delivery::ExactlyOnce => match Positions::existing(&settings, REQUEST_TIMEOUT)? {
-            Some(positions) => read_all(&shards, |it| read_latest(&positions, it, &cluster)),
-            None => Ok(Vec::new()),
+            Some(positions) => read_all(&shards, |it| read_latest(&positions, it, cluster))?,
+            None => Vec::new(),
         },
         Delivery::AtLeastOnce => shards
             .iter()
-            .map(|it| decode_position(&it.record, &it.shard.position_key(&cluster)))
-            .collect(),
-    });
-    let entries = entries.await?.into_iter().flatten();
-    Ok(entries
-        .flat_map(|entry: PositionEntry<KafkaPosition>| entry.position.topics)
-        .map(|(topic, known)| (topic, known.target))
-        .collect())
+            .map(|it| decode_position(&it.record, &it.shard.position_key(cluster)))
+            .collect::<Result<_, _>>()?,
+    };
+    Ok(entries.into_iter().flatten().map(|entry| entry.position).collect())
 }
 
 /// Runs `read` for each shard with bounded concurrency.

@@ -142,6 +142,19 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
 
 /// Reports the mistakes in a spec that are lost when it is written as a document.
 pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
+    let (key, patterns): (_, Vec<&NamePattern>) = match spec {
+        TaskSpec::PostgresToKafka(task) => {
+            let tables =
+                task.objects.iter().flat_map(|rule| rule.patterns.iter().chain(&rule.exclude));
+            ("objects", tables.flat_map(|it| [&it.schema, &it.table]).collect())
+        }
+        TaskSpec::KafkaToKafka(KafkaTask { sync_groups, .. }) => {
+            ("syncGroups", sync_groups.groups.iter().chain(&sync_groups.exclude).collect())
+        }
+    };
+    if patterns.into_iter().any(NamePattern::is_regex) {
+        at.key(key).error("has a regular expression, which can only select topics", "use a glob");
+    }
     let TaskSpec::KafkaToKafka(task) = spec else { return };
     if task.sync_groups.is_off() && !task.sync_groups.exclude.is_empty() {
         at.key("syncGroups").missing("match");

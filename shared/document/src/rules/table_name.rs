@@ -85,7 +85,7 @@ pub(super) fn exact(pattern: &TablePattern) -> Option<TableName> {
 fn pattern(name: &NamePattern) -> String {
     match name {
         NamePattern::Exact(name) => quote_identifier(name),
-        NamePattern::Glob(glob) => glob.clone(),
+        NamePattern::Glob(_) | NamePattern::Regex(_) => name.to_string(),
     }
 }
 
@@ -130,7 +130,7 @@ fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, Pro
             }
             None => bare(text, rest, wildcards)?,
         };
-        let (NamePattern::Exact(name) | NamePattern::Glob(name)) = &part;
+        let name = part.to_string();
         if name.len() > MAX_IDENTIFIER_BYTES {
             return invalid(
                 format!("`{name}` is longer than 63 bytes"),

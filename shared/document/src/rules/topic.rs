@@ -15,17 +15,29 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<Topic>().syntax(|text| target(text, text));
     types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
     types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
-    types.of::<NamePattern>().parse(pattern).write(write);
-    types
-        .of::<TopicPattern>()
-        .syntax(|text| name(text, &text.replace(['*', '?'], "x")))
-        .parse(pattern)
-        .write(write);
+    types.of::<NamePattern>().parse(|text| Ok(NamePattern::name_or_glob(text))).write(write);
+    types.of::<TopicPattern>().parse(topic_pattern).write(write);
 }
 
-fn pattern(text: &str) -> Result<NamePattern, Problem> {
-    let form = if text.contains(['*', '?']) { NamePattern::Glob } else { NamePattern::Exact };
-    Ok(form(text.to_owned()))
+fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
+    let pattern = NamePattern::parse_topic(text).map_err(|error| {
+        Problem::new(
+            format!("`{text}` {error}"),
+            "use RE2 syntax; in place of a look-ahead, list the unwanted topics under `exclude`",
+        )
+    })?;
+    if pattern.is_regex() {
+        return Ok(pattern);
+    }
+    name(text, &text.replace(['*', '?'], "x")).map(|()| pattern).map_err(|problem| {
+        match text.contains(['^', '$', '|', '(', '[', '+', '\\']) {
+            true => Problem {
+                remedy: format!("write a regular expression between slashes: '/{text}/'"),
+                ..problem
+            },
+            false => problem,
+        }
+    })
 }
 
 /// Reports `topic: {table}`, which YAML reads as a mapping.

@@ -524,7 +524,10 @@ prop_compose! {
 }
 
 fn topic_rule() -> impl Strategy<Value = TopicRule> {
-    let patterns = (vec(name_pattern(), 0..3), vec(name_pattern(), 0..3), template());
+    let regex = r"/\^?[a-z]{1,3}(\\d\+|\(a\|b\)|\.\*)/"
+        .prop_map(|it| NamePattern::parse_topic(&it).unwrap());
+    let patterns = || vec(prop_oneof![3 => name_pattern(), 1 => regex.clone()], 0..3);
+    let patterns = (patterns(), patterns(), template());
     let many = patterns.prop_map(|(topics, exclude, rename)| TopicRule { topics, exclude, rename });
     let one = (topic_name(), topic_name()).prop_map(|(topic, rename)| TopicRule {
         topics: Vec::from([NamePattern::Exact(topic)]),

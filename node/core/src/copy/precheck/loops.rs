@@ -94,7 +94,7 @@ fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<Stri
     let rules = edges.iter().flat_map(|edge| edge.rules);
     let names = rules.flat_map(|rule| match rule.topics.as_slice() {
         [] => vec!["any".to_owned()],
-        patterns => patterns.iter().map(example).collect(),
+        patterns => patterns.iter().filter_map(example).collect(),
     });
     let there = |name: &String| context.copies.iter().any(|it| it.source.name == *name);
     let selected = names.filter(|name| !there(name)).filter_map(|name| {
@@ -105,10 +105,11 @@ fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<Stri
 }
 
 /// Returns a name that matches `pattern`.
-fn example(pattern: &NamePattern) -> String {
+fn example(pattern: &NamePattern) -> Option<String> {
     match pattern {
-        NamePattern::Exact(name) => name.clone(),
-        NamePattern::Glob(glob) => glob.replace('*', "any").replace('?', "x"),
+        NamePattern::Exact(name) => Some(name.clone()),
+        NamePattern::Glob(glob) => Some(glob.replace('*', "any").replace('?', "x")),
+        NamePattern::Regex(regex) => regex.example(),
     }
 }
 

@@ -179,9 +179,9 @@ fn unmatched(context: &CopyContext<'_>) -> (Vec<String>, Vec<String>) {
             // `source_rights` reports topics that the principal may not describe.
             NamePattern::Exact(name) if is_absent(context, name) => absent.push(name.clone()),
             NamePattern::Exact(_) => {}
-            NamePattern::Glob(_)
+            NamePattern::Glob(_) | NamePattern::Regex(_)
                 if listed.iter().any(|it| !is_internal(&it.name) && pattern.matches(&it.name)) => {}
-            NamePattern::Glob(glob) => idle.push(glob.clone()),
+            NamePattern::Glob(_) | NamePattern::Regex(_) => idle.push(pattern.to_string()),
         }
     }
     (absent, idle)

@@ -1,0 +1,49 @@
+//! Implements `tidewire task cutover`, which repeats the coordinator's step until the cutover ends.
+
+use std::time::{Duration, Instant};
+
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, Stage};
+
+use crate::args::task::CutoverArgs;
+use crate::command::wait::WAIT_TIMEOUT;
+use crate::output::cutover::CutoverView;
+use crate::output::{Format, print, progress, warn};
+
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> Result<(), Failure> {
+    let CutoverArgs { name, topics, dry_run, force } = args;
+    let object = format!("task {name}");
+    let request = CutOverTaskRequest { name: name.to_string(), topics, dry_run, force };
+    let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
+    let mut activity = "checking the source".to_owned();
+    progress(format, &activity);
+    let response = loop {
+        let Some(remaining) = deadline.checked_duration_since(Instant::now()) else {
+            let reason = format!("the cutover timed out while {activity}");
+            return Err(Failure::new(Exit::Unreachable, "timeout", &object, reason)
+                .remedy("repeat the command to continue; --force skips what is still missing"));
+        };
+        let client = client.with_timeout(remaining);
+        let response = client.call(&object, request.clone(), Admin::cut_over_task).await?;
+        if response.stage() != Stage::InProgress {
+            break response;
+        }
+        if response.activity != activity {
+            activity = response.activity;
+            progress(format, &activity);
+        }
+        tokio::time::sleep(STEP_INTERVAL).await;
+    };
+    let view = CutoverView::new(name.as_str(), &response);
+    print(format, &view, |_| view.report())?;
+    if format != Format::Json {
+        response.warnings.iter().for_each(|warning| warn(format, warning));
+    }
+    let obstacles = response
+        .obstacles
+        .into_iter()
+        .map(|it| Failure::refused(it.object, it.message).remedy(it.remedy));
+    Failure::all(obstacles).map_or(Ok(()), Err)
+}

@@ -1,0 +1,127 @@
+//! The report of `tidewire task cutover`.
+
+use serde::Serialize;
+use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
+use tidewire_proto::cutover::v1::{self as pb, Stage};
+
+use super::{Table, or_dash};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CutoverView<'a> {
+    task: &'a str,
+    /// `done`, `ready` or `blocked`.
+    result: &'static str,
+    target_brokers: &'a [String],
+    partitions: Vec<PartitionView<'a>>,
+    groups: Vec<GroupView<'a>>,
+    warnings: &'a [String],
+    #[serde(skip)]
+    response: &'a pb::CutOverTaskResponse,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PartitionView<'a> {
+    topic: &'a str,
+    partition: u32,
+    target_topic: &'a str,
+    copied_offset: Option<i64>,
+    /// Null if the source did not report it.
+    end_offset: Option<i64>,
+}
+
+#[derive(Serialize)]
+struct GroupView<'a> {
+    name: &'a str,
+    state: &'static str,
+    offsets: Vec<OffsetView<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OffsetView<'a> {
+    topic: &'a str,
+    partition: u32,
+    source_offset: Option<i64>,
+    target_offset: Option<i64>,
+}
+
+impl<'a> CutoverView<'a> {
+    pub(crate) fn new(task: &'a str, response: &'a pb::CutOverTaskResponse) -> Self {
+        let partition = |it: &'a pb::Partition| PartitionView {
+            topic: &it.topic,
+            partition: it.partition,
+            target_topic: &it.target_topic,
+            copied_offset: it.copied_offset,
+            end_offset: it.end_offset,
+        };
+        let offset = |it: &'a pb::GroupOffset| OffsetView {
+            topic: &it.topic,
+            partition: it.partition,
+            source_offset: it.source_offset,
+            target_offset: it.target_offset,
+        };
+        let group = |it: &'a pb::Group| GroupView {
+            name: &it.name,
+            state: describe_group(it).0,
+            offsets: it.offsets.iter().map(offset).collect(),
+        };
+        Self {
+            task,
+            result: match response.stage() {
+                Stage::Done => "done",
+                Stage::Ready => "ready",
+                Stage::Blocked | Stage::InProgress | Stage::Unspecified => "blocked",
+            },
+            target_brokers: &response.target_brokers,
+            partitions: response.partitions.iter().map(partition).collect(),
+            groups: response.groups.iter().map(group).collect(),
+            warnings: &response.warnings,
+            response,
+        }
+    }
+
+    pub(crate) fn report(&self) -> String {
+        let topics: Vec<CutoverTopic<'_>> = cutover_topics(self.response).collect();
+        let mut sections = vec![
+            Table::of(&topics)
+                .column("TOPIC", |it| it.source)
+                .column("TARGET TOPIC", |it| it.target)
+                .column("NOT COPIED", |it| or_dash(it.lag()))
+                .column("COPIED TO OFFSET", CutoverTopic::copied_offsets)
+                .render_or("the task has no topics"),
+        ];
+        if !self.groups.is_empty() {
+            let groups = Table::of(&self.response.groups)
+                // A group ID may contain control characters.
+                .column("GROUP", |it| it.name.escape_debug().to_string())
+                .column("STATE", |it| describe_group(it).0)
+                .column("STARTS ON THE TARGET", |it| describe_group(it).1);
+            sections.push(groups.render());
+        }
+        let heading = match self.response.stage() {
+            Stage::Done => "These topics are cut over. Change their clients now:",
+            Stage::Ready => {
+                "Nothing prevents the cutover. After it, change the clients of these topics:"
+            }
+            Stage::Blocked | Stage::InProgress | Stage::Unspecified => {
+                return sections.join("\n\n");
+            }
+        };
+        let mut changes = vec![
+            heading.to_owned(),
+            format!("  bootstrap.servers={}", self.target_brokers.join(",")),
+        ];
+        if topics.iter().any(|topic| topic.source != topic.target) {
+            changes.push("  use the target topic names above".to_owned());
+        }
+        changes.push(
+            "  keep group.id; offsets that are stored outside Kafka are not valid on the target"
+                .to_owned(),
+        );
+        changes.push("  set isolation.level=read_committed in consumers".to_owned());
+        sections.push(changes.join("\n"));
+        sections.join("\n\n")
+    }
+}

@@ -1,0 +1,81 @@
+//! The part of a verification report that lists the partitions of a copy task.
+
+use serde::Serialize;
+use tidewire_client::report::describe_difference;
+use tidewire_proto::verify::v1 as pb;
+
+use super::{ReasonView, Table, Verdict};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PartitionView {
+    topic: String,
+    partition: u32,
+    target_topic: String,
+    pub(super) result: Verdict,
+    records: u64,
+    missing: u64,
+    extra: u64,
+    different: u64,
+    unverified: u64,
+    first_difference: Option<DifferenceView>,
+    reasons: Vec<ReasonView>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DifferenceView {
+    source_offset: Option<i64>,
+    target_offset: Option<i64>,
+    message: String,
+}
+
+/// Converts comparisons, and sorts them by topic and partition.
+pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionView> {
+    comparisons
+        .sort_by(|one, other| (&one.source, one.partition).cmp(&(&other.source, other.partition)));
+    let difference = |it: pb::RecordDifference| DifferenceView {
+        source_offset: it.source_offset,
+        target_offset: it.target_offset,
+        message: describe_difference(&it),
+    };
+    let view = |it: pb::Comparison| PartitionView {
+        result: it.verdict().into(),
+        partition: it.partition(),
+        topic: it.source,
+        target_topic: it.topic,
+        records: it.rows,
+        missing: it.missing,
+        extra: it.extra,
+        different: it.different,
+        unverified: it.unverified,
+        first_difference: it.first_difference.map(difference),
+        reasons: it.reasons.into_iter().map(Into::into).collect(),
+    };
+    comparisons.into_iter().map(view).collect()
+}
+
+pub(super) fn report(partitions: &[PartitionView], wide: bool) -> String {
+    let table = Table::of(partitions)
+        .column("TOPIC", |it| &it.topic)
+        .column("PARTITION", |it| it.partition)
+        .column_if(wide, "TARGET TOPIC", |it| &it.target_topic)
+        .column("RESULT", |it| it.result.label())
+        .column("RECORDS", |it| it.records)
+        .column("MISSING", |it| it.missing)
+        .column("EXTRA", |it| it.extra)
+        .column("DIFFERENT", |it| it.different)
+        .column("UNVERIFIED", |it| it.unverified);
+    let mut lines = vec![table.render()];
+    for partition in partitions.iter().filter(|it| it.result != Verdict::Match) {
+        lines.push(format!("\n{}/{}", partition.topic, partition.partition));
+        lines.extend(
+            partition
+                .first_difference
+                .iter()
+                .map(|it| format!("  first difference: {}", it.message)),
+        );
+        lines.extend(partition.reasons.iter().map(ReasonView::lines));
+    }
+    lines.join("\n")
+}

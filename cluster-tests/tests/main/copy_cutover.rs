@@ -1,0 +1,210 @@
+//! Pausing, rewinding and cutting over single topics; forced cutovers; failback.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tidewire_browser::Browser;
+use tidewire_cluster_tests::copy::{COPY, CopyFixture};
+use tidewire_cluster_tests::faults::{kill_leader, kill_owner, wait_blocked_at};
+use tidewire_testbed::reader::Reader;
+use tidewire_testbed::servers::Kafka;
+use tidewire_testbed::task::CopyDocument;
+use tidewire_testbed::writer::{ProducerRecord, Writer};
+
+use crate::console_wizard::inspect;
+use crate::copy_options::until;
+use crate::copy_topic_changes::{values, write};
+use crate::task_fixture::TIMEOUT;
+
+/// Starts a copy of `orders` and `clicks`, which have five records each.
+fn two_topics(lines: &str) -> CopyFixture {
+    let fixture = CopyFixture::start(1, 2).unwrap();
+    for topic in ["orders", "clicks"] {
+        fixture.source.create_topic(topic, 1, &[]).unwrap();
+        write(&fixture.source, topic, topic, 0..5);
+    }
+    fixture.copy(lines).unwrap();
+    fixture.prove(&["orders", "clicks"], str::to_owned).unwrap();
+    fixture
+}
+
+fn task(fixture: &CopyFixture, verb: &str, arguments: &[&str]) -> Value {
+    fixture.cluster.json(&[&["task", verb, COPY], arguments].concat()).unwrap()
+}
+
+/// Reads as a group, and returns the values.
+fn consume(kafka: &Kafka, group: &str, topic: &str, count: usize) -> Vec<String> {
+    let records = Reader::as_group(kafka, (group, true), topic, count).unwrap();
+    records.into_iter().map(|it| String::from_utf8(it.value.unwrap()).unwrap()).collect()
+}
+
+#[test]
+#[ignore = "long"]
+fn topic_is_paused_rewound_and_resumed_while_others_continue() {
+    let mut fixture = two_topics("shards: 2\ntopics: [{match: ['/orders|c.*s/']}]");
+    let refused = fixture.cluster.cli(&["task", "pause", COPY, "--topic", "clickss"]).unwrap();
+    assert!(refused.code == 3 && refused.stderr.contains("did you mean clicks?"), "{refused:?}");
+    assert_eq!(
+        task(&fixture, "pause", &["--topic", "clicks", "--wait"])["heldTopics"],
+        json!({"clicks": "paused"})
+    );
+    write(&fixture.source, "clicks", "clicks", 5..8);
+    kill_owner(&mut fixture).unwrap();
+    write(&fixture.source, "orders", "orders", 5..8);
+    until("the other topic is copied", || values(&fixture.target, "orders").len() == 8);
+    let status = task(&fixture, "get", &[]);
+    assert_eq!((&status["health"], &status["caughtUp"]), (&json!("healthy"), &json!(false)));
+    assert_eq!(values(&fixture.target, "clicks").len(), 5);
+
+    let refused =
+        fixture.cluster.cli(&["task", "rewind", COPY, "--to", "orders=earliest", "--yes"]).unwrap();
+    assert!(refused.code == 4 && refused.stderr.contains("--topic"), "{refused:?}");
+    assert_eq!(task(&fixture, "rewind", &["--to", "clicks/0=7", "--yes"])["desired"], "running");
+    task(&fixture, "resume", &["--topic", "clicks"]);
+    fixture.prove(&["orders"], str::to_owned).unwrap();
+    assert_eq!(values(&fixture.target, "clicks")[4..], ["clicks 4", "clicks 7"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn interrupted_cutover_of_one_topic_resumes_and_force_covers_a_dead_source() {
+    let mut fixture = two_topics("shards: 2\nsyncGroups: {match: [app]}");
+    consume(&fixture.source, "app", "orders", 2);
+    consume(&fixture.source, "app", "clicks", 3);
+    consume(&fixture.source, "unlisted", "orders", 1);
+    fixture.points.arm("cutover_translate").unwrap();
+    let mut client = fixture
+        .cluster
+        .command()
+        .args(["task", "cutover", COPY, "--topic", "orders"])
+        .spawn()
+        .unwrap();
+    wait_blocked_at(&fixture, "cutover_translate").unwrap();
+    client.kill().unwrap();
+    client.wait().unwrap();
+    kill_leader(&mut fixture).unwrap();
+    fixture.points.release("cutover_translate").unwrap();
+    assert_eq!(task(&fixture, "get", &[])["heldTopics"], json!({"orders": "cutting_over"}));
+
+    // A record that arrives while the topic is stopped is still copied.
+    write(&fixture.source, "orders", "orders", 5..6);
+    let report = task(&fixture, "cutover", &["--topic", "orders"]);
+    assert_eq!(report["partitions"][0]["copiedOffset"], 6, "{report}");
+    let states: Vec<_> =
+        report["groups"].as_array().unwrap().iter().map(|it| &it["state"]).collect();
+    assert_eq!(states, ["translated", "not_synchronized"]);
+    assert_eq!(
+        consume(&fixture.target, "app", "orders", 4),
+        ["orders 2", "orders 3", "orders 4", "orders 5"]
+    );
+    fixture.source.delete_topic("orders").unwrap();
+    write(&fixture.source, "clicks", "clicks", 5..7);
+    assert_eq!(fixture.prove(&["clicks"], str::to_owned).unwrap(), 7);
+    until("the group is translated", || {
+        !fixture.target.group_offsets("app", "clicks").unwrap().is_empty()
+    });
+    assert_eq!(task(&fixture, "get", &[])["health"], "healthy");
+
+    fixture.source.kill_broker(0);
+    let refused = fixture.cluster.cli(&["task", "cutover", COPY]).unwrap();
+    assert!(refused.code == 4 && refused.stderr.contains("--force"), "{refused:?}");
+    let report = task(&fixture, "cutover", &["--force"]);
+    let clicks = json!({"topic": "clicks", "partition": 0, "targetTopic": "clicks", "copiedOffset": 7, "endOffset": null});
+    assert_eq!((&report["result"], &report["partitions"][0]), (&json!("done"), &clicks));
+    assert!(report["warnings"][0].as_str().unwrap().contains("unreachable"), "{report}");
+    assert_eq!(consume(&fixture.target, "app", "clicks", 1), ["clicks 3"]);
+    assert!(
+        fixture
+            .cluster
+            .cli_ok(&["task", "history", COPY])
+            .unwrap()
+            .contains("forced; clicks/0 at 7")
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn group_returns_to_the_source_without_reading_records_again() {
+    let fixture = CopyFixture::start(1, 1).unwrap();
+    let (a, b) = (&fixture.source, &fixture.target);
+    a.create_topic("orders", 1, &[]).unwrap();
+    b.create_topic("orders", 1, &[]).unwrap();
+    // Aborted records give the two clusters different offsets.
+    let mut writer = Writer::start(a, "none", Some("aborting")).unwrap();
+    writer.begin().unwrap();
+    writer.send("orders", &vec![ProducerRecord::value("aborted"); 7]).unwrap();
+    writer.abort().unwrap();
+    let written = write(a, "orders", "order", 0..100);
+    let lines = |own, other| {
+        format!(
+            "shards: 1\nsyncGroups: {{match: [app]}}\ntopics: [{{all: true, exclude: ['{other}.*'], rename: '{own}.{{topic}}'}}]"
+        )
+    };
+    fixture.copy(&lines("a", "b")).unwrap();
+    let back = CopyDocument {
+        name: "back",
+        source: &b.bootstrap(),
+        target: &a.bootstrap(),
+        lines: &lines("b", "a"),
+    };
+    fixture.cluster.apply_and_start(&back.yaml()).unwrap();
+    let wait_for = |kafka: &Kafka, topic: &str, next: &str| {
+        let records = Reader::all(kafka, &[topic]).unwrap();
+        let record =
+            records.iter().find(|it| it.value.as_deref() == Some(next.as_bytes())).unwrap();
+        let expected = BTreeMap::from([(0, record.offset)]);
+        until(&format!("{next} is next in {topic}"), || {
+            kafka.group_offsets("app", topic).unwrap() == expected
+        });
+    };
+
+    let mut read = consume(a, "app", "orders", 10);
+    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
+    wait_for(b, "a.orders", "order 10");
+    read.extend(consume(b, "app", "a.orders", 50));
+    wait_for(a, "orders", "order 60");
+    // Once it has returned, the group is synchronized forward again.
+    read.extend(consume(a, "app", "orders", 20));
+    wait_for(b, "a.orders", "order 80");
+
+    // After a cutover, the group also reads what producers write to the target.
+    task(&fixture, "cutover", &[]);
+    write(b, "a.orders", "moved", 0..3);
+    read.extend(consume(b, "app", "a.orders", 22));
+    let end = a.end_offsets("orders").unwrap().stable;
+    until("the group is at the end of the source", || {
+        a.group_offsets("app", "orders").unwrap() == end
+    });
+    assert_eq!(read[..100], written);
+}
+
+#[test]
+#[ignore = "long"]
+fn console_pauses_verifies_and_cuts_over_topics() -> anyhow::Result<()> {
+    let fixture = two_topics("shards: 1");
+    let browser = &Browser::start()?;
+    let open = |tab: &str| browser.open(&format!("{}/tasks/{COPY}/{tab}", fixture.cluster.console));
+    open("partitions?search=clicks")?;
+    browser.click("Pause topic")?;
+    browser.wait_for("#partitions", "Paused")?;
+    inspect(browser, "topic-paused")?;
+    browser.click("Resume")?;
+    until("the topic is resumed", || task(&fixture, "get", &[])["heldTopics"] == json!({}));
+
+    write(&fixture.target, "orders", "foreign", 0..1);
+    open("verify")?;
+    browser.click("Verify")?;
+    browser.wait_for("#verification", "is not in the source")?;
+    inspect(browser, "copy-verified")?;
+
+    open("cutover")?;
+    browser.fill("Topics", "clicks")?;
+    browser.click("Check")?;
+    browser.wait_for("main", "Nothing prevents the cutover")?;
+    inspect(browser, "cutover-ready")?;
+    browser.fill("Task name", COPY)?;
+    browser.click("Cut over")?;
+    browser.wait_for("#cut-over-done", &fixture.target.bootstrap())?;
+    assert_eq!(task(&fixture, "get", &[])["heldTopics"], json!({"clicks": "cut_over"}));
+    inspect(browser, "cutover-done")
+}

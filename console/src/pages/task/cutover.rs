@@ -1,0 +1,45 @@
+//! Checks and performs a cutover. Each request runs one step, and the page submits the next.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::Admin;
+use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
+
+use super::Header;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Quantity, Text};
+
+#[derive(Template)]
+#[template(path = "task/cutover.html")]
+struct Cutover<'a> {
+    page: &'a Header<'a>,
+    request: &'a CutOverTaskRequest,
+    /// Absent before the first check.
+    response: Option<&'a CutOverTaskResponse>,
+    topics: Vec<CutoverTopic<'a>>,
+}
+
+pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
+    cx.require("CutOverTask")?;
+    let (name, params) = (cx.name(), &cx.params);
+    let topics = params.get("topics").split([',', ' ']).filter(|topic| !topic.is_empty());
+    let request = CutOverTaskRequest {
+        topics: topics.map(str::to_owned).collect(),
+        dry_run: params.get("confirm") != name,
+        force: params.has("force"),
+        name,
+    };
+    let response = match cx.is_post {
+        true => Some(
+            cx.worker()
+                .call(&format!("task {}", request.name), request.clone(), Admin::cut_over_task)
+                .await?,
+        ),
+        false => None,
+    };
+    let (page, response) = (&Header::fetch(&cx).await?, response.as_ref());
+    let topics = response.into_iter().flat_map(cutover_topics).collect();
+    page.render(&Cutover { page, request: &request, response, topics })
+}

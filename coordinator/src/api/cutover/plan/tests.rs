@@ -1,0 +1,134 @@
+use TopicHold::{CutOver, CuttingOver, Paused};
+use tidewire_proto::cutover::v1::GroupOffset;
+
+use super::*;
+
+/// A running task whose topic `orders` is drained, and read by the translated group `app`.
+struct Case {
+    request: CutOverTaskRequest,
+    facts: CutoverFacts,
+    holds: TopicHolds,
+    translated: Vec<String>,
+    is_running: bool,
+}
+
+impl Case {
+    fn new(hold: Option<TopicHold>) -> Self {
+        let topic = "orders".to_owned();
+        let offsets = vec![GroupOffset { topic: topic.clone(), ..Default::default() }];
+        let group = Group {
+            name: "app".into(),
+            state: GroupState::Translated.into(),
+            offsets,
+            ..Default::default()
+        };
+        let partition = Partition {
+            topic: topic.clone(),
+            copied_offset: Some(9),
+            end_offset: Some(9),
+            ..Default::default()
+        };
+        Self {
+            request: CutOverTaskRequest::default(),
+            facts: CutoverFacts {
+                partitions: vec![partition],
+                groups: vec![group],
+                ..Default::default()
+            },
+            holds: hold.map(|hold| (topic.clone(), hold)).into_iter().collect(),
+            translated: (hold == Some(CuttingOver)).then_some(topic).into_iter().collect(),
+            is_running: true,
+        }
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
+
+    fn situation(&self) -> Situation<'_> {
+        let Self { request, facts, holds, translated, is_running } = self;
+        Situation { request, facts, holds, translated, problems: &[], is_running: *is_running }
+    }
+
+    /// Returns the stage, and the topic's new hold if it changes.
+    fn step(&self) -> (Stage, Option<Option<TopicHold>>) {
+        let step = self.situation().step();
+        (step.stage, step.change.map(|(_, hold)| hold))
+    }
+}
+
+fn behind(case: &mut Case) {
+    case.facts.partitions[0].end_offset = Some(12);
+}
+
+fn dead_source(case: &mut Case) {
+    case.facts.partitions[0].end_offset = None;
+    case.facts.source_fault =
+        Some(Fault::new(FaultKind::SourceUnreachable, "brokers", "timed out").into());
+}
+
+#[test]
+fn drains_then_stops_then_translates() {
+    assert_eq!(Case::new(None).with(behind).step(), (Stage::InProgress, None));
+    assert_eq!(
+        Case::new(None).with(|it| it.facts.groups[0].is_consuming = true).step(),
+        (Stage::InProgress, None)
+    );
+    assert_eq!(Case::new(None).step(), (Stage::InProgress, Some(Some(CuttingOver))));
+    let stopped = || Case::new(Some(CuttingOver));
+    assert_eq!(stopped().with(|it| it.translated.clear()).step(), (Stage::InProgress, None));
+    assert_eq!(
+        stopped().with(|it| it.facts.groups[0].set_state(GroupState::Outdated)).step(),
+        (Stage::InProgress, None)
+    );
+    assert_eq!(stopped().step(), (Stage::Done, Some(Some(CutOver))));
+    assert_eq!(Case::new(Some(CutOver)).step(), (Stage::Done, None));
+}
+
+#[test]
+fn stopped_topic_is_copied_again_if_its_source_grows() {
+    let grown = Case::new(Some(CuttingOver)).with(behind);
+    assert_eq!(grown.step(), (Stage::InProgress, Some(None)));
+    assert_eq!(
+        grown.with(|it| it.facts.partitions[0].has_producer = true).step(),
+        (Stage::Blocked, Some(None))
+    );
+}
+
+#[test]
+fn backlog_that_nothing_would_copy_is_an_obstacle() {
+    assert_eq!(Case::new(Some(Paused)).with(behind).step(), (Stage::Blocked, None));
+    assert_eq!(
+        Case::new(None).with(behind).with(|it| it.is_running = false).step(),
+        (Stage::Blocked, None)
+    );
+}
+
+#[test]
+fn dry_run_changes_nothing() {
+    let dry = |case: Case| case.with(|it| it.request.dry_run = true).step();
+    assert_eq!(dry(Case::new(None).with(behind)), (Stage::Ready, None));
+    let written =
+        Case::new(Some(CuttingOver)).with(|it| it.facts.partitions[0].has_producer = true);
+    assert_eq!(dry(written), (Stage::Blocked, None));
+}
+
+#[test]
+fn only_force_passes_a_dead_source_and_it_reports_the_risk() {
+    let case = Case::new(Some(CuttingOver)).with(dead_source);
+    assert_eq!(case.step(), (Stage::Blocked, None));
+    let forced = case.with(|it| it.request.force = true);
+    assert_eq!(forced.step(), (Stage::Done, Some(Some(CutOver))));
+    assert!(forced.situation().warnings()[0].contains("unreachable"));
+    assert_eq!(
+        forced.situation().audit_notes(&["orders".to_owned()].into()),
+        ["forced", "orders/0 at 9"]
+    );
+}
+
+#[test]
+fn records_written_after_the_cutover_are_reported() {
+    let warnings = Case::new(Some(CutOver)).with(behind).situation().warnings();
+    assert_eq!(warnings, ["orders/0 has 3 offsets that are not copied"]);
+}

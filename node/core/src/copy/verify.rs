@@ -1,0 +1,140 @@
+//! Compares a source partition with its target partition, record by record, in bounded memory.
+//!
+//! The offsets of the two differ, so records are matched by content and order. Where the logs
+//! disagree, the comparison finds the next record that both have. The records before it form a *gap*,
+//! and each is either explained, for example by retention or compaction, or counted as a difference.
+
+mod cursor;
+mod tally;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+
+use tidewire_shared::Fault;
+
+use super::groups::RecordFingerprint;
+use cursor::Cursor;
+use tally::Tally;
+
+pub use cursor::{Log, LogRecord};
+pub use tally::{Difference, Outcome};
+
+/// The number of records per side that a search for a common record keeps in memory. The search
+/// succeeds if the gap is shorter than this on at least one side.
+const WINDOW_RECORDS: usize = 100_000;
+
+/// The reasons for which one side may legitimately be missing records that the other has.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Allowances {
+    /// All source records below this offset have been copied. Later ones may be in the target too.
+    pub copied: i64,
+    /// Records before the source's first may have been deleted, or were in the target before the copy.
+    pub target_starts_earlier: bool,
+    /// Records before the target's first may have been deleted, or precede the task's start.
+    pub source_starts_earlier: bool,
+    /// Whether the source topic is compacted.
+    pub source_is_compacted: bool,
+    /// Whether the target topic is compacted.
+    pub target_is_compacted: bool,
+    /// Whether producers have moved to the target.
+    pub is_cut_over: bool,
+}
+
+/// Compares two logs up to their ends. The source's end must have been read after the target's.
+///
+/// # Errors
+/// If a log cannot be read.
+pub fn compare(source: impl Log, target: impl Log, allowed: Allowances) -> Result<Outcome, Fault> {
+    Comparison::new(source, target, allowed, WINDOW_RECORDS).run()
+}
+
+struct Comparison<S, T> {
+    source: Cursor<S>,
+    target: Cursor<T>,
+    copied: i64,
+    window: usize,
+    tally: Tally,
+}
+
+impl<S: Log, T: Log> Comparison<S, T> {
+    fn new(source: S, target: T, allowed: Allowances, window: usize) -> Self {
+        let (source, target) = (Cursor::new(source, window), Cursor::new(target, window));
+        Self { source, target, copied: allowed.copied, window, tally: Tally::new(allowed) }
+    }
+
+    fn run(mut self) -> Result<Outcome, Fault> {
+        while let (Some(source), Some(target)) = (self.source.peek()?, self.target.peek()?) {
+            if source_forms(&target).contains(&source.fingerprint) {
+                self.tally.matched(&source);
+                self.source.advance();
+                self.target.advance();
+                continue;
+            }
+            let Some((source, target)) = self.find_common_record()? else { break };
+            self.tally_gap(source, target)?;
+        }
+        self.tally.reach_last_gap();
+        self.tally_gap(self.copied, i64::MAX)?;
+        // Records above the copied offset may have caused compaction too.
+        while self.tally.has_pending_keys()
+            && let Some(record) = self.source.peek()?
+        {
+            self.tally.supersede(&record);
+            self.source.advance();
+        }
+        Ok(self.tally.finish())
+    }
+
+    /// Returns the source and target offsets of the nearest record that both sides have.
+    fn find_common_record(&mut self) -> Result<Option<(i64, i64)>, Fault> {
+        let (mut in_source, mut in_target) = (HashMap::new(), HashMap::new());
+        let mut depth = 0;
+        let found = loop {
+            let (source, target) = (self.source.look_ahead()?, self.target.look_ahead()?);
+            if source.is_none() && target.is_none() {
+                break None;
+            }
+            let is_kept = depth < self.window;
+            depth += 1;
+            if let Some(source) = source {
+                if let Some(target) = in_target.get(&source.fingerprint) {
+                    break Some((source.offset, *target));
+                }
+                if is_kept {
+                    in_source.entry(source.fingerprint).or_insert(source.offset);
+                }
+            }
+            let Some(target) = target else { continue };
+            let forms = source_forms(&target);
+            if let Some(source) = forms.iter().find_map(|form| in_source.get(form)) {
+                break Some((*source, target.offset));
+            }
+            for form in forms.into_iter().filter(|_| is_kept) {
+                in_target.entry(form).or_insert(target.offset);
+            }
+        };
+        self.source.end_look_ahead()?;
+        self.target.end_look_ahead()?;
+        Ok(found)
+    }
+
+    /// Tallies the records before these offsets, which only one side has.
+    fn tally_gap(&mut self, source_end: i64, target_end: i64) -> Result<(), Fault> {
+        while let Some(record) = self.source.peek()?.filter(|it| it.offset < source_end) {
+            self.tally.only_in_source(&record);
+            self.source.advance();
+        }
+        while let Some(record) = self.target.peek()?.filter(|it| it.offset < target_end) {
+            self.tally.only_in_target(&record);
+            self.target.advance();
+        }
+        self.tally.close_gap();
+        Ok(())
+    }
+}
+
+/// Returns the fingerprints of the source records of which a target record can be the copy.
+fn source_forms(target: &LogRecord) -> [RecordFingerprint; 2] {
+    [target.fingerprint, target.fingerprint.without_timestamp()]
+}

@@ -1,0 +1,99 @@
+//! Reads a partition with a look-ahead of any length, of which only the beginning is kept in memory.
+
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use tidewire_shared::Fault;
+
+use crate::copy::RecordFingerprint;
+
+/// What the comparison needs of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct LogRecord {
+    pub(super) offset: i64,
+    pub(super) fingerprint: RecordFingerprint,
+    /// Hash of the key, if there is one.
+    pub(super) key: Option<u64>,
+    pub(super) is_tombstone: bool,
+}
+
+impl LogRecord {
+    /// Summarizes a record.
+    #[must_use]
+    pub fn new(
+        offset: i64,
+        fingerprint: RecordFingerprint,
+        key: Option<&[u8]>,
+        has_value: bool,
+    ) -> Self {
+        let key = key.map(|key| {
+            let mut hasher = DefaultHasher::new();
+            key.hash(&mut hasher);
+            hasher.finish()
+        });
+        Self { offset, fingerprint, key, is_tombstone: !has_value }
+    }
+}
+
+/// The committed records of a partition, up to a fixed end offset.
+pub trait Log {
+    /// Returns the next record, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the partition cannot be read.
+    fn read(&mut self) -> Result<Option<LogRecord>, Fault>;
+
+    /// Continues at an earlier offset.
+    ///
+    /// # Errors
+    /// If the partition cannot be read.
+    fn seek(&mut self, offset: i64) -> Result<(), Fault>;
+}
+
+pub(super) struct Cursor<L> {
+    log: L,
+    buffer: VecDeque<LogRecord>,
+    capacity: usize,
+    /// The number of buffered records that the current look-ahead has returned.
+    ahead: usize,
+    /// The offset of the first record that the look-ahead could not buffer.
+    dropped_from: Option<i64>,
+}
+
+impl<L: Log> Cursor<L> {
+    pub(super) fn new(log: L, capacity: usize) -> Self {
+        Self { log, buffer: VecDeque::new(), capacity, ahead: 0, dropped_from: None }
+    }
+
+    /// Returns the current record.
+    pub(super) fn peek(&mut self) -> Result<Option<LogRecord>, Fault> {
+        if self.buffer.is_empty() {
+            self.buffer.extend(self.log.read()?);
+        }
+        Ok(self.buffer.front().copied())
+    }
+
+    pub(super) fn advance(&mut self) {
+        self.buffer.pop_front();
+    }
+
+    /// Returns the current record, and on each further call the next one.
+    pub(super) fn look_ahead(&mut self) -> Result<Option<LogRecord>, Fault> {
+        if self.ahead == self.buffer.len() {
+            let Some(record) = self.log.read()? else { return Ok(None) };
+            if self.buffer.len() >= self.capacity {
+                self.dropped_from.get_or_insert(record.offset);
+                return Ok(Some(record));
+            }
+            self.buffer.push_back(record);
+        }
+        self.ahead += 1;
+        Ok(self.buffer.get(self.ahead - 1).copied())
+    }
+
+    /// Returns to the current record.
+    pub(super) fn end_look_ahead(&mut self) -> Result<(), Fault> {
+        self.ahead = 0;
+        self.dropped_from.take().map_or(Ok(()), |offset| self.log.seek(offset))
+    }
+}

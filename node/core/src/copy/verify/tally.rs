@@ -1,0 +1,177 @@
+//! Decides which of the records that only one side has are differences, and counts them.
+
+use std::collections::HashMap;
+
+use super::Allowances;
+use super::cursor::LogRecord;
+
+/// The number of keys per side that can wait for a later record, which takes about 50 MB.
+const PENDING_KEYS_MAX: usize = 900_000;
+
+/// The result of a comparison.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// Records that both sides have.
+    pub matched: u64,
+    /// Records that only the source has.
+    pub missing: u64,
+    /// Records that only the target has.
+    pub extra: u64,
+    /// Source records in whose position the target has another record.
+    pub different: u64,
+    /// Records that only the source has, for an allowed reason.
+    pub allowed_in_source: u64,
+    /// Records that only the target has, for an allowed reason.
+    pub allowed_in_target: u64,
+    /// The earliest missing, extra or different record.
+    pub first_difference: Option<Difference>,
+    /// Whether the compaction of the two sides differs in too many keys to check them all.
+    pub is_incomplete: bool,
+}
+
+/// The offsets of a record that is missing, extra or different.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// Absent for an extra record.
+    pub source: Option<i64>,
+    /// Absent for a missing record.
+    pub target: Option<i64>,
+}
+
+/// A record that only one side has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Unmatched {
+    /// The number of matches before it, which orders the records of both sides.
+    gap: u64,
+    offset: i64,
+}
+
+/// The unmatched records of one side.
+#[derive(Default)]
+struct Side {
+    /// Whether the other side may be missing this side's first records.
+    may_start_earlier: bool,
+    /// Whether the other side may have removed records by compaction.
+    other_is_compacted: bool,
+    /// Records that compaction explains only if their key occurs again, by key.
+    pending: HashMap<u64, Unmatched>,
+    is_overflowed: bool,
+    allowed: u64,
+    /// The number of unexplained records in the current gap.
+    in_gap: u64,
+    first: Option<Unmatched>,
+}
+
+impl Side {
+    fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
+        let at = Unmatched { gap, offset: record.offset };
+        let key = record.key.filter(|_| self.other_is_compacted);
+        match key {
+            _ if is_allowed => self.allowed += 1,
+            Some(_) if record.is_tombstone => self.allowed += 1,
+            Some(_) if self.pending.len() == PENDING_KEYS_MAX => self.is_overflowed = true,
+            Some(key) => drop(self.pending.insert(key, at)),
+            None => {
+                self.in_gap += 1;
+                self.first.get_or_insert(at);
+            }
+        }
+    }
+
+    /// Explains the pending record that a later one with the same key replaces.
+    fn supersede(&mut self, later: &LogRecord) {
+        let replaced = later.key.and_then(|key| self.pending.remove(&key));
+        self.allowed += u64::from(replaced.is_some());
+    }
+
+    fn first_unexplained(&self) -> Option<Unmatched> {
+        self.pending.values().copied().chain(self.first).min()
+    }
+}
+
+pub(super) struct Tally {
+    source: Side,
+    target: Side,
+    is_cut_over: bool,
+    /// Whether no common record follows the current gap.
+    is_last_gap: bool,
+    outcome: Outcome,
+}
+
+impl Tally {
+    pub(super) fn new(allowed: Allowances) -> Self {
+        let side = |may_start_earlier, other_is_compacted| Side {
+            may_start_earlier,
+            other_is_compacted,
+            ..Side::default()
+        };
+        Self {
+            source: side(allowed.source_starts_earlier, allowed.target_is_compacted),
+            target: side(allowed.target_starts_earlier, allowed.source_is_compacted),
+            is_cut_over: allowed.is_cut_over,
+            is_last_gap: false,
+            outcome: Outcome::default(),
+        }
+    }
+
+    pub(super) fn matched(&mut self, record: &LogRecord) {
+        self.supersede(record);
+        self.outcome.matched += 1;
+    }
+
+    pub(super) fn only_in_source(&mut self, record: &LogRecord) {
+        self.source.supersede(record);
+        let gap = self.outcome.matched;
+        self.source.add(record, gap, gap == 0 && self.source.may_start_earlier);
+    }
+
+    pub(super) fn only_in_target(&mut self, record: &LogRecord) {
+        let (gap, is_foreign) = (self.outcome.matched, self.is_last_gap && self.is_cut_over);
+        self.target.supersede(record);
+        if is_foreign {
+            self.source.supersede(record);
+        }
+        self.target.add(record, gap, is_foreign || (gap == 0 && self.target.may_start_earlier));
+    }
+
+    /// Explains the pending records that this source record replaces.
+    pub(super) fn supersede(&mut self, record: &LogRecord) {
+        self.source.supersede(record);
+        self.target.supersede(record);
+    }
+
+    /// Whether a later record could still explain an unmatched one.
+    pub(super) fn has_pending_keys(&self) -> bool {
+        !self.source.pending.is_empty() || !self.target.pending.is_empty()
+    }
+
+    pub(super) fn reach_last_gap(&mut self) {
+        self.is_last_gap = true;
+    }
+
+    pub(super) fn close_gap(&mut self) {
+        let missing = std::mem::take(&mut self.source.in_gap);
+        let extra = std::mem::take(&mut self.target.in_gap);
+        let different = missing.min(extra);
+        self.outcome.different += different;
+        self.outcome.missing += missing - different;
+        self.outcome.extra += extra - different;
+    }
+
+    pub(super) fn finish(self) -> Outcome {
+        let Self { source, target, outcome, .. } = self;
+        let firsts = [source.first_unexplained(), target.first_unexplained()];
+        let gap = firsts.iter().flatten().map(|it| it.gap).min();
+        let [in_source, in_target] =
+            firsts.map(|first| first.filter(|it| Some(it.gap) == gap).map(|it| it.offset));
+        Outcome {
+            missing: outcome.missing + source.pending.len() as u64,
+            extra: outcome.extra + target.pending.len() as u64,
+            allowed_in_source: source.allowed,
+            allowed_in_target: target.allowed,
+            first_difference: gap.map(|_| Difference { source: in_source, target: in_target }),
+            is_incomplete: source.is_overflowed || target.is_overflowed,
+            ..outcome
+        }
+    }
+}

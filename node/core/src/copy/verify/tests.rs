@@ -1,0 +1,129 @@
+use proptest::prelude::*;
+
+use super::*;
+
+/// A record as timestamp, key and value. A value of `None` is a tombstone.
+type Entry = (i64, u8, Option<u8>);
+
+/// A log whose offsets are `step` apart, starting at 0.
+struct FakeLog {
+    entries: Vec<Entry>,
+    step: usize,
+    next: usize,
+}
+
+impl Log for FakeLog {
+    fn read(&mut self) -> Result<Option<LogRecord>, Fault> {
+        let Some((millis, key, value)) = self.entries.get(self.next) else { return Ok(None) };
+        let (key, value) = (std::slice::from_ref(key), value.as_ref().map(std::slice::from_ref));
+        let fingerprint = RecordFingerprint::new(*millis, Some(key), value, []);
+        let offset = i64::try_from(self.next * self.step).unwrap();
+        self.next += 1;
+        Ok(Some(LogRecord::new(offset, fingerprint, Some(key), value.is_some())))
+    }
+
+    fn seek(&mut self, offset: i64) -> Result<(), Fault> {
+        self.next = usize::try_from(offset).unwrap() / self.step;
+        Ok(())
+    }
+}
+
+/// Compares with a small window. Source offsets are indexes, and target offsets are ten times those.
+fn run(source: &[Entry], target: &[Entry], allowed: Allowances) -> Outcome {
+    let log = |entries: &[Entry], step| FakeLog { entries: entries.to_vec(), step, next: 0 };
+    Comparison::new(log(source, 1), log(target, 10), allowed, 8).run().unwrap()
+}
+
+fn records(numbers: impl IntoIterator<Item = u8>) -> Vec<Entry> {
+    numbers.into_iter().map(|it| (i64::from(it) + 1, it, Some(it))).collect()
+}
+
+fn strict() -> Allowances {
+    Allowances { copied: i64::MAX, ..Allowances::default() }
+}
+
+fn first(outcome: Outcome) -> Option<(Option<i64>, Option<i64>)> {
+    outcome.first_difference.map(|it| (it.source, it.target))
+}
+
+/// Removes the entries before `clean_until` that a later one replaces, and the tombstones among them.
+fn compacted(entries: &[Entry], clean_until: usize) -> Vec<Entry> {
+    let is_kept = |(index, entry): &(usize, &Entry)| {
+        let is_replaced = entries[index + 1..].iter().any(|later| later.1 == entry.1);
+        *index >= clean_until || (!is_replaced && entry.2.is_some())
+    };
+    entries.iter().enumerate().filter(is_kept).map(|(_, entry)| *entry).collect()
+}
+
+#[test]
+fn names_the_first_missing_extra_or_different_record() {
+    let source = records(0..6);
+    let outcome = run(&source, &source, strict());
+    assert_eq!(outcome, Outcome { matched: 6, ..Outcome::default() });
+    let outcome = run(&source, &records([0, 1, 3, 5]), strict());
+    assert_eq!((outcome.missing, first(outcome)), (2, Some((Some(2), None))));
+    let outcome = run(&source, &records([0, 1, 2, 1, 2, 3, 4, 5]), strict());
+    assert_eq!((outcome.extra, first(outcome)), (2, Some((None, Some(30)))));
+    let outcome = run(&source, &records([0, 1, 2, 3, 9, 5]), strict());
+    assert_eq!((outcome.different, first(outcome)), (1, Some((Some(4), Some(40)))));
+}
+
+#[test]
+fn records_above_the_copied_offset_are_optional() {
+    let allowed = Allowances { copied: 3, ..strict() };
+    assert_eq!(first(run(&records(0..6), &records(0..4), allowed)), None);
+    assert_eq!(first(run(&records(0..6), &records(0..2), allowed)), Some((Some(2), None)));
+}
+
+#[test]
+fn retention_explains_only_the_beginning_even_beyond_the_window() {
+    let (all, late) = (records(0..100), records(90..100));
+    let outcome = run(&late, &all, Allowances { target_starts_earlier: true, ..strict() });
+    assert_eq!(outcome, Outcome { matched: 10, allowed_in_target: 90, ..Outcome::default() });
+    assert_eq!(run(&late, &all, strict()).extra, 90);
+    let allowed = Allowances { source_starts_earlier: true, ..strict() };
+    assert_eq!(run(&all, &late, allowed).allowed_in_source, 90);
+    assert_eq!(first(run(&all, &records([90, 99]), allowed)), Some((Some(91), None)));
+}
+
+#[test]
+fn other_producers_are_allowed_only_after_the_last_record_of_a_cut_over_topic() {
+    let allowed = Allowances { is_cut_over: true, ..strict() };
+    assert_eq!(first(run(&records(0..3), &records(0..5), allowed)), None);
+    assert_eq!(first(run(&records(0..3), &records(0..5), strict())), Some((None, Some(30))));
+    assert_eq!(first(run(&records(0..3), &records([0, 9, 1, 2]), allowed)), Some((None, Some(10))));
+    assert_eq!(first(run(&records(0..3), &records([0, 1, 9]), allowed)), Some((Some(2), None)));
+}
+
+#[test]
+fn timestamp_zero_matches_any_timestamp() {
+    let outcome =
+        run(&[(0, 1, Some(1)), (5, 2, Some(2))], &[(7, 1, Some(1)), (6, 2, Some(2))], strict());
+    assert_eq!((outcome.matched, outcome.different), (1, 1));
+}
+
+#[test]
+fn key_that_outlived_a_missed_tombstone_is_extra() {
+    let allowed = Allowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
+    assert_eq!(first(run(&records([0, 2]), &records(0..3), allowed)), Some((None, Some(10))));
+    // The source compacted key 1 because of a record that is not copied yet.
+    let source = [records([0, 2]), vec![(9, 1, Some(7))]].concat();
+    assert_eq!(first(run(&source, &records(0..3), Allowances { copied: 2, ..allowed })), None);
+}
+
+proptest! {
+    #[test]
+    fn compaction_is_no_difference_but_a_lost_latest_value_is(
+        writes in prop::collection::vec((0..6_u8, prop::option::weighted(0.8, 0..3_u8)), 1..40),
+        clean_until in (0..40_usize, 0..40_usize),
+    ) {
+        let all: Vec<Entry> = (1..).zip(writes).map(|(millis, (key, value))| (millis, key, value)).collect();
+        let (source, mut target) = (compacted(&all, clean_until.0), compacted(&all, clean_until.1));
+        let allowed = Allowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
+        prop_assert_eq!(first(run(&source, &target, allowed)), None);
+        if let Some(latest) = compacted(&all, all.len()).first() {
+            target.retain(|entry| entry != latest);
+            prop_assert!(run(&source, &target, allowed).first_difference.is_some());
+        }
+    }
+}

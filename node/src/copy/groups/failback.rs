@@ -1,0 +1,157 @@
+//! Translates the offsets that consumers have committed in target topics back to the source topics, so
+//! that a group can return to the source cluster.
+//!
+//! A source offset only moves forward. Once a group has no members on the target, its commits there are
+//! marked as translated. They are then never translated back again, which would undo a reset on the
+//! source, and the forward task resumes synchronizing them.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use tidewire_node_core::copy::{Layout, TranslationBounds};
+use tidewire_proto::node::v1 as pb;
+use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
+
+use super::commit::{parse_translated, translated_commit};
+use super::search::{Durable, SearchOutcome, SearchRequest};
+use super::{ClusterClient, OffsetSearch, PartitionPair, REQUEST_TIMEOUT, warning_text};
+use crate::copy::inspection::{CopiedTopics, InspectedTask, copied_offset};
+use crate::task_log::TaskLog;
+
+/// Runs one round for all groups that the reverse task selects. Blocks.
+pub(crate) fn run(
+    cluster: &ClusterId,
+    log: &TaskLog,
+    order: pb::Failback,
+) -> Result<pb::FailbackDone, Fault> {
+    let forward = InspectedTask::new(cluster, order.forward)?;
+    let reverse = InspectedTask::new(cluster, order.reverse)?;
+    let mut groups = forward.target.topics.groups(REQUEST_TIMEOUT)?;
+    groups.retain(|group| reverse.spec.sync_groups.selects(group));
+    if groups.is_empty() {
+        return Ok(pb::FailbackDone::default());
+    }
+    let failback = Failback {
+        search: OffsetSearch::new(forward.source.clone(), forward.target.clone()),
+        layout: forward.layout(|_| true)?,
+        origin: &reverse.target,
+        forward: &forward,
+        copied: OnceCell::new(),
+    };
+    let results = groups.iter().map(|group| failback.translate(group).map(|()| None));
+    let warnings: Vec<String> = results.filter_map(warning_text).collect();
+    let index = reverse.shards.first().map_or(0, |shard| shard.shard);
+    let log = log.for_shard(&ShardId { index, ..reverse.first.clone() }, Epoch::default());
+    warnings
+        .iter()
+        .filter(|it| !order.warnings.contains(it))
+        .for_each(|it| log.notice(it.as_str()));
+    Ok(pb::FailbackDone { warnings })
+}
+
+/// In this module, *source* and *target* are those of the forward task.
+struct Failback<'a> {
+    forward: &'a InspectedTask,
+    /// The source cluster with the reverse task's credentials, which may commit offsets there.
+    origin: &'a ClusterClient,
+    search: OffsetSearch,
+    layout: Layout,
+    copied: OnceCell<Result<CopiedTopics, Fault>>,
+}
+
+/// One offset for each partition.
+type Offsets<'l> = BTreeMap<PartitionPair<'l>, i64>;
+
+impl Failback<'_> {
+    fn translate(&self, group: &str) -> Result<(), Fault> {
+        let on_target = self.forward.target.group_offsets(group)?;
+        let by_consumers = on_target.values().filter(|it| parse_translated(it).is_none());
+        let consumed: Offsets<'_> = (by_consumers.filter_map(|it| {
+            let copied = self.layout.topics().iter().find(|copied| copied.target == it.topic)?;
+            let (topic, target_topic) = (&copied.source.name, &copied.target);
+            Some((PartitionPair { topic, partition: it.partition, target_topic }, it.offset))
+        }))
+        .collect();
+        if consumed.is_empty() {
+            return Ok(());
+        }
+        let on_source = self.origin.group_offsets(group)?;
+        let (mut translated, mut unknown) = (Offsets::new(), Offsets::new());
+        for (at, offset) in &consumed {
+            match on_source.get(&at.key()).and_then(parse_translated) {
+                Some(earlier) if earlier.source_offset == *offset => {
+                    translated.insert(*at, earlier.target_offset)
+                }
+                _ => unknown.insert(*at, *offset),
+            };
+        }
+        translated.append(&mut self.find_unread(&unknown)?);
+        unknown.retain(|at, _| !translated.contains_key(at));
+        translated.append(&mut self.find_drained(&unknown)?);
+
+        let is_ahead = |(at, offset): &(&PartitionPair<'_>, &i64)| {
+            on_source.get(&at.key()).is_none_or(|current| current.offset < **offset)
+        };
+        let advanced = translated.iter().filter(is_ahead);
+        let commits =
+            advanced.map(|(at, offset)| translated_commit(&at.reversed(), consumed[at], *offset));
+        self.origin.commit_unless_changed(group, commits.collect(), &on_source)?;
+        let marks =
+            translated.iter().map(|(at, offset)| translated_commit(at, *offset, consumed[at]));
+        match self.forward.target.commit_unless_changed(group, marks.collect(), &on_target) {
+            // The group still has members on the target.
+            Err(fault) if fault.kind == FaultKind::TargetState => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Finds the source offset of the first copied record at or after each target offset.
+    fn find_unread<'l>(&self, consumed: &Offsets<'l>) -> Result<Offsets<'l>, Fault> {
+        let search = self.search.reversed();
+        // Nothing counts as copied in this direction, so the search yields only exact matches.
+        let durable: Durable = consumed.keys().map(|at| (at.target_key(), -1)).collect();
+        let bounds =
+            search.fetch_bounds(&consumed.keys().map(|at| at.reversed()).collect(), &durable)?;
+        let requests =
+            bounds.into_iter().map(|(at, bounds)| request(at, consumed[&at.reversed()], bounds));
+        let requests: Vec<_> = requests.filter(|it| it.group < it.bounds.source_end).collect();
+        let found =
+            search.run(&requests, &|| false)?.into_iter().filter_map(|(request, outcome)| {
+                let SearchOutcome::Found(offset) = outcome else { return None };
+                Some((request.at.reversed(), offset))
+            });
+        Ok(found.collect())
+    }
+
+    /// Returns the forward task's position in the partitions whose copied records are all consumed.
+    fn find_drained<'l>(&self, consumed: &Offsets<'l>) -> Result<Offsets<'l>, Fault> {
+        if consumed.is_empty() {
+            return Ok(Offsets::new());
+        }
+        let copied =
+            self.copied.get_or_init(|| self.forward.copied()).as_ref().map_err(Clone::clone)?;
+        let position = |at: &PartitionPair<'_>| {
+            Some((at.key(), copied_offset(copied, at.topic, at.partition)?))
+        };
+        let durable: Durable = consumed.keys().filter_map(position).collect();
+        let bounds = self.search.fetch_bounds(&consumed.keys().copied().collect(), &durable)?;
+        let requests: Vec<_> = (bounds.into_iter())
+            .filter(|(_, bounds)| bounds.durable <= bounds.source_end)
+            .map(|(at, it)| {
+                request(at, it.durable, TranslationBounds { source_end: it.durable, ..it })
+            })
+            .collect();
+        let ends = self.search.find_ends(&requests.iter().collect::<Vec<_>>(), &|| false)?;
+        let drained = requests.iter().zip(ends).filter(|(request, end)| {
+            // With an open transaction, the last copied records may not have been visible.
+            let is_complete = request.bounds.target_end >= request.bounds.high;
+            is_complete
+                && matches!(end, Some(SearchOutcome::Found(end)) if consumed[&request.at] >= *end)
+        });
+        Ok(drained.map(|(request, _)| (request.at, request.group)).collect())
+    }
+}
+
+fn request(at: PartitionPair<'_>, group: i64, bounds: TranslationBounds) -> SearchRequest<'_> {
+    SearchRequest { at, group, bounds, floor: bounds.low, searched: bounds.low }
+}

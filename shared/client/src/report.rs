@@ -1,0 +1,75 @@
+//! Texts and summaries of verifications and cutovers.
+
+use tidewire_proto::cutover::v1::{CutOverTaskResponse, Group, GroupState, Partition};
+use tidewire_proto::verify::v1::RecordDifference;
+
+/// Describes the first difference between two partitions.
+#[must_use]
+pub fn describe_difference(difference: &RecordDifference) -> String {
+    match (difference.source_offset, difference.target_offset) {
+        (Some(source), Some(target)) => {
+            format!(
+                "the record at source offset {source} differs from that at target offset {target}"
+            )
+        }
+        (Some(source), None) => {
+            format!("the record at source offset {source} is missing from the target")
+        }
+        (None, Some(target)) => {
+            format!("the record at target offset {target} is not in the source")
+        }
+        (None, None) => String::new(),
+    }
+}
+
+/// The partitions of one topic in a cutover.
+#[derive(Clone, Copy, Debug)]
+pub struct CutoverTopic<'a> {
+    /// The name on the source.
+    pub source: &'a str,
+    /// The name on the target.
+    pub target: &'a str,
+    /// Its partitions, in order.
+    pub partitions: &'a [Partition],
+}
+
+impl CutoverTopic<'_> {
+    /// Returns the copied offset of each partition, such as `0=120 1=98`.
+    #[must_use]
+    pub fn copied_offsets(&self) -> String {
+        let offset = |at: &Partition| format!("{}={}", at.partition, at.copied_offset.unwrap_or(0));
+        self.partitions.iter().map(offset).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the number of source offsets that are not copied, if the source reported its ends.
+    #[must_use]
+    pub fn lag(&self) -> Option<u64> {
+        let lag = |at: &Partition| {
+            Some(u64::try_from(at.end_offset? - at.copied_offset.unwrap_or(0)).unwrap_or(0))
+        };
+        self.partitions.iter().map(lag).sum()
+    }
+}
+
+/// Groups the partitions of a cutover by topic.
+pub fn cutover_topics(cutover: &CutOverTaskResponse) -> impl Iterator<Item = CutoverTopic<'_>> {
+    cutover.partitions.chunk_by(|one, next| one.topic == next.topic).filter_map(|partitions| {
+        let first = partitions.first()?;
+        Some(CutoverTopic { source: &first.topic, target: &first.target_topic, partitions })
+    })
+}
+
+/// Returns the keyword for a group's state, and where its consumers start on the target.
+#[must_use]
+pub fn describe_group(group: &Group) -> (&'static str, &'static str) {
+    match group.state() {
+        GroupState::Moved => ("moved", "at the offsets that it has committed there"),
+        GroupState::Translated => ("translated", "at its first unread record"),
+        GroupState::Outdated => ("outdated", "at its last translated offsets"),
+        GroupState::Untranslatable => {
+            ("untranslatable", "at earlier offsets, or by auto.offset.reset")
+        }
+        GroupState::NotSynchronized => ("not_synchronized", "by auto.offset.reset"),
+        GroupState::Unspecified => ("unknown", "unknown"),
+    }
+}
