@@ -4,13 +4,21 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::partitions::{Element, Partitions, elements};
-use super::request::{Options, Owned, Queue, admin_request, error_of, unexpected};
+use super::request::{Options, Owned, Queue, admin_request_with_options, error_of, unexpected};
 use super::{array, c_string, sys, text_from};
 use crate::fault::KafkaError;
 
+/// librdkafka's own timeout for requests to a group coordinator, the longest that it accepts.
+///
+/// If it expires while the coordinator is down, librdkafka 2.12 keeps the request, and aborts the
+/// process when the coordinator returns. Callers use their own timeout instead, and must drop the
+/// client after an error.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3600);
+
 impl Client {
-    /// Lists consumer groups. Groups of other protocol types are omitted.
-    pub(crate) fn groups(&self, timeout: Duration) -> Result<Vec<String>, KafkaError> {
+    /// Lists consumer groups, and whether each is known to have members. Groups of other protocol types
+    /// are omitted.
+    pub(crate) fn groups(&self, timeout: Duration) -> Result<Vec<(String, bool)>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
         let options = Options::new(self, operation, timeout);
         let queue = Queue::new(self);
@@ -30,11 +38,21 @@ impl Client {
         // SAFETY: as above.
         let groups =
             unsafe { sys::rd_kafka_ListConsumerGroups_result_valid(result, &raw mut count) };
-        let name_of = |group: &*const sys::rd_kafka_ConsumerGroupListing_t| {
+        let describe = |group: &*const sys::rd_kafka_ConsumerGroupListing_t| {
+            use sys::rd_kafka_consumer_group_state_t as State;
             // SAFETY: a live listing.
-            unsafe { text_from(sys::rd_kafka_ConsumerGroupListing_group_id, *group) }
+            let name = unsafe { text_from(sys::rd_kafka_ConsumerGroupListing_group_id, *group) };
+            // SAFETY: as above; librdkafka maps a state that it does not know to UNKNOWN.
+            let state = unsafe { sys::rd_kafka_ConsumerGroupListing_state(*group) };
+            let has_members = matches!(
+                state,
+                State::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE
+                    | State::RD_KAFKA_CONSUMER_GROUP_STATE_PREPARING_REBALANCE
+                    | State::RD_KAFKA_CONSUMER_GROUP_STATE_COMPLETING_REBALANCE
+            );
+            (name, has_members)
         };
-        Ok(array(groups, count).iter().map(name_of).collect())
+        Ok(array(groups, count).iter().map(describe).collect())
     }
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka
@@ -54,8 +72,10 @@ impl Client {
         let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
         let list = sys::rd_kafka_ListConsumerGroupOffsets;
+        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
         // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe { admin_request(self, operation, list, &[request], timeout) }?;
+        let event =
+            unsafe { admin_request_with_options(self, &options, list, &[request], timeout) }?;
         let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
         let groups =
@@ -80,8 +100,10 @@ impl Client {
         let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ALTERCONSUMERGROUPOFFSETS;
         let alter = sys::rd_kafka_AlterConsumerGroupOffsets;
+        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
         // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe { admin_request(self, operation, alter, &[request], timeout) }?;
+        let event =
+            unsafe { admin_request_with_options(self, &options, alter, &[request], timeout) }?;
         let result = sys::rd_kafka_event_AlterConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
         let groups =

@@ -1,6 +1,7 @@
 //! Reads and alters the committed offsets of consumer groups (Kafka 0.10.2 or later).
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -8,7 +9,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::Topics;
 use crate::fault::KafkaError;
-use crate::ffi::{Client, Kind, Partitions};
+use crate::ffi::{Client, Element, Kind, Partitions};
 
 /// A consumer group's committed offset for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +31,16 @@ impl Topics {
     ///
     /// Fails if any broker is unreachable.
     pub fn groups(&self, timeout: Duration) -> Result<Vec<String>, Fault> {
-        self.client.groups(timeout).map_err(|error| self.fault(&error))
+        Ok(self.group_membership(timeout)?.into_keys().collect())
+    }
+
+    /// Like [`Self::groups`], with whether each group has members. Brokers before 2.6 report none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any broker is unreachable.
+    pub fn group_membership(&self, timeout: Duration) -> Result<BTreeMap<String, bool>, Fault> {
+        self.client.groups(timeout).map(BTreeMap::from_iter).map_err(|error| self.fault(&error))
     }
 
     /// Returns all committed offsets of a group.
@@ -40,8 +50,7 @@ impl Topics {
     /// `SourceDenied` or `TargetDenied` without Describe on the group. Also fails if the cluster is
     /// unreachable.
     pub fn group_offsets(&self, group: &str, timeout: Duration) -> Result<Vec<GroupOffset>, Fault> {
-        let client = self.group_client(group)?;
-        let result = client.group_offsets(group, timeout, |element| {
+        let convert = |element: Element<'_>| {
             let partition = u32::try_from(element.partition()).ok()?;
             (element.offset() >= 0).then(|| GroupOffset {
                 topic: element.topic(),
@@ -49,33 +58,33 @@ impl Topics {
                 offset: element.offset(),
                 metadata: element.metadata(),
             })
-        });
-        match result {
-            Ok(offsets) => Ok(offsets.into_iter().flatten().collect()),
-            Err(error) => {
-                if error.code == Code::GroupAuthorizationFailed {
-                    // Drop the client, which would otherwise look up its group coordinator twice a
-                    // second.
-                    *self.cached_group_client() = None;
-                }
-                Err(self.group_fault(group, "Describe", &error))
-            }
-        }
+        };
+        let offsets = self.ask_coordinator(group, "Describe", |client| {
+            client.group_offsets(group, timeout, convert)
+        })?;
+        Ok(offsets.into_iter().flatten().collect())
     }
 
-    /// Returns a cached client that has a `group.id`. When the coordinator of a queried group
-    /// moves, librdkafka 2.12 looks up the client's own group and crashes if there is none.
-    fn group_client(&self, group: &str) -> Result<Arc<Client>, Fault> {
-        let mut cached = self.cached_group_client();
-        if let Some(client) = cached.as_ref() {
-            return Ok(Arc::clone(client));
-        }
-        let client = self.settings.client(Kind::Consumer, &self.settings.group_admin(group))?;
-        Ok(Arc::clone(cached.insert(client)))
-    }
-
-    fn cached_group_client(&self) -> MutexGuard<'_, Option<Arc<Client>>> {
-        self.group_client.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Sends a request that needs the ACL `operation` to a group's coordinator.
+    ///
+    /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12 looks
+    /// up the client's own group and crashes if there is none. It is reused only after a success,
+    /// because it would keep retrying a request that has timed out or was denied.
+    fn ask_coordinator<T>(
+        &self,
+        group: &str,
+        operation: &str,
+        request: impl FnOnce(&Client) -> Result<T, KafkaError>,
+    ) -> Result<T, Fault> {
+        let mut cached = self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
+        let client = match cached.take() {
+            Some(client) => client,
+            None => self.settings.client(Kind::Consumer, &self.settings.group_admin(group))?,
+        };
+        let response =
+            request(&client).map_err(|error| self.group_fault(group, operation, &error))?;
+        *cached = Some(client);
+        Ok(response)
     }
 
     /// Sets a group's committed offsets, creating the group if necessary. Requires Read on the
@@ -107,12 +116,9 @@ impl Topics {
             )
             .map_err(|error| error.fault(object.as_str()))?;
         }
-        let outcomes =
-            self.client.alter_group_offsets(group, &list, timeout, |element| element.error());
-        let first_error = match outcomes {
-            Ok(outcomes) => outcomes.into_iter().flatten().next(),
-            Err(error) => Some(error),
-        };
+        let alter =
+            |client: &Client| client.alter_group_offsets(group, &list, timeout, |it| it.error());
+        let first_error = self.ask_coordinator(group, "Read", alter)?.into_iter().flatten().next();
         first_error.map_or(Ok(()), |error| Err(self.group_fault(group, "Read", &error)))
     }
 

@@ -103,7 +103,7 @@ impl DescribedTopic {
 #[derive(Debug)]
 pub struct Topics {
     client: Arc<Client>,
-    /// Client for reading consumer group offsets, created on first use.
+    /// Client for consumer group offsets, created on first use.
     group_client: Mutex<Option<Arc<Client>>>,
     settings: Settings,
 }

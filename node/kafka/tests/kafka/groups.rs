@@ -6,6 +6,7 @@ use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use tidewire_kafka::topics::{GroupOffset, Topics};
 use tidewire_shared::FaultKind;
+use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, settings, unique_name};
 
@@ -65,5 +66,26 @@ fn cannot_alter_offsets_of_active_group() {
         .expect_err("in use");
     assert_eq!(fault.kind, FaultKind::TargetState, "{fault}");
     assert!(fault.message.contains("in use"), "{fault}");
+    assert!(topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group]);
     assert_eq!(committed_offsets(&topics, &group), [group_offset(&topic, 0, 0, "")]);
+}
+
+/// librdkafka aborts the process if a coordinator returns after a request to it has timed out.
+#[test]
+#[ignore = "long"]
+fn requests_that_time_out_have_no_effect_when_the_coordinator_returns() {
+    let kafka = Kafka::start(KafkaOptions::default()).expect("a broker");
+    let (topic, group) = (fresh_topic(&kafka, 1), unique_name("group"));
+    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    assert_eq!(committed_offsets(&topics, &group), []);
+    kafka.kill_broker(0);
+    let timeout = Duration::from_secs(1);
+    for _ in 0..2 {
+        topics.group_offsets(&group, timeout).expect_err("the broker is down");
+    }
+    let late = [group_offset(&topic, 0, 1, "")];
+    topics.alter_group_offsets(&group, &late, timeout).expect_err("the broker is down");
+    kafka.restart_broker(0).expect("restarted");
+    std::thread::sleep(Duration::from_secs(5));
+    assert_eq!(committed_offsets(&topics, &group), []);
 }
