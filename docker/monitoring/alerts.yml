@@ -76,8 +76,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Task {{ $labels.task }} cannot publish or read some of its tables
-          description: Run `tidewire task get {{ $labels.task }}` for the tables, the cause and the fix.
+          summary: Task {{ $labels.task }} has errors in some of its tables or topics
+          description: Run `tidewire task get {{ $labels.task }}` for their names, the cause and the fix.
 
       - alert: TidewireTaskRetrying
         expr: max by (cluster, task) (tidewire_task_phase{phase="Retrying"})

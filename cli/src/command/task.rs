@@ -164,7 +164,13 @@ async fn hold_topics(
         client.call(&object_name(&change.name), request, send).await?.task.unwrap_or_default();
     let phase = match task.desired == Desired::Running.as_str() {
         true => Phase::Synchronizing,
-        false => task.phase.parse().unwrap_or(Phase::Paused),
+        false => {
+            progress(
+                format,
+                &format!("the task is {}, so it copies no topic until it runs again", task.phase),
+            );
+            task.phase.parse().unwrap_or(Phase::Paused)
+        }
     };
     finish(client, task, change, phase, format).await
 }

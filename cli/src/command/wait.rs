@@ -6,12 +6,12 @@ mod progress;
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::task::tables;
+use tidewire_client::task::{reports, tables};
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Fault, Phase, TableReport, TaskName};
+use tidewire_shared::{Desired, Fault, Phase, TableReport, TaskName, TopicHold};
 
 use self::catch_up::CatchUp;
 use self::progress::Progress;
@@ -202,6 +202,14 @@ fn timeout_error(
             count => format!(" and {count} more"),
         };
         reason.push_str(&format!(": the snapshot continues for {}{cause}{others}", table.name));
+    } else if let Some(problem) =
+        reports(task).flat_map(|it| &it.topic_problems).find(|it| it.blocked)
+    {
+        reason.push_str(&format!(": topic {} is blocked", problem.topic));
+    } else if let Some((topic, _)) =
+        task.held_topics.iter().filter(|it| it.1 != TopicHold::CutOver.as_str()).min()
+    {
+        reason.push_str(&format!(": topic {topic} is paused"));
     } else if let Some(error) = source_error {
         reason.push_str(&format!(": cannot read the end of its source: {error}"));
     }

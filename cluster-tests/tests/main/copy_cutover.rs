@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use tidewire_browser::Browser;
 use tidewire_cluster_tests::copy::{COPY, CopyFixture};
 use tidewire_cluster_tests::faults::{kill_leader, kill_owner, wait_blocked_at};
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::{GroupOffset, Topics};
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::task::CopyDocument;
@@ -97,6 +99,14 @@ fn interrupted_cutover_of_one_topic_resumes_and_force_covers_a_dead_source() {
         consume(&fixture.target, "app", "orders", 4),
         ["orders 2", "orders 3", "orders 4", "orders 5"]
     );
+    write(&fixture.source, "orders", "late", 0..1);
+    for (verb, code) in [("cutover", 4), ("verify", 1)] {
+        assert_eq!(
+            fixture.cluster.cli(&["task", verb, COPY, "--topic", "orders"]).unwrap().code,
+            code,
+            "{verb}"
+        );
+    }
     fixture.source.delete_topic("orders").unwrap();
     write(&fixture.source, "clicks", "clicks", 5..7);
     assert_eq!(fixture.prove(&["clicks"], str::to_owned).unwrap(), 7);
@@ -128,7 +138,6 @@ fn group_returns_to_the_source_without_reading_records_again() {
     let fixture = CopyFixture::start(1, 1).unwrap();
     let (a, b) = (&fixture.source, &fixture.target);
     a.create_topic("orders", 1, &[]).unwrap();
-    b.create_topic("orders", 1, &[]).unwrap();
     // Aborted records give the two clusters different offsets.
     let mut writer = Writer::start(a, "none", Some("aborting")).unwrap();
     writer.begin().unwrap();
@@ -147,7 +156,18 @@ fn group_returns_to_the_source_without_reading_records_again() {
         target: &a.bootstrap(),
         lines: &lines("b", "a"),
     };
-    fixture.cluster.apply_and_start(&back.yaml()).unwrap();
+    let file = fixture.cluster.document("back", &back.yaml()).unwrap();
+    let apply = [
+        "task",
+        "apply",
+        "-f",
+        file.to_str().unwrap(),
+        "--override",
+        "topics_match",
+        "--start",
+        "--wait",
+    ];
+    fixture.cluster.cli_ok(&apply).unwrap();
     let wait_for = |kafka: &Kafka, topic: &str, next: &str| {
         let records = Reader::all(kafka, &[topic]).unwrap();
         let record =
@@ -166,6 +186,27 @@ fn group_returns_to_the_source_without_reading_records_again() {
     // Once it has returned, the group is synchronized forward again.
     read.extend(consume(a, "app", "orders", 20));
     wait_for(b, "a.orders", "order 80");
+
+    // An operator's reset on the target is not undone.
+    let target =
+        Topics::new(&Settings::for_inspection(&[b.bootstrap()], &Default::default()).unwrap())
+            .unwrap();
+    let reset = |offset| GroupOffset {
+        topic: "a.orders".to_owned(),
+        partition: 0,
+        offset,
+        metadata: String::new(),
+    };
+    let before = b.group_offsets("app", "a.orders").unwrap()[&0].try_into().unwrap();
+    target.alter_group_offsets("app", &[reset(5)], TIMEOUT).unwrap();
+    until("the reset is seen", || {
+        target.group_offsets("app", TIMEOUT).unwrap()[0].metadata == "tidewire superseded"
+    });
+    assert_eq!(
+        task(&fixture, "cutover", &["--dry-run"])["groups"][0]["offsets"][0]["targetOffset"],
+        5
+    );
+    target.alter_group_offsets("app", &[reset(before)], TIMEOUT).unwrap();
 
     // After a cutover, the group also reads what producers write to the target.
     task(&fixture, "cutover", &[]);

@@ -219,7 +219,7 @@ fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
     assert_eq!(error["kind"], "Encode", "{error}");
     assert_eq!(error["object"], "source topic to-old, partition 1", "{error}");
     assert!(error["message"].as_str().unwrap().contains("offset 8 has headers"), "{error}");
-    assert!(error["remedy"].as_str().unwrap().contains("onBadRecord"), "{error}");
+    assert!(error["remedy"].as_str().unwrap().contains("upgrade the target"), "{error}");
     let stored = old.records(&["to-old"]).unwrap();
     let values: Vec<_> = stored.iter().filter_map(|record| record.value.as_deref()).collect();
     assert!(!values.contains(&&b"with headers"[..]) && !values.contains(&&b"behind"[..]));

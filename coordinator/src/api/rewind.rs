@@ -206,7 +206,7 @@ fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, Status> {
     }
     if !should_stop(task) {
         let only = if task.spec().as_copy().is_some() {
-            "; add --topic to pause only those topics"
+            "; a running copy can rewind only topics that are blocked, or paused with --topic"
         } else {
             ""
         };

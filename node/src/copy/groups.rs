@@ -20,7 +20,7 @@ use crate::runtime::meter::Meter;
 use crate::task_log;
 
 pub(crate) use search::{ClusterClient, OffsetSearch, fingerprint};
-pub(crate) use translator::{GroupResults, Translator};
+pub(crate) use translator::{GroupOutcome, GroupResults, Translator};
 
 /// How often groups are synchronized.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ impl GroupSync {
             let results = results.unwrap_or_else(|fault| [(String::new(), Err(fault))].into());
             logged.retain(|group, _| results.contains_key(group) || results.contains_key(""));
             for (group, result) in results {
-                let Some(text) = warning_text(result) else { continue };
+                let Some(text) = warning_text(result.map(|it| it.warning)) else { continue };
                 if logged.get(&group) != Some(&text) {
                     meter.log().notice(text.as_str());
                     logged.insert(group, text);

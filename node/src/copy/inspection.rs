@@ -1,6 +1,7 @@
 //! Access to a copy task from outside its shards, for verification, cutover and failback.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidewire_kafka::Settings;
 use tidewire_node_core::copy::{Layout, SourceTopic};
@@ -12,6 +13,8 @@ use super::groups::ClusterClient;
 use super::startup::{latest_positions, source_settings};
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a task has copied, by source topic.
 pub(super) type CopiedTopics = BTreeMap<String, TopicPosition>;
@@ -61,6 +64,8 @@ impl InspectedTask {
 
     /// Lists the source, and returns all partitions of the task's topics that `is_wanted` accepts.
     pub(super) fn layout(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Layout, Fault> {
+        // An unreachable source shows sooner this way than by the timeout of a large listing.
+        self.source.topics.count_brokers(PROBE_TIMEOUT)?;
         let mut listed: Vec<SourceTopic> = self.source.topics.list(REQUEST_TIMEOUT)?;
         listed.retain(|topic| is_wanted(&topic.name));
         Layout::new(&self.spec.topics, &listed, (0, 1))

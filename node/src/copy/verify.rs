@@ -1,15 +1,16 @@
 //! Compares the partitions of a copy task with their targets, one at a time.
 
 mod partition_log;
+mod verdict;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
-use tidewire_node_core::copy::verify::{Allowances, Outcome, compare};
+use tidewire_node_core::copy::verify::{Allowances, compare};
 use tidewire_node_core::copy::{CopiedTopic, compacts, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::spec::{Delivery, ExistingData, KafkaStart};
+use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 
 use super::groups::{ClusterClient, REQUEST_TIMEOUT};
@@ -17,6 +18,7 @@ use super::inspection::{CopiedTopics, InspectedTask, copied_offset, unknown_topi
 use crate::runtime::verification::{self, Verification};
 use crate::work_order::source_end::{offsets, stable_ends};
 use partition_log::Reader;
+use verdict::{Evidence, inconclusive};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
 /// try another.
@@ -55,6 +57,7 @@ impl Run<'_> {
     fn compare_all(&mut self, requested: &[String]) -> Result<(), Fault> {
         let is_wanted =
             |topic: &str| requested.is_empty() || requested.iter().any(|it| it == topic);
+        self.verification.progress("listing the source topics".to_owned())?;
         let layout = self.task.layout(is_wanted)?;
         let deleted = self.copied.keys().filter(|it| is_wanted(it) && layout.find(it).is_none());
         let deleted: Vec<_> = deleted
@@ -67,6 +70,7 @@ impl Run<'_> {
             return Err(unknown_topic(unknown));
         }
         let deleted: Vec<_> = (deleted.iter())
+            .filter(|(topic, _)| !requested.is_empty() || !self.cut_over_topics.contains(topic))
             .flat_map(|(topic, rule)| {
                 self.copied[topic]
                     .partitions
@@ -92,9 +96,7 @@ impl Run<'_> {
                 configs.and_then(|configs| self.compare_partition(topic, partition, configs));
             self.verification.check()?;
             self.verification.report(match result {
-                Ok((outcome, is_held_back)) => {
-                    evaluate(subject, outcome, is_held_back, self.task.spec.delivery)
-                }
+                Ok(evidence) => evidence.evaluate(subject, &self.task.spec),
                 // Every further partition would wait for the same timeout.
                 Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
                 Err(fault) => {
@@ -106,13 +108,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Also returns whether an open transaction hides records of the target.
     fn compare_partition(
         &mut self,
         topic: &CopiedTopic,
         partition: u32,
         (source_config, target_config): &(Config, Config),
-    ) -> Result<(Outcome, bool), Fault> {
+    ) -> Result<Evidence, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
         let (from, to) =
             ([(topic.source.name.as_str(), partition)], [(topic.target.as_str(), partition)]);
@@ -130,19 +131,25 @@ impl Run<'_> {
         let target_low = offsets(&target.topics, &to, OffsetSpec::Earliest)?[0];
         let is_compacted =
             |config: &Config| config.get("cleanup.policy").is_some_and(|it| compacts(it));
+        let is_cut_over = self.cut_over_topics.contains(&topic.source.name);
         let allowed = Allowances {
-            copied,
+            // Nothing will copy the records that reach the source after a cutover.
+            copied: if is_cut_over { source_end } else { copied },
             target_starts_earlier: source_low > 0 || spec.existing_data == ExistingData::Append,
             source_starts_earlier: target_low > 0 || spec.start != KafkaStart::Earliest,
             source_is_compacted: is_compacted(source_config),
             target_is_compacted: is_compacted(target_config),
-            is_cut_over: self.cut_over_topics.contains(&topic.source.name),
+            is_cut_over,
         };
         let is_restamped =
             target_config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
         let source = self.source.open(from[0], source_low..source_end, is_restamped)?;
         let target = self.target.open(to[0], target_low..target_ends[0], is_restamped)?;
-        Ok((compare(source, target, allowed)?, is_held_back))
+        Ok(Evidence {
+            outcome: compare(source, target, allowed)?,
+            is_held_back,
+            has_backlog: copied < source_end,
+        })
     }
 }
 
@@ -158,61 +165,4 @@ fn subject(source: &str, target: String, partition: u32) -> pb::Comparison {
 fn config(cluster: &ClusterClient, topic: &str) -> Result<Config, Fault> {
     let reported = cluster.topics.all_configs(&[topic], REQUEST_TIMEOUT)?.pop();
     Ok(reported.map(|(_, config)| config).transpose()?.flatten().unwrap_or_default())
-}
-
-fn evaluate(
-    subject: pb::Comparison,
-    outcome: Outcome,
-    is_held_back: bool,
-    delivery: Delivery,
-) -> pb::Comparison {
-    let Outcome {
-        matched, missing, extra, different, allowed_in_source, allowed_in_target, ..
-    } = outcome;
-    let first_difference = (outcome.first_difference)
-        .map(|it| pb::RecordDifference { source_offset: it.source, target_offset: it.target });
-    let verdict =
-        if first_difference.is_some() { pb::Verdict::Differs } else { pb::Verdict::Match };
-    let counted = pb::Comparison {
-        verdict: verdict.into(),
-        rows: matched + missing + different + allowed_in_source,
-        unverified: allowed_in_source + allowed_in_target,
-        missing,
-        extra,
-        different,
-        first_difference,
-        ..subject
-    };
-    let (reason, remedy) = if is_held_back && missing > 0 && extra + different == 0 {
-        (
-            "an open transaction hides the end of the target partition",
-            "verify again once it has ended",
-        )
-    } else if delivery == Delivery::AtLeastOnce && extra > 0 && missing + different == 0 {
-        (
-            "the extra records may be duplicates, which at_least_once allows",
-            "use delivery: exactly_once",
-        )
-    } else if first_difference.is_some() {
-        return counted;
-    } else if outcome.is_incomplete {
-        (
-            "only one side has compacted a large number of keys",
-            "verify again once both are compacted",
-        )
-    } else if matched == 0 && allowed_in_source > 0 {
-        (
-            "the target has none of the source's records, which retention or `start` may explain",
-            "verify again after new records were copied",
-        )
-    } else {
-        return counted;
-    };
-    inconclusive(counted, reason, remedy)
-}
-
-fn inconclusive(subject: pb::Comparison, message: &str, remedy: &str) -> pb::Comparison {
-    let reasons =
-        vec![pb::InconclusiveReason { message: message.to_owned(), remedy: remedy.to_owned() }];
-    pb::Comparison { verdict: pb::Verdict::Inconclusive.into(), reasons, ..subject }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, CALL_TIMEOUT, Client, Exit, Failure};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Stage};
 
 use crate::args::task::CutoverArgs;
@@ -20,13 +20,16 @@ pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> R
     let mut activity = "checking the source".to_owned();
     progress(format, &activity);
     let response = loop {
-        let Some(remaining) = deadline.checked_duration_since(Instant::now()) else {
+        // The client's own timeout is longer, so that the error names what the cutover waits for.
+        let client =
+            client.with_timeout(deadline.saturating_duration_since(Instant::now()) + CALL_TIMEOUT);
+        let step = client.call(&object, request.clone(), Admin::cut_over_task);
+        let Ok(response) = tokio::time::timeout_at(deadline.into(), step).await else {
             let reason = format!("the cutover timed out while {activity}");
-            return Err(Failure::new(Exit::Unreachable, "timeout", &object, reason)
-                .remedy("repeat the command to continue; --force skips what is still missing"));
+            return Err(Failure::new(Exit::Unreachable, "timed_out", &object, reason)
+                .remedy("repeat the command to continue it"));
         };
-        let client = client.with_timeout(remaining);
-        let response = client.call(&object, request.clone(), Admin::cut_over_task).await?;
+        let response = response?;
         if response.stage() != Stage::InProgress {
             break response;
         }

@@ -17,4 +17,5 @@ mod secrets;
 mod simulation;
 mod snapshots;
 mod tokens;
+mod topic_holds;
 mod upgrade;

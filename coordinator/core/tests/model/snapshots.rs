@@ -12,7 +12,7 @@ use crate::missing_secret::{owner, phase, start};
 use crate::sample;
 use crate::simulation::Cluster;
 
-fn running(spec: Arc<TaskSpec>) -> Cluster {
+pub(crate) fn running(spec: Arc<TaskSpec>) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.join(sample::node(0));
     cluster.create_with(0, spec);

@@ -8,15 +8,18 @@
 //!
 //! Topics are stopped before the last translation, so that their shards cannot overwrite its result.
 
+mod findings;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::TopicHolds;
-use tidewire_proto::cutover::v1::{CutOverTaskRequest, Group, GroupState, Partition, Stage};
+use tidewire_proto::cutover::v1::{
+    CutOverTaskRequest, Group, GroupOffset, GroupState, Partition, Stage,
+};
 use tidewire_proto::node::v1::CutoverFacts;
-use tidewire_shared::{Fault, FaultKind, TopicHold, TopicProblem};
+use tidewire_shared::{Fault, TopicHold, TopicProblem};
 
 /// Everything that a step depends on.
 pub(super) struct Situation<'a> {
@@ -51,7 +54,7 @@ impl Situation<'_> {
             ..Step::default()
         };
         if topics.is_empty() {
-            return Step { stage: Stage::Done, ..Step::default() };
+            return self.finished();
         }
         let is_stopped =
             |at: &Partition| self.holds.get(&at.topic) == Some(&TopicHold::CuttingOver);
@@ -68,7 +71,7 @@ impl Situation<'_> {
         if !is_forced && backlog > 0 {
             return waiting(format!("copying the last {backlog} offsets"), release);
         }
-        if let Some(group) = self.groups().find(|group| !is_forced && is_still_consuming(group)) {
+        if let Some(group) = self.consuming_groups().find(|_| !is_forced) {
             return waiting(
                 format!(
                     "waiting for consumer group {} to finish or stop on the source",
@@ -84,9 +87,7 @@ impl Situation<'_> {
                 change(running, Some(TopicHold::CuttingOver)),
             );
         }
-        if let Some(group) =
-            self.groups().find(|group| !is_forced && group.state() == GroupState::Outdated)
-        {
+        if let Some(group) = self.groups(GroupState::Outdated).find(|_| !is_forced) {
             return waiting(
                 format!("translating the offsets of consumer group {}", group.name),
                 None,
@@ -99,112 +100,40 @@ impl Situation<'_> {
         }
     }
 
+    /// Returns the result of repeating a complete cutover.
+    fn finished(&self) -> Step {
+        let obstacles = if self.request.force { Vec::new() } else { self.late_records() };
+        Step {
+            stage: if obstacles.is_empty() { Stage::Done } else { Stage::Blocked },
+            obstacles,
+            ..Step::default()
+        }
+    }
+
     /// Returns the partitions that are not cut over yet.
     fn remaining(&self) -> impl Iterator<Item = &Partition> {
-        self.facts
-            .partitions
-            .iter()
-            .filter(|at| self.holds.get(&at.topic) != Some(&TopicHold::CutOver))
+        self.facts.partitions.iter().filter(|at| !self.is_cut_over(&at.topic))
     }
 
     fn topics(&self, has: impl Fn(&Partition) -> bool) -> BTreeSet<String> {
         self.remaining().filter(|at| has(at)).map(|at| at.topic.clone()).collect()
     }
 
-    /// Returns the groups that have offsets in topics that are not cut over yet.
-    fn groups(&self) -> impl Iterator<Item = &Group> {
-        let is_remaining = |topic: &String| self.holds.get(topic) != Some(&TopicHold::CutOver);
-        self.facts
-            .groups
-            .iter()
-            .filter(move |group| group.offsets.iter().any(|it| is_remaining(&it.topic)))
+    /// Returns the groups that have an offset in this state in a topic that is not cut over yet.
+    fn groups(&self, state: GroupState) -> impl Iterator<Item = &Group> {
+        let is_in_state =
+            move |it: &GroupOffset| it.state() == state && !self.is_cut_over(&it.topic);
+        self.facts.groups.iter().filter(move |group| group.offsets.iter().any(is_in_state))
     }
 
-    fn obstacles(&self) -> Vec<Fault> {
-        let fault = |wire: &Option<_>| {
-            wire.clone().and_then(|it: tidewire_proto::task::v1::Fault| Fault::try_from(it).ok())
-        };
-        if let Some(fault) = fault(&self.facts.source_fault) {
-            return vec![fault.remedy(
-                "repair the source; if it is lost, add --force to stop at the last copied offsets",
-            )];
-        }
-        let of_topics =
-            |has: &dyn Fn(&Partition) -> bool, message: &str, remedy: &str| -> Vec<Fault> {
-                let fault = |topic: String| {
-                    Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
-                        .remedy(remedy.replace("<topic>", &topic))
-                };
-                self.topics(has).into_iter().map(fault).collect()
-            };
-        let topics = self.topics(|_| true);
-        let blocked = self.problems.iter().filter(|it| it.blocked && topics.contains(&it.topic));
-        let is_paused = |at: &Partition| self.holds.get(&at.topic) == Some(&TopicHold::Paused);
-        let mut obstacles = [
-            blocked.map(|problem| problem.fault.clone()).collect(),
-            of_topics(
-                &|at| at.has_producer,
-                "is still being written to, or has an open transaction",
-                "stop its producers",
-            ),
-            of_topics(
-                &|at| at.end_offset.is_none() || (at.end_offset < at.copied_offset),
-                "was deleted, recreated or truncated after it was copied",
-                "exclude it from the task, or add --force",
-            ),
-            of_topics(
-                &|at| lag(at) > 0 && is_paused(at),
-                "is paused and not completely copied",
-                "run `tidewire task resume <task> --topic <topic>`",
-            ),
-            of_topics(
-                &|at| lag(at) > 0 && !self.is_running,
-                "is not completely copied, and the task is not running",
-                "run `tidewire task resume <task>`",
-            ),
-            fault(&self.facts.group_fault).map(with_group_remedy).into_iter().collect(),
-        ]
-        .concat();
-        obstacles.dedup();
-        obstacles
+    /// Returns the groups whose offsets are translated, and may still change on the source.
+    fn consuming_groups(&self) -> impl Iterator<Item = &Group> {
+        let states = [GroupState::Translated, GroupState::Outdated, GroupState::Untranslatable];
+        states.into_iter().flat_map(|state| self.groups(state)).filter(|group| group.is_consuming)
     }
 
-    /// Returns what clients may lose or read twice.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let CutoverFacts { partitions, groups, source_fault, group_fault } = self.facts;
-        let is_final = |at: &&Partition| {
-            self.request.force || self.holds.get(&at.topic) == Some(&TopicHold::CutOver)
-        };
-        let mut warnings = Vec::new();
-        if source_fault.is_some() && partitions.iter().any(|at| is_final(&at)) {
-            warnings.push("the source is unreachable: records from the copied offsets on are not in the target".to_owned());
-        }
-        let behind = partitions.iter().filter(is_final).filter(|at| lag(at) > 0);
-        warnings.extend(behind.map(|at| {
-            format!("{}/{} has {} offsets that are not copied", at.topic, at.partition, lag(at))
-        }));
-        let is_selected = |topic: &String| partitions.iter().any(|at| at.topic == *topic);
-        let problems = self.problems.iter().filter(|it| !it.blocked && is_selected(&it.topic));
-        warnings.extend(problems.map(|problem| problem.fault.to_string()));
-        warnings.extend(
-            group_fault
-                .iter()
-                .filter(|_| self.request.force)
-                .map(|it| format!("{}: {}", it.object, it.message)),
-        );
-        warnings.extend(groups.iter().filter_map(|group| {
-            let name = &group.name;
-            match group.state() {
-                GroupState::NotSynchronized => Some(format!(
-                    "consumer group {name} is not in syncGroups, so auto.offset.reset decides where it starts"
-                )),
-                GroupState::Outdated if self.request.force => {
-                    Some(format!("consumer group {name} may read again what it consumed since its last translation"))
-                }
-                _ => Some(group.detail.clone()).filter(|detail| !detail.is_empty()),
-            }
-        }));
-        warnings
+    fn is_cut_over(&self, topic: &str) -> bool {
+        self.holds.get(topic) == Some(&TopicHold::CutOver)
     }
 
     /// Returns the last copied offsets of these topics for the audit log.
@@ -220,19 +149,4 @@ impl Situation<'_> {
 /// Returns the number of source offsets that are known not to be copied.
 fn lag(at: &Partition) -> i64 {
     at.end_offset.map_or(0, |end| (end - at.copied_offset.unwrap_or(0)).max(0))
-}
-
-/// Whether a group whose offsets are translated keeps committing on the source.
-fn is_still_consuming(group: &Group) -> bool {
-    group.is_consuming && group.state() != GroupState::NotSynchronized
-}
-
-/// Replaces the advice for a group with members on the target, which suits only background translation.
-fn with_group_remedy(fault: Fault) -> Fault {
-    match fault.kind {
-        FaultKind::TargetState => {
-            fault.remedy("stop its consumers on the target until the cutover is complete")
-        }
-        _ => fault,
-    }
 }

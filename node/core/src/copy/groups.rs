@@ -109,6 +109,8 @@ pub struct TailSearch {
     has_last: bool,
     /// Whether another record follows it.
     is_followed: bool,
+    /// Whether it was found by content alone, which an earlier record may share.
+    is_ambiguous: bool,
 }
 
 impl TailSearch {
@@ -128,7 +130,7 @@ impl TailSearch {
     /// Whether the last source record was found, so that [`Self::offset`] is not too early.
     #[must_use]
     pub fn is_exact(&self) -> bool {
-        self.has_last
+        self.has_last && !(self.is_ambiguous && self.is_followed)
     }
 
     /// Whether no source record was sampled.
@@ -153,6 +155,8 @@ impl TailSearch {
         if self.tail.iter().any(matches) && !(self.has_last && is_restamped) {
             self.after = Some(offset + 1);
             self.has_last |= self.tail.back().is_some_and(matches);
+            self.is_ambiguous =
+                is_restamped || self.tail.back().is_some_and(|last| last.millis <= 0);
         } else {
             self.is_followed = self.has_last;
         }
@@ -352,5 +356,14 @@ mod tests {
         unread.push(43, RecordFingerprint::new(2, None, None, []), 1);
         assert!(!unread.are_copied(43));
         assert!(unread.are_copied(44));
+    }
+
+    #[test]
+    fn tail_that_is_found_by_content_alone_is_exact_only_at_the_end_of_the_target() {
+        let record = |millis, value: &[u8]| RecordFingerprint::new(millis, None, Some(value), []);
+        let mut search = TailSearch::default();
+        search.push(record(900, b"heartbeat"));
+        assert!(search.visit(3, record(5_000, b"heartbeat"), true) && search.is_exact());
+        assert!(!search.visit(4, record(5_000, b"order"), true) && !search.is_exact());
     }
 }

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use tidewire_proto::cutover::v1::{Group, GroupOffset, GroupState, Partition};
 use tidewire_shared::Fault;
 
-use crate::copy::groups::commit::{GroupOffsets, parse_translated};
-use crate::copy::groups::{ClusterClient, GroupResults, OffsetSearch, REQUEST_TIMEOUT, Translator};
+use crate::copy::groups::commit::{GroupOffsets, is_inexact, parse_translated};
+use crate::copy::groups::{
+    ClusterClient, GroupOutcome, GroupResults, OffsetSearch, REQUEST_TIMEOUT, Translator,
+};
 use crate::copy::inspection::{CopiedTopics, InspectedTask};
 
 /// How long one step keeps searching. It must end before the leader gives up on it.
@@ -19,15 +21,18 @@ pub(super) struct GroupInspection<'a> {
     task: &'a InspectedTask,
     /// The source offsets at the beginning, or `None` if the source is unreachable.
     before: Option<BTreeMap<String, GroupOffsets>>,
-    warnings: BTreeMap<String, String>,
+    outcomes: BTreeMap<String, GroupOutcome>,
     /// The first error that concerns a synchronized group.
     fault: Option<Fault>,
 }
 
 impl<'a> GroupInspection<'a> {
     pub(super) fn begin(task: &'a InspectedTask, has_source: bool) -> Self {
-        let mut inspection = Self { task, before: None, warnings: BTreeMap::new(), fault: None };
-        inspection.before = has_source.then(|| inspection.read_all(&task.source));
+        let mut inspection = Self { task, before: None, outcomes: BTreeMap::new(), fault: None };
+        inspection.before = has_source.then(|| {
+            let names = inspection.list(&task.source).into_keys();
+            names.map(|name| (name.clone(), inspection.read(&task.source, &name))).collect()
+        });
         inspection
     }
 
@@ -38,8 +43,8 @@ impl<'a> GroupInspection<'a> {
         }
         let results = self.run_rounds(topics, copied);
         for (group, result) in self.check(results).unwrap_or_default() {
-            if let Some(warning) = self.check(result).flatten() {
-                self.warnings.insert(group, warning);
+            if let Some(outcome) = self.check(result) {
+                self.outcomes.insert(group, outcome);
             }
         }
     }
@@ -68,80 +73,93 @@ impl<'a> GroupInspection<'a> {
         }
     }
 
-    /// Returns the groups that have offsets in these partitions.
+    /// Returns the groups that have offsets in these partitions: on the source, or if that is
+    /// unreachable, on the target.
     pub(super) fn finish(mut self, partitions: &[Partition]) -> (Vec<Group>, Option<Fault>) {
-        let task = self.task;
-        let groups = match self.before.take() {
-            Some(before) => {
-                let on_source = self.read_all(&task.source).into_iter();
-                let describe = |(name, offsets): (String, GroupOffsets)| {
-                    let offset = |of: &GroupOffsets, at: &Partition| {
-                        Some(of.get(&(at.topic.clone(), at.partition))?.offset)
-                    };
-                    let earlier = before.get(&name);
-                    let is_consuming = (partitions.iter())
-                        .any(|at| offset(&offsets, at) != earlier.and_then(|it| offset(it, at)));
-                    let read: Vec<_> = partitions
-                        .iter()
-                        .filter_map(|at| Some((at, Some(offset(&offsets, at)?))))
-                        .collect();
-                    let on_target = (!read.is_empty()).then(|| self.read(&task.target, &name))?;
-                    Some(Group { is_consuming, ..self.describe(name, &read, &on_target) })
-                };
-                on_source.filter_map(describe).collect()
+        let (task, before) = (self.task, self.before.take());
+        let on_target = self.list(&task.target);
+        let listed = if before.is_some() { self.list(&task.source) } else { on_target.clone() };
+        let mut groups = Vec::new();
+        for (name, has_members) in listed {
+            let on_source = before.is_some().then(|| self.read(&task.source, &name));
+            let read: Vec<_> = (partitions.iter())
+                .map(|at| (at, on_source.as_ref().and_then(|it| source_offset(it, at))))
+                .filter(|(_, offset)| offset.is_some() || on_source.is_none())
+                .collect();
+            if read.is_empty() {
+                continue;
             }
-            None => {
-                let describe = |(name, on_target): (String, GroupOffsets)| {
-                    let has_offset = |at: &&Partition| on_target.contains_key(&target_key(at));
-                    let read: Vec<_> =
-                        partitions.iter().filter(has_offset).map(|at| (at, None)).collect();
-                    (!read.is_empty()).then_some((name, read, on_target))
-                };
-                let on_target = self.read_all(&task.target).into_iter().filter_map(describe);
-                on_target
-                    .map(|(name, read, on_target)| self.describe(name, &read, &on_target))
-                    .collect()
-            }
-        };
+            let is_consuming = before.as_ref().is_some_and(|before| {
+                read.iter().any(|(at, offset)| {
+                    // A consumer that has read everything may stay before the last transaction marker.
+                    let has_unread = offset.map(|it| it + 1) < at.end_offset;
+                    (has_members && has_unread)
+                        || *offset != before.get(&name).and_then(|it| source_offset(it, at))
+                })
+            });
+            let committed = self.read(&task.target, &name);
+            let offsets: Vec<_> = read
+                .iter()
+                .filter_map(|(at, offset)| self.compare(&name, at, *offset, &committed))
+                .collect();
+            let Some(state) = offsets.iter().map(|it| it.state).max() else { continue };
+            let is_untranslatable =
+                offsets.iter().any(|it| it.state() == GroupState::Untranslatable);
+            let detail =
+                self.outcomes.remove(&name).and_then(|it| it.warning).filter(|_| is_untranslatable);
+            let is_active_on_target = on_target.get(&name).is_some_and(|has_members| *has_members);
+            groups.push(Group {
+                name,
+                state,
+                detail: detail.unwrap_or_default(),
+                is_consuming,
+                offsets,
+                is_active_on_target,
+            });
+        }
         (groups, self.fault)
     }
 
-    /// Compares a group's source offsets, where they are known, with its target offsets.
-    fn describe(
+    /// Compares a group's source offset, if it is known, with its target offset. Returns `None` if it has
+    /// neither.
+    fn compare(
         &self,
-        name: String,
-        read: &[(&Partition, Option<i64>)],
+        group: &str,
+        at: &Partition,
+        source_offset: Option<i64>,
         on_target: &GroupOffsets,
-    ) -> Group {
-        let (mut state, mut offsets) = (GroupState::Moved, Vec::new());
-        let warning = self.warnings.get(&name);
-        for (at, source_offset) in read {
-            let committed = on_target.get(&target_key(at));
-            let translated = committed.and_then(parse_translated).map(|it| it.source_offset);
-            state = state.max(match (committed, translated) {
-                (Some(_), None) => GroupState::Moved,
-                (_, Some(_)) if translated == *source_offset => GroupState::Translated,
-                _ if !self.task.spec.sync_groups.selects(&name) => GroupState::NotSynchronized,
-                _ if warning.is_some() => GroupState::Untranslatable,
-                _ => GroupState::Outdated,
-            });
-            offsets.push(GroupOffset {
-                topic: at.topic.clone(),
-                partition: at.partition,
-                source_offset: source_offset.or(translated),
-                target_offset: committed.map(|it| it.offset),
-            });
-        }
-        let detail = warning.filter(|_| state != GroupState::Moved).cloned().unwrap_or_default();
-        Group { name, state: state.into(), detail, is_consuming: false, offsets }
+    ) -> Option<GroupOffset> {
+        let committed = on_target.get(&(at.target_topic.clone(), at.partition));
+        let translated = committed.and_then(parse_translated).map(|it| it.source_offset);
+        let outcome = self.outcomes.get(group);
+        let state = match committed {
+            None if source_offset.is_none() => return None,
+            Some(_) if translated.is_none() => GroupState::Moved,
+            Some(it) if translated == source_offset && is_inexact(it) => GroupState::Untranslatable,
+            Some(_) if translated == source_offset => GroupState::Translated,
+            _ if !self.task.spec.sync_groups.selects(group) => GroupState::NotSynchronized,
+            _ if outcome.is_some_and(|it| {
+                it.untranslatable.contains(&(at.topic.clone(), at.partition))
+            }) =>
+            {
+                GroupState::Untranslatable
+            }
+            _ => GroupState::Outdated,
+        };
+        Some(GroupOffset {
+            topic: at.topic.clone(),
+            partition: at.partition,
+            source_offset: source_offset.or(translated),
+            target_offset: committed.map(|it| it.offset),
+            state: state.into(),
+        })
     }
 
-    /// Reads the offsets of all groups that the task's user may describe.
-    fn read_all(&mut self, cluster: &ClusterClient) -> BTreeMap<String, GroupOffsets> {
-        let names = cluster.topics.groups(REQUEST_TIMEOUT);
-        let names =
-            if self.task.spec.sync_groups.is_off() { names.ok() } else { self.check(names) };
-        names.into_iter().flatten().map(|name| (name.clone(), self.read(cluster, &name))).collect()
+    /// Lists the groups that the task's user may describe, with whether each has members.
+    fn list(&mut self, cluster: &ClusterClient) -> BTreeMap<String, bool> {
+        let groups = cluster.topics.group_membership(REQUEST_TIMEOUT);
+        if self.task.spec.sync_groups.is_off() { groups.ok() } else { self.check(groups) }
+            .unwrap_or_default()
     }
 
     fn read(&mut self, cluster: &ClusterClient, group: &str) -> GroupOffsets {
@@ -155,6 +173,6 @@ impl<'a> GroupInspection<'a> {
     }
 }
 
-fn target_key(at: &Partition) -> (String, u32) {
-    (at.target_topic.clone(), at.partition)
+fn source_offset(offsets: &GroupOffsets, at: &Partition) -> Option<i64> {
+    Some(offsets.get(&(at.topic.clone(), at.partition))?.offset)
 }

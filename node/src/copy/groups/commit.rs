@@ -12,6 +12,11 @@ use super::{ClusterClient, PartitionPair, REQUEST_TIMEOUT};
 /// Prefix of the commit metadata that Tidewire writes. The group's source offset follows it.
 const METADATA_PREFIX: &str = "tidewire ";
 
+/// Precedes the source offset of a translation that may be too early. Release 0.1.0 parses it as a sign.
+const INEXACT_PREFIX: &str = "tidewire +";
+/// Marks a consumer's offset that failback has found to be behind the group's offset on the source.
+pub(super) const SUPERSEDED_METADATA: &str = "tidewire superseded";
+
 /// A group's committed offsets, by topic and partition.
 pub(crate) type GroupOffsets = BTreeMap<(String, u32), GroupOffset>;
 
@@ -52,4 +57,17 @@ pub(crate) fn parse_translated(position: &GroupOffset) -> Option<TranslatedOffse
 pub(super) fn translated_commit(at: &PartitionPair<'_>, group: i64, offset: i64) -> GroupOffset {
     let metadata = format!("{METADATA_PREFIX}{group}");
     GroupOffset { topic: at.target_topic.to_owned(), partition: at.partition, offset, metadata }
+}
+
+/// Like [`translated_commit`], for an offset that may precede records that the group has consumed.
+pub(super) fn inexact_commit(at: &PartitionPair<'_>, group: i64, offset: i64) -> GroupOffset {
+    GroupOffset {
+        metadata: format!("{INEXACT_PREFIX}{group}"),
+        ..translated_commit(at, group, offset)
+    }
+}
+
+/// Returns whether an offset was committed by [`inexact_commit`].
+pub(crate) fn is_inexact(position: &GroupOffset) -> bool {
+    position.metadata.starts_with(INEXACT_PREFIX)
 }

@@ -2,17 +2,18 @@
 //! that a group can return to the source cluster.
 //!
 //! A source offset only moves forward. Once a group has no members on the target, its commits there are
-//! marked as translated. They are then never translated back again, which would undo a reset on the
-//! source, and the forward task resumes synchronizing them.
+//! marked, so that they are never translated back again, which would undo a reset on the source. Where
+//! both offsets agree, the mark is that of a translation, and the forward task resumes synchronizing.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
+use tidewire_kafka::topics::GroupOffset;
 use tidewire_node_core::copy::{Layout, TranslationBounds};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
 
-use super::commit::{parse_translated, translated_commit};
+use super::commit::{SUPERSEDED_METADATA, parse_translated, translated_commit};
 use super::search::{Durable, SearchOutcome, SearchRequest};
 use super::{ClusterClient, OffsetSearch, PartitionPair, REQUEST_TIMEOUT, warning_text};
 use crate::copy::inspection::{CopiedTopics, InspectedTask, copied_offset};
@@ -38,7 +39,7 @@ pub(crate) fn run(
         forward: &forward,
         copied: OnceCell::new(),
     };
-    let results = groups.iter().map(|group| failback.translate(group).map(|()| None));
+    let results = groups.iter().map(|group| failback.translate(group));
     let warnings: Vec<String> = results.filter_map(warning_text).collect();
     let index = reverse.shards.first().map_or(0, |shard| shard.shard);
     let log = log.for_shard(&ShardId { index, ..reverse.first.clone() }, Epoch::default());
@@ -63,9 +64,12 @@ struct Failback<'a> {
 type Offsets<'l> = BTreeMap<PartitionPair<'l>, i64>;
 
 impl Failback<'_> {
-    fn translate(&self, group: &str) -> Result<(), Fault> {
+    /// Returns a warning, if any.
+    fn translate(&self, group: &str) -> Result<Option<String>, Fault> {
         let on_target = self.forward.target.group_offsets(group)?;
-        let by_consumers = on_target.values().filter(|it| parse_translated(it).is_none());
+        let by_consumers = on_target
+            .values()
+            .filter(|it| parse_translated(it).is_none() && it.metadata != SUPERSEDED_METADATA);
         let consumed: Offsets<'_> = (by_consumers.filter_map(|it| {
             let copied = self.layout.topics().iter().find(|copied| copied.target == it.topic)?;
             let (topic, target_topic) = (&copied.source.name, &copied.target);
@@ -73,39 +77,47 @@ impl Failback<'_> {
         }))
         .collect();
         if consumed.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let on_source = self.origin.group_offsets(group)?;
-        let (mut translated, mut unknown) = (Offsets::new(), Offsets::new());
-        for (at, offset) in &consumed {
-            match on_source.get(&at.key()).and_then(parse_translated) {
-                Some(earlier) if earlier.source_offset == *offset => {
-                    translated.insert(*at, earlier.target_offset)
-                }
-                _ => unknown.insert(*at, *offset),
-            };
+        let earlier = consumed.iter().filter_map(|(at, offset)| {
+            let earlier = on_source.get(&at.key()).and_then(parse_translated)?;
+            (earlier.source_offset == *offset).then_some((*at, earlier.target_offset))
+        });
+        let mut translated: Offsets<'_> = earlier.collect();
+        let mut unknown = consumed.clone();
+        // The second search covers records that were copied after the first.
+        for search in [Self::find_unread, Self::find_drained, Self::find_unread] {
+            unknown.retain(|at, _| !translated.contains_key(at));
+            translated.append(&mut search(self, &unknown)?);
         }
-        translated.append(&mut self.find_unread(&unknown)?);
-        unknown.retain(|at, _| !translated.contains_key(at));
-        translated.append(&mut self.find_drained(&unknown)?);
-
-        let is_ahead = |(at, offset): &(&PartitionPair<'_>, &i64)| {
-            on_source.get(&at.key()).is_none_or(|current| current.offset < **offset)
-        };
-        let advanced = translated.iter().filter(is_ahead);
+        let current = |at: &PartitionPair<'_>| on_source.get(&at.key()).map(|it| it.offset);
+        let advanced = translated.iter().filter(|(at, offset)| current(at) < Some(**offset));
         let commits =
             advanced.map(|(at, offset)| translated_commit(&at.reversed(), consumed[at], *offset));
         self.origin.commit_unless_changed(group, commits.collect(), &on_source)?;
-        let marks =
-            translated.iter().map(|(at, offset)| translated_commit(at, *offset, consumed[at]));
+        let marks = translated.iter().map(|(at, offset)| {
+            let agreed = translated_commit(at, *offset, consumed[at]);
+            match current(at) > Some(*offset) {
+                true => GroupOffset { metadata: SUPERSEDED_METADATA.to_owned(), ..agreed },
+                false => agreed,
+            }
+        });
         match self.forward.target.commit_unless_changed(group, marks.collect(), &on_target) {
             // The group still has members on the target.
-            Err(fault) if fault.kind == FaultKind::TargetState => Ok(()),
-            result => result,
+            Err(fault) if fault.kind == FaultKind::TargetState => return Ok(None),
+            result => result?,
         }
+        Ok(unknown.keys().find(|at| !translated.contains_key(*at)).map(|at| {
+            format!(
+                "cannot translate the offset of consumer group {group} in topic {} back to {}: its next \
+                 record is not in both clusters with the same timestamp, so it may read records again",
+                at.target_topic, at.topic
+            )
+        }))
     }
 
-    /// Finds the source offset of the first copied record at or after each target offset.
+    /// Finds the source offset of the record at each target offset.
     fn find_unread<'l>(&self, consumed: &Offsets<'l>) -> Result<Offsets<'l>, Fault> {
         let search = self.search.reversed();
         // Nothing counts as copied in this direction, so the search yields only exact matches.

@@ -20,7 +20,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct OffsetSearch {
     pub(crate) source: ClusterClient,
     pub(crate) target: ClusterClient,
-    /// Whether `target` holds the originals, whose timestamps are then never replaced ones.
+    /// Whether `target` holds the originals. Only the very first unread record may match then: if its
+    /// timestamp was replaced, a match of a later one would skip it.
     is_reversed: bool,
 }
 
@@ -182,6 +183,7 @@ impl OffsetSearch {
                 // Stop at the known end offset, because a busy partition never reports its end.
                 Item::Record(record) => {
                     unread.push(record.offset, fingerprint(&record), size(&record))
+                        && !self.is_reversed
                         && record.offset + 1 < request.bounds.source_end
                 }
                 Item::EndOfPartition { offset, .. } => {

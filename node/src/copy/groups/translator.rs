@@ -1,6 +1,6 @@
 //! One round of translating the offsets of all selected groups, and the state between rounds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::GroupOffset;
@@ -8,7 +8,7 @@ use tidewire_node_core::copy::Layout;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::SyncGroups;
 
-use super::commit::{GroupOffsets, key_of, parse_translated, translated_commit};
+use super::commit::{GroupOffsets, inexact_commit, key_of, parse_translated, translated_commit};
 use super::search::{Durable, PartitionBounds, SearchOutcome, SearchProgress, SearchRequest};
 use super::{OffsetSearch, PartitionPair, REQUEST_TIMEOUT};
 
@@ -19,8 +19,17 @@ const RECOMMIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// The source offset recorded for a group that has consumed nothing.
 const BEGINNING: i64 = -1;
 
-/// The warning or the error of each group, by name.
-pub(crate) type GroupResults = BTreeMap<String, Result<Option<String>, Fault>>;
+/// The result for each group, by name.
+pub(crate) type GroupResults = BTreeMap<String, Result<GroupOutcome, Fault>>;
+
+/// What one round could not do for a group.
+#[derive(Default)]
+pub(crate) struct GroupOutcome {
+    /// The first problem.
+    pub(crate) warning: Option<String>,
+    /// The source topics and partitions in which another round would not help either.
+    pub(crate) untranslatable: BTreeSet<(String, u32)>,
+}
 
 /// Translates consumer group offsets for the partitions of a layout.
 pub(crate) struct Translator {
@@ -51,7 +60,7 @@ struct Group<'l> {
 struct Plan<'l> {
     commits: Vec<GroupOffset>,
     searches: Vec<SearchRequest<'l>>,
-    warning: Option<String>,
+    outcome: GroupOutcome,
 }
 
 impl Translator {
@@ -85,8 +94,8 @@ impl Translator {
         let bounds = self.search.fetch_bounds(&partitions.collect(), &durable())?;
         for group in groups.into_iter().take_while(|_| !is_stopped()) {
             let state = self.groups.entry(group.name.clone()).or_default();
-            let warning = group.translate(&self.search, &bounds, state, is_stopped);
-            results.insert(group.name, warning);
+            let outcome = group.translate(&self.search, &bounds, state, is_stopped);
+            results.insert(group.name, outcome);
         }
         Ok(results)
     }
@@ -105,19 +114,19 @@ impl<'l> Group<'l> {
         Ok(Self { name: name.to_owned(), on_source: on_source.collect(), on_target })
     }
 
-    /// Translates the group's offsets and commits them on the target. Returns a warning, if any.
+    /// Translates the group's offsets and commits them on the target.
     fn translate(
         &self,
         search: &OffsetSearch,
         bounds: &PartitionBounds<'_>,
         state: &mut GroupState,
         is_stopped: &dyn Fn() -> bool,
-    ) -> Result<Option<String>, Fault> {
-        let Plan { mut commits, searches, mut warning } = self.plan(search, bounds, state);
+    ) -> Result<GroupOutcome, Fault> {
+        let Plan { mut commits, searches, mut outcome } = self.plan(search, bounds, state);
         let found = search.run(&searches, is_stopped)?;
         state.searched.clear();
-        for (SearchRequest { at, group, .. }, outcome) in found {
-            let problem = match outcome {
+        for (SearchRequest { at, group, .. }, result) in found {
+            let problem = match result {
                 SearchOutcome::Found(offset) => {
                     commits.push(translated_commit(at, *group, offset));
                     continue;
@@ -127,7 +136,7 @@ impl<'l> Group<'l> {
                     continue;
                 }
                 SearchOutcome::Earlier(offset) => {
-                    commits.push(translated_commit(at, *group, offset));
+                    commits.push(inexact_commit(at, *group, offset));
                     format!(
                         "the records around its source offset are not in both clusters, so it resumes \
                          at offset {offset} and may read records again"
@@ -137,7 +146,8 @@ impl<'l> Group<'l> {
             };
             if self.on_source[at] == *group {
                 let (name, topic) = (&self.name, at.target_topic);
-                warning.get_or_insert_with(|| {
+                outcome.untranslatable.insert(at.key());
+                outcome.warning.get_or_insert_with(|| {
                     format!("cannot translate the offset of consumer group {name} for topic {topic}: {problem}")
                 });
             }
@@ -153,7 +163,7 @@ impl<'l> Group<'l> {
             Ok(()) if renews => state.renewed = Some(Instant::now()),
             Ok(()) => {}
         }
-        Ok(warning)
+        Ok(outcome)
     }
 
     /// Separates the offsets that are known from those that need a search.
@@ -169,15 +179,18 @@ impl<'l> Group<'l> {
             let on_target = self.on_target.get(&at.target_key());
             let translated = on_target.and_then(parse_translated);
             if on_target.is_some() && translated.is_none() {
-                plan.warning.get_or_insert_with(|| self.in_use_warning(search, at.target_topic));
+                plan.outcome
+                    .warning
+                    .get_or_insert_with(|| self.in_use_warning(search, at.target_topic));
                 continue;
             }
-            // The group reads uncommitted records, and its offset is inside an open transaction.
+            // The offset is inside an open transaction, or beyond a log that has been truncated.
             if *offset > bounds.source_end {
+                plan.outcome.untranslatable.insert(at.key());
                 continue;
             }
-            if let Some(position) = bounds.translate(*offset, translated) {
-                plan.commits.push(translated_commit(at, *offset, position));
+            if let Some((offset, unmoved)) = bounds.translate(*offset, translated).zip(on_target) {
+                plan.commits.push(GroupOffset { offset, ..unmoved.clone() });
                 continue;
             }
             // The group was rewound past the offset last translated. Reset it; the next round finds

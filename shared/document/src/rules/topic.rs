@@ -21,18 +21,22 @@ pub(super) fn register(types: &mut Registry) {
 
 fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
     let pattern = NamePattern::parse_topic(text).map_err(|error| {
-        Problem::new(
-            format!("`{text}` {error}"),
-            "use RE2 syntax; in place of a look-ahead, list the unwanted topics under `exclude`",
-        )
+        let remedy = match ["(?!", "(?=", "(?<!", "(?<="].iter().any(|it| text.contains(it)) {
+            true => "list the unwanted topics under `exclude` instead",
+            false => "use RE2 syntax, in which `.*` matches any text; a glob has no slashes",
+        };
+        Problem::new(format!("`{text}` {error}"), remedy)
     })?;
     if pattern.is_regex() {
         return Ok(pattern);
     }
     name(text, &text.replace(['*', '?'], "x")).map(|()| pattern).map_err(|problem| {
-        match text.contains(['^', '$', '|', '(', '[', '+', '\\']) {
+        match text.contains(['/', '^', '$', '|', '(', '[', '+', '\\']) {
             true => Problem {
-                remedy: format!("write a regular expression between slashes: '/{text}/'"),
+                remedy: format!(
+                    "write a regular expression between slashes: '/{}/'",
+                    text.trim_matches('/')
+                ),
                 ..problem
             },
             false => problem,

@@ -1,5 +1,5 @@
 use TopicHold::{CutOver, CuttingOver, Paused};
-use tidewire_proto::cutover::v1::GroupOffset;
+use tidewire_shared::FaultKind;
 
 use super::*;
 
@@ -15,13 +15,12 @@ struct Case {
 impl Case {
     fn new(hold: Option<TopicHold>) -> Self {
         let topic = "orders".to_owned();
-        let offsets = vec![GroupOffset { topic: topic.clone(), ..Default::default() }];
-        let group = Group {
-            name: "app".into(),
+        let offsets = vec![GroupOffset {
+            topic: topic.clone(),
             state: GroupState::Translated.into(),
-            offsets,
             ..Default::default()
-        };
+        }];
+        let group = Group { name: "app".into(), offsets, ..Default::default() };
         let partition = Partition {
             topic: topic.clone(),
             copied_offset: Some(9),
@@ -79,7 +78,7 @@ fn drains_then_stops_then_translates() {
     let stopped = || Case::new(Some(CuttingOver));
     assert_eq!(stopped().with(|it| it.translated.clear()).step(), (Stage::InProgress, None));
     assert_eq!(
-        stopped().with(|it| it.facts.groups[0].set_state(GroupState::Outdated)).step(),
+        stopped().with(|it| it.facts.groups[0].offsets[0].set_state(GroupState::Outdated)).step(),
         (Stage::InProgress, None)
     );
     assert_eq!(stopped().step(), (Stage::Done, Some(Some(CutOver))));
@@ -129,6 +128,32 @@ fn only_force_passes_a_dead_source_and_it_reports_the_risk() {
 
 #[test]
 fn records_written_after_the_cutover_are_reported() {
-    let warnings = Case::new(Some(CutOver)).with(behind).situation().warnings();
-    assert_eq!(warnings, ["orders/0 has 3 offsets that are not copied"]);
+    let case = Case::new(Some(CutOver)).with(behind);
+    assert_eq!(case.step(), (Stage::Blocked, None));
+    assert_eq!(case.situation().warnings(), ["orders/0 has 3 offsets that are not copied"]);
+}
+
+#[test]
+fn outdated_offset_in_an_earlier_cutover_delays_nothing() {
+    let case = Case::new(Some(CuttingOver)).with(|it| {
+        let (topic, state) = ("clicks".to_owned(), GroupState::Outdated.into());
+        it.holds.insert(topic.clone(), CutOver);
+        it.facts.groups[0].offsets.push(GroupOffset { topic, state, ..Default::default() });
+    });
+    assert_eq!(case.step(), (Stage::Done, Some(Some(CutOver))));
+}
+
+#[test]
+fn group_that_uses_the_target_is_found_before_the_topics_stop() {
+    let with_state =
+        |state| Case::new(None).with(|it| it.facts.groups[0].offsets[0].set_state(state));
+    let active =
+        with_state(GroupState::Outdated).with(|it| it.facts.groups[0].is_active_on_target = true);
+    assert_eq!(active.step(), (Stage::Blocked, None));
+    let moved = with_state(GroupState::Moved);
+    assert!(moved.situation().warnings()[0].contains("keeps the offsets"));
+    assert_eq!(
+        moved.with(|it| it.facts.groups[0].is_consuming = true).step(),
+        (Stage::Blocked, None)
+    );
 }

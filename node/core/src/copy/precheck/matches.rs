@@ -60,20 +60,26 @@ fn no_topics_selected(context: &CopyContext<'_>) -> Finding {
     let requested = [absent, idle].concat();
     let separator = if requested.is_empty() { "" } else { " by " };
     let visible = counted(visible, "topic");
-    Finding::fail(
+    let finding = Finding::fail(
         format!("{visible} visible, none selected{separator}{}", listed(&requested, ", ")),
         "there is nothing to copy",
         format!(
             "correct topics.match and topics.exclude{}; `tidewire connection discover NAME` lists the topics of a connection",
             regex_hint(&requested)
         ),
-    )
+    );
+    // The task that returns consumer groups to their origin is useful without topics of its own.
+    if context.task.sync_groups.is_off() { finding } else { finding.overridable() }
 }
 
 /// Returns a hint if a pattern resembles a regular expression.
 fn regex_hint(patterns: &[String]) -> &'static str {
-    let is_regex = |it: &String| it.contains(".*") || it.starts_with('^') || it.ends_with('$');
-    if patterns.iter().any(is_regex) { " (patterns are globs: write *, not .*)" } else { "" }
+    let is_regex = |it: &String| it.contains(".*") && !it.starts_with('/');
+    if patterns.iter().any(is_regex) {
+        " (patterns are globs: write *, not .*, or put a regular expression between slashes)"
+    } else {
+        ""
+    }
 }
 
 fn count_of(names: &[String], one: &str, many: &str) -> String {

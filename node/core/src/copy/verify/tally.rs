@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
-use super::Allowances;
 use super::cursor::LogRecord;
+use super::{Allowances, source_forms};
+use crate::copy::RecordFingerprint;
 
 /// The number of keys per side that can wait for a later record, which takes about 50 MB.
 const PENDING_KEYS_MAX: usize = 900_000;
@@ -27,6 +28,8 @@ pub struct Outcome {
     pub first_difference: Option<Difference>,
     /// Whether the compaction of the two sides differs in too many keys to check them all.
     pub is_incomplete: bool,
+    /// Whether each side begins with records that the other is missing. Retention explains only one.
+    pub has_distinct_starts: bool,
 }
 
 /// The offsets of a record that is missing, extra or different.
@@ -56,6 +59,8 @@ struct Side {
     /// Records that compaction explains only if their key occurs again, by key.
     pending: HashMap<u64, Unmatched>,
     is_overflowed: bool,
+    /// Whether it has records before the first match that compaction cannot explain.
+    starts_earlier: bool,
     allowed: u64,
     /// The number of unexplained records in the current gap.
     in_gap: u64,
@@ -66,6 +71,7 @@ impl Side {
     fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
         let at = Unmatched { gap, offset: record.offset };
         let key = record.key.filter(|_| self.other_is_compacted);
+        self.starts_earlier |= gap == 0 && key.is_none();
         match key {
             _ if is_allowed => self.allowed += 1,
             Some(_) if record.is_tombstone => self.allowed += 1,
@@ -95,6 +101,8 @@ pub(super) struct Tally {
     is_cut_over: bool,
     /// Whether no common record follows the current gap.
     is_last_gap: bool,
+    /// The first match, for as long as all matches are identical to it.
+    first_match: Option<RecordFingerprint>,
     outcome: Outcome,
 }
 
@@ -110,19 +118,28 @@ impl Tally {
             target: side(allowed.target_starts_earlier, allowed.source_is_compacted),
             is_cut_over: allowed.is_cut_over,
             is_last_gap: false,
+            first_match: None,
             outcome: Outcome::default(),
         }
     }
 
     pub(super) fn matched(&mut self, record: &LogRecord) {
         self.supersede(record);
+        self.first_match = Some(record.fingerprint).filter(|_| self.is_at_start(record));
         self.outcome.matched += 1;
+    }
+
+    /// Whether retention can have removed a record from the other side. It may cut a run of identical
+    /// records, of which the first ones are then matched.
+    fn is_at_start(&self, record: &LogRecord) -> bool {
+        self.outcome.matched == 0
+            || self.first_match.is_some_and(|it| source_forms(record).contains(&it))
     }
 
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
         self.source.supersede(record);
         let gap = self.outcome.matched;
-        self.source.add(record, gap, gap == 0 && self.source.may_start_earlier);
+        self.source.add(record, gap, self.source.may_start_earlier && self.is_at_start(record));
     }
 
     pub(super) fn only_in_target(&mut self, record: &LogRecord) {
@@ -131,7 +148,11 @@ impl Tally {
         if is_foreign {
             self.source.supersede(record);
         }
-        self.target.add(record, gap, is_foreign || (gap == 0 && self.target.may_start_earlier));
+        self.target.add(
+            record,
+            gap,
+            is_foreign || (self.target.may_start_earlier && self.is_at_start(record)),
+        );
     }
 
     /// Explains the pending records that this source record replaces.
@@ -170,6 +191,7 @@ impl Tally {
             allowed_in_source: source.allowed,
             allowed_in_target: target.allowed,
             first_difference: gap.map(|_| Difference { source: in_source, target: in_target }),
+            has_distinct_starts: source.starts_earlier && target.starts_earlier,
             is_incomplete: source.is_overflowed || target.is_overflowed,
             ..outcome
         }

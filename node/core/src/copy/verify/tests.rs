@@ -87,6 +87,15 @@ fn retention_explains_only_the_beginning_even_beyond_the_window() {
 }
 
 #[test]
+fn retention_explains_one_start_and_may_cut_identical_records() {
+    let allowed =
+        Allowances { source_starts_earlier: true, target_starts_earlier: true, ..strict() };
+    assert!(run(&records([1, 2, 9]), &records([3, 9]), allowed).has_distinct_starts);
+    let outcome = run(&records([1, 1, 1, 9]), &records([1, 9]), allowed);
+    assert_eq!(outcome, Outcome { matched: 2, allowed_in_source: 2, ..Outcome::default() });
+}
+
+#[test]
 fn other_producers_are_allowed_only_after_the_last_record_of_a_cut_over_topic() {
     let allowed = Allowances { is_cut_over: true, ..strict() };
     assert_eq!(first(run(&records(0..3), &records(0..5), allowed)), None);

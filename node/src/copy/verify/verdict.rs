@@ -1,0 +1,87 @@
+//! Turns the counts of a partition's comparison into its verdict.
+
+use tidewire_node_core::copy::verify::Outcome;
+use tidewire_proto::verify::v1 as pb;
+use tidewire_shared::spec::{Delivery, ExistingData, KafkaTask};
+
+/// A finished comparison, with the circumstances that limit what it proves.
+pub(super) struct Evidence {
+    pub(super) outcome: Outcome,
+    /// Whether an open transaction hides records of the target.
+    pub(super) is_held_back: bool,
+    /// Whether the source has offsets that were not copied yet.
+    pub(super) has_backlog: bool,
+}
+
+impl Evidence {
+    pub(super) fn evaluate(&self, subject: pb::Comparison, task: &KafkaTask) -> pb::Comparison {
+        let Outcome {
+            matched,
+            missing,
+            extra,
+            different,
+            allowed_in_source,
+            allowed_in_target,
+            ..
+        } = self.outcome;
+        let first_difference = (self.outcome.first_difference)
+            .map(|it| pb::RecordDifference { source_offset: it.source, target_offset: it.target });
+        let verdict =
+            if first_difference.is_some() { pb::Verdict::Differs } else { pb::Verdict::Match };
+        let counted = pb::Comparison {
+            verdict: verdict.into(),
+            rows: matched + missing + different + allowed_in_source,
+            unverified: allowed_in_source + allowed_in_target,
+            missing,
+            extra,
+            different,
+            first_difference,
+            ..subject
+        };
+        match self.doubt(task) {
+            Some((reason, remedy)) => inconclusive(counted, reason, remedy),
+            None => counted,
+        }
+    }
+
+    /// Returns why the counts prove nothing, with a remedy.
+    fn doubt(&self, task: &KafkaTask) -> Option<(&'static str, &'static str)> {
+        let Outcome { matched, missing, extra, different, .. } = self.outcome;
+        Some(if self.is_held_back && missing > 0 && extra + different == 0 {
+            (
+                "an open transaction hides the end of the target partition",
+                "verify again once it has ended",
+            )
+        } else if task.delivery == Delivery::AtLeastOnce && extra > 0 && missing + different == 0 {
+            (
+                "the extra records may be duplicates, which at_least_once allows",
+                "use delivery: exactly_once",
+            )
+        } else if self.outcome.first_difference.is_some() {
+            return None;
+        } else if self.outcome.is_incomplete {
+            (
+                "only one side has compacted a large number of keys",
+                "verify again once both are compacted",
+            )
+        } else if matched == 0 && (self.has_backlog || self.outcome.allowed_in_source > 0) {
+            (
+                "the target has none of the source's records",
+                "verify again after records have been copied",
+            )
+        } else if self.outcome.has_distinct_starts && task.existing_data != ExistingData::Append {
+            (
+                "each side begins with records that the other is missing, which retention does not explain",
+                "check `tidewire task history` for a rewind, and the target for other producers",
+            )
+        } else {
+            return None;
+        })
+    }
+}
+
+pub(super) fn inconclusive(subject: pb::Comparison, message: &str, remedy: &str) -> pb::Comparison {
+    let reasons =
+        vec![pb::InconclusiveReason { message: message.to_owned(), remedy: remedy.to_owned() }];
+    pb::Comparison { verdict: pb::Verdict::Inconclusive.into(), reasons, ..subject }
+}
