@@ -92,6 +92,8 @@ fn compression(codec: &str) -> Result<Compression> {
     Ok(match codec {
         "none" => Compression::None,
         "lz4" => Compression::Lz4,
+        "zstd" => Compression::Zstd,
+        "gzip" => Compression::Gzip,
         other => bail!("unsupported codec {other}"),
     })
 }

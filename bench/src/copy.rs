@@ -5,14 +5,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum;
 use rand::{Rng as _, SeedableRng as _};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde::Deserialize;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::servers::mirror::{Mirror, MirrorTuning};
 
+use crate::broker::{self, Distance};
 use crate::report::{ResultTable, median, step};
 use crate::{bare_copy, client_copy, usage};
 
@@ -34,62 +36,101 @@ struct Run {
     peak_rss_mib: f64,
 }
 
+/// The codec of the backlog and the location of the clusters.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Case {
+    Lz4,
+    /// lz4, with a 60 ms round trip to the source.
+    FarSource,
+    /// lz4, with a 60 ms round trip to the target.
+    FarTarget,
+    Zstd,
+    Gzip,
+    Uncompressed,
+}
+
+impl Case {
+    fn codec(self) -> &'static str {
+        match self {
+            Self::Lz4 | Self::FarSource | Self::FarTarget => "lz4",
+            Self::Zstd => "zstd",
+            Self::Gzip => "gzip",
+            Self::Uncompressed => "none",
+        }
+    }
+
+    /// Returns the distances of the source and the target.
+    fn distances(self) -> (Distance, Distance) {
+        match self {
+            Self::FarSource => (Distance::Far, Distance::Local),
+            Self::FarTarget => (Distance::Local, Distance::Far),
+            _ => (Distance::Local, Distance::Local),
+        }
+    }
+}
+
 /// The implementation under measurement.
-#[derive(Clone, Copy, Debug)]
-enum Reader {
-    /// A copy loop built into this program, identified by its subcommand.
-    Loop(&'static str),
-    /// A task on a cluster with one node.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Reader {
+    /// A task with default settings on a cluster with one node.
     Task,
-    Mirror(MirrorTuning),
+    /// A librdkafka loop without transactions or positions.
+    BareLoop,
+    /// Tidewire's Kafka clients without a node, exactly once.
+    ClientLoop,
+    /// MirrorMaker 2 with default settings.
+    MirrorDefault,
+    /// MirrorMaker 2 with large batches.
+    MirrorTuned,
+    /// MirrorMaker 2 with large batches, exactly once.
+    MirrorExactlyOnce,
 }
 
-const READERS: [(&str, Reader); 6] = [
-    ("bare librdkafka loop", Reader::Loop(bare_copy::SUBCOMMAND)),
-    ("tidewire, exactly once", Reader::Task),
-    ("tidewire Kafka clients only, exactly once", Reader::Loop(client_copy::SUBCOMMAND)),
-    ("MirrorMaker 2 default", Reader::Mirror(MirrorTuning::Default)),
-    ("MirrorMaker 2 tuned", Reader::Mirror(MirrorTuning::Tuned)),
-    ("MirrorMaker 2 exactly once", Reader::Mirror(MirrorTuning::ExactlyOnce)),
-];
-
-/// Copies `mebibytes` with every reader. Includes MirrorMaker 2 only if `peers` is set.
-pub(crate) fn measure(mebibytes: u64, rounds: usize, peers: bool) -> Result<Vec<ResultTable>> {
-    ["lz4", "none"].map(|codec| one_codec(codec, mebibytes, rounds, peers)).into_iter().collect()
-}
-
-fn one_codec(codec: &str, mebibytes: u64, rounds: usize, peers: bool) -> Result<ResultTable> {
-    step("starting two clusters");
-    let source = Kafka::start(KafkaOptions::default())?;
+/// Copies `mebibytes` with each reader.
+pub(crate) fn measure(
+    case: Case,
+    readers: &[Reader],
+    mebibytes: u64,
+    rounds: usize,
+) -> Result<ResultTable> {
+    let (codec, (source_distance, target_distance)) = (case.codec(), case.distances());
+    step("starting the source cluster");
+    let (source, _source_proxy) = broker::start(source_distance)?;
     source.create_topic(TOPIC, PARTITIONS, &[])?;
     let records = mebibytes * (1 << 20) / u64::try_from(RECORD_BYTES)?;
     step(&format!("writing {mebibytes} MiB, {codec}"));
     load(&source, codec, records)?;
-    let readers =
-        || READERS.iter().filter(|(_, reader)| peers || !matches!(reader, Reader::Mirror(_)));
-    let mut runs: Vec<Vec<Run>> = readers().map(|_| Vec::new()).collect();
+    let mut runs = vec![Vec::new(); readers.len()];
     for round in 1..=rounds {
-        for ((name, reader), runs) in readers().zip(&mut runs) {
-            step(&format!("round {round} of {rounds}: {name}, {codec}"));
+        for (reader, runs) in readers.iter().zip(&mut runs) {
+            step(&format!("round {round} of {rounds}: {}, {}", name(reader), name(&case)));
             // Use a new target for each run, so that all readers start with the same disk and page
             // cache state.
-            let target = Kafka::start(KafkaOptions::default())?;
+            let (target, _target_proxy) = broker::start(target_distance)?;
             target.create_topic(TOPIC, PARTITIONS, &[])?;
+            let copy_loop = |command| run_copy_loop(command, &source, &target, codec, records);
+            let mirror = |tuning| mirror(tuning, &source, &target, codec, records);
             let run = match reader {
-                Reader::Loop(subcommand) => {
-                    run_copy_loop(subcommand, &source, &target, codec, records)?
-                }
-                Reader::Task => task(&source, &target, records)?,
-                Reader::Mirror(tuning) => mirror(*tuning, &source, &target, codec, records)?,
-            };
-            step(&format!("{run:?}"));
+                Reader::Task => task(&source, &target, records),
+                Reader::BareLoop => copy_loop(bare_copy::SUBCOMMAND),
+                Reader::ClientLoop => copy_loop(client_copy::SUBCOMMAND),
+                Reader::MirrorDefault => mirror(MirrorTuning::Default),
+                Reader::MirrorTuned => mirror(MirrorTuning::Tuned),
+                Reader::MirrorExactlyOnce => mirror(MirrorTuning::ExactlyOnce),
+            }?;
+            step(&format!("{run:.1?}"));
             runs.push(run);
         }
     }
-    let rows = readers().zip(&runs).map(|((name, _), runs)| row(name, runs)).collect();
-    let title = format!("Kafka to Kafka, {mebibytes} MiB of 1 KiB records, {codec}");
+    let rows = readers.iter().zip(&runs).map(|(reader, runs)| row(&name(reader), runs)).collect();
+    let title = format!("Kafka to Kafka, {mebibytes} MiB of 1 KiB records, {}", name(&case));
     let headers = vec!["reader", "MB/s", "CPU s/GB", "peak RSS MiB"];
     Ok(ResultTable { title, headers, rows })
+}
+
+/// Returns the name by which the command line selects `value`.
+fn name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
 
 fn row(name: &str, runs: &[Run]) -> Vec<String> {
@@ -136,7 +177,7 @@ fn run_copy_loop(
 ) -> Result<Run> {
     let output = Command::new(std::env::current_exe()?)
         .args([subcommand, "--from", TOPIC, "--to", TOPIC, "--compression", codec])
-        .args(["--source", &source.inner_bootstrap(), "--target", &target.inner_bootstrap()])
+        .args(["--source", &source.bootstrap(), "--target", &target.bootstrap()])
         .args(["--records", &records.to_string()])
         .output()?;
     ensure!(output.status.success(), "{subcommand}: {}", String::from_utf8_lossy(&output.stderr));
@@ -160,13 +201,13 @@ fn mirror(
     cost(time, records, mirror.pid())
 }
 
-/// Measures a task with one shard, which is comparable to the single-process copy loops.
+/// Measures the node that runs all shards of a task with default settings.
 fn task(source: &Kafka, target: &Kafka, records: u64) -> Result<Run> {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     let brokers = |kafka: &Kafka| format!("{{brokers: [\"{}\"]}}", kafka.bootstrap());
     cluster.apply_and_start(&format!(
         "apiVersion: tidewire/v1\nkind: kafka_to_kafka\nname: copy\nsource: {}\ntarget: {}\n\
-         topics: [{{match: [{TOPIC}]}}]\nshards: 1\n",
+         topics: [{{match: [{TOPIC}]}}]\n",
         brokers(source),
         brokers(target)
     ))?;

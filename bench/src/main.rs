@@ -7,11 +7,15 @@
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use tidewire_testbed::authority::Authority;
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::delay_proxy::DelayProxy;
+use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresOptions};
+
+use crate::broker::Distance;
 
 mod backlog;
 mod bare_copy;
+mod broker;
 mod catch_up;
 mod client_copy;
 mod console;
@@ -33,6 +37,8 @@ mod usage;
 enum Measurement {
     /// Backlog throughput in rows per second, compared with pg_recvlogical.
     CatchUp,
+    /// Backlog throughput with a 60 ms round trip to Kafka.
+    FarCatchUp,
     /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile (one round).
     Snapshot,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
@@ -41,7 +47,7 @@ enum Measurement {
     Interruption,
     /// Delivery time and node memory for one very large transaction (one round).
     Transaction,
-    /// Kafka-to-Kafka throughput, compared with a bare librdkafka loop.
+    /// Kafka-to-Kafka throughput by codec and distance.
     Copy,
     /// Per-partition delivery gap when one node of a copy task is killed.
     CopyInterruption,
@@ -69,8 +75,15 @@ struct Arguments {
     #[arg(long, default_value_t = 10_000_000)]
     transaction_rows: u64,
     /// Size of the Kafka-to-Kafka backlog in MiB
-    #[arg(long, default_value_t = 2_048)]
+    #[arg(long, default_value_t = 1_024)]
     copy_mebibytes: u64,
+    /// Cases of the Kafka-to-Kafka measurement (comma-separated) [default: all]
+    #[arg(long, value_delimiter = ',')]
+    copy_case: Vec<copy::Case>,
+    /// Readers of the Kafka-to-Kafka measurement (comma-separated) [default: task, and mirror-tuned
+    /// with --peers]
+    #[arg(long, value_delimiter = ',')]
+    copy_reader: Vec<copy::Reader>,
     /// Repetitions of each measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -81,6 +94,20 @@ struct Arguments {
     /// Enable TLS on PostgreSQL, so that all replication clients use it
     #[arg(long)]
     tls: bool,
+}
+
+impl Arguments {
+    fn copy_cases(&self) -> &[copy::Case] {
+        if self.copy_case.is_empty() { copy::Case::value_variants() } else { &self.copy_case }
+    }
+
+    fn copy_readers(&self) -> &[copy::Reader] {
+        match (self.copy_reader.as_slice(), self.peers) {
+            ([], false) => &[copy::Reader::Task],
+            ([], true) => &[copy::Reader::Task, copy::Reader::MirrorTuned],
+            (selected, _) => selected,
+        }
+    }
 }
 
 fn main() -> Result<()> {
@@ -96,11 +123,11 @@ fn main() -> Result<()> {
     }
     let arguments = Arguments::parse();
     let wanted = |measurement| arguments.only.is_empty() || arguments.only.contains(&measurement);
-    let servers = || servers(arguments.tls);
+    let servers = || start_servers(arguments.tls, Distance::Local);
     if wanted(Measurement::Copy) {
         let (size, rounds) = (arguments.copy_mebibytes, arguments.rounds);
-        for results in copy::measure(size, rounds, arguments.peers)? {
-            report::print(&results);
+        for case in arguments.copy_cases() {
+            report::print(&copy::measure(*case, arguments.copy_readers(), size, rounds)?);
         }
     }
     for key in arguments.snapshot_key.iter().filter(|_| wanted(Measurement::Snapshot)) {
@@ -117,6 +144,12 @@ fn main() -> Result<()> {
     }
     if wanted(Measurement::CatchUp) {
         report::print(&catch_up::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
+    }
+    if wanted(Measurement::FarCatchUp) {
+        let mut servers = start_servers(arguments.tls, Distance::Far)?;
+        let mut results = catch_up::measure(&mut servers, arguments.rows, arguments.rounds)?;
+        results.title.push_str(", far target");
+        report::print(&results);
     }
     if wanted(Measurement::Latency) {
         report::print(&latency::measure(servers, arguments.rounds, false)?);
@@ -146,11 +179,12 @@ fn main() -> Result<()> {
 struct Servers {
     postgres: Postgres,
     kafka: Kafka,
+    _proxy: Option<DelayProxy>,
 }
 
 /// Starts the servers. PostgreSQL runs with fsync on, as in production, and enough buffers for the
 /// backlog.
-fn servers(tls: bool) -> Result<Servers> {
+fn start_servers(tls: bool, distance: Distance) -> Result<Servers> {
     let settings = [("shared_buffers", "1GB"), ("max_wal_size", "8GB"), ("fsync", "on")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     report::step("starting PostgreSQL and Kafka");
@@ -159,5 +193,6 @@ fn servers(tls: bool) -> Result<Servers> {
         let authority = Authority::new("bench")?;
         postgres.enable_tls(&authority, &authority.server(&["127.0.0.1"])?)?;
     }
-    Ok(Servers { postgres, kafka: Kafka::start(KafkaOptions::default())? })
+    let (kafka, proxy) = broker::start(distance)?;
+    Ok(Servers { postgres, kafka, _proxy: proxy })
 }

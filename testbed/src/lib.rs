@@ -15,6 +15,7 @@
 //! * [`fault_points`]: pauses the binary at named points.
 //! * [`postgres_proxy`]: makes PostgreSQL behave like a managed service or a connection pooler.
 //! * [`proxy`]: injects failures between a Kafka client and its brokers.
+//! * [`delay_proxy`]: adds a round-trip time between a Kafka client and its broker.
 //!
 //! All APIs are blocking, so tests can be written as sequential code.
 
@@ -22,6 +23,7 @@ pub mod authority;
 pub mod cluster;
 pub mod copy_load;
 pub mod corpus;
+pub mod delay_proxy;
 pub mod dts_reader;
 pub mod fault_points;
 pub mod format_reader;

@@ -109,8 +109,8 @@ fn text(
          emit.heartbeats.enabled=false\n\
          emit.checkpoints.enabled=false\n\
          dst.producer.compression.type={compression}\n",
-        source = source.inner_bootstrap(),
-        target = target.inner_bootstrap(),
+        source = source.bootstrap(),
+        target = target.bootstrap(),
         topics = topics.join(","),
     );
     if tuning != MirrorTuning::Default {

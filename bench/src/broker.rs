@@ -1,0 +1,28 @@
+//! Starts the Kafka broker of a measurement, either local or behind a simulated long link.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tidewire_testbed::delay_proxy::DelayProxy;
+use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+
+/// The round-trip time to a far broker.
+const FAR_ROUND_TRIP: Duration = Duration::from_millis(60);
+
+/// How far a broker is from the clients under measurement. The benchmark's own clients always
+/// connect directly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Distance {
+    Local,
+    Far,
+}
+
+/// Starts a broker. The proxy of a far broker must be kept for as long as the broker is used.
+pub(crate) fn start(distance: Distance) -> Result<(Kafka, Option<DelayProxy>)> {
+    match distance {
+        Distance::Local => Ok((Kafka::start(KafkaOptions::default())?, None)),
+        Distance::Far => {
+            DelayProxy::start_kafka(FAR_ROUND_TRIP).map(|(kafka, proxy)| (kafka, Some(proxy)))
+        }
+    }
+}
