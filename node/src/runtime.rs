@@ -6,6 +6,7 @@ pub(crate) mod delivery;
 pub(crate) mod earlier_position;
 pub(crate) mod kill;
 pub(crate) mod lineage;
+pub(crate) mod memory;
 pub(crate) mod meter;
 pub(crate) mod monitor;
 pub(crate) mod pipeline;

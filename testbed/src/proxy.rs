@@ -1,5 +1,5 @@
 //! A Kafka proxy that injects failures into EndTxn requests, one at a time. It can also refuse new
-//! connections and rewrite responses.
+//! connections and rewrite requests and responses.
 //!
 //! EndTxn commits or aborts a transaction. librdkafka resends it after a timeout or a lost
 //! connection, and a delayed request could end the *next* transaction. The injected failures
@@ -73,9 +73,10 @@ struct Plan {
     armed: Option<(EndTxnFault, Ending)>,
     events: Vec<FaultEvent>,
     rewrites: Vec<Rewrite>,
+    request_rewrite: Option<Rewrite>,
 }
 
-/// A replacement of bytes in the responses of one API.
+/// A replacement of bytes in the requests or responses of one API.
 #[derive(Clone, Debug)]
 struct Rewrite {
     api_key: i16,
@@ -117,6 +118,7 @@ pub struct KafkaProxy {
 }
 
 const END_TXN: i16 = 26;
+const REWRITE_DELAY: Duration = Duration::from_millis(500);
 /// Exceeds the brokers' default limits for requests and responses.
 const LARGEST_FRAME: usize = 128 << 20;
 
@@ -165,6 +167,17 @@ impl KafkaProxy {
     pub fn rewrite_responses(&self, api_key: i16, from: &[u8], to: &[u8]) {
         assert_eq!(from.len(), to.len());
         self.shared.plan().rewrites.push(Rewrite { api_key, from: from.to_vec(), to: to.to_vec() });
+    }
+
+    /// Replaces `from` with `to` in the next request with this API key. The request is delayed,
+    /// so that the client can send further ones before it gets the response.
+    ///
+    /// # Panics
+    /// When the lengths differ, which would corrupt the request.
+    pub fn rewrite_next_request(&self, api_key: i16, from: &[u8], to: &[u8]) {
+        assert_eq!(from.len(), to.len());
+        let rewrite = Rewrite { api_key, from: from.to_vec(), to: to.to_vec() };
+        self.shared.plan().request_rewrite = Some(rewrite);
     }
 
     /// Sets whether new connections are closed immediately. Existing connections stay open.
@@ -268,6 +281,7 @@ impl Link {
         loop {
             read_frame(&mut client, &mut frame)?;
             self.plan_rewrites(&frame, shared)?;
+            rewrite_request(&mut frame, shared);
             let Some(end) = EndTxn::parse(&frame)? else {
                 broker.write_all(&frame)?;
                 continue;
@@ -340,6 +354,15 @@ impl Link {
             }
         }
         drop(client.shutdown(Shutdown::Both));
+    }
+}
+
+fn rewrite_request(request: &mut [u8], shared: &Shared) {
+    let is_due = |rewrite: &mut Rewrite| request.get(4..6) == Some(&rewrite.api_key.to_be_bytes());
+    let due = shared.plan().request_rewrite.take_if(is_due);
+    if let Some(rewrite) = due {
+        rewrite.apply(request);
+        thread::sleep(REWRITE_DELAY);
     }
 }
 

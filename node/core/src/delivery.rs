@@ -4,9 +4,11 @@
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`throttle`]: rate limits.
+//! * [`memory`]: the memory budget of a node.
 
 pub mod leased;
 pub mod lineage;
+pub mod memory;
 pub mod pacing;
 pub mod takeover;
 pub mod throttle;

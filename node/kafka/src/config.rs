@@ -22,9 +22,18 @@ const MAX_MESSAGE_BYTES: u64 = 1_000_000_000;
 /// Smallest `message.max.bytes` that librdkafka accepts.
 const MIN_MESSAGE_BYTES: u64 = 1_000;
 
-/// Maximum batch size before compression. It is half of the default `max.message.bytes`, so that a
-/// batch of incompressible records is never rejected.
-pub(crate) const BATCH_BYTES: u64 = 512 * 1024;
+/// The brokers' default `max.message.bytes` since Kafka 2.5.
+const DEFAULT_TOPIC_LIMIT: u64 = 1_048_588;
+
+/// The `max.message.bytes` assumed for a topic that reports none. No release defaults to less.
+const ASSUMED_TOPIC_LIMIT: u64 = 1_000_000;
+
+/// Round-trip time from which request sizes limit throughput, because librdkafka keeps one batch
+/// per partition and one fetch per broker in flight.
+pub(crate) const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
+
+/// Maximum batch size before compression for distant brokers, if the topics accept it.
+const FAR_BATCH_BYTES: u64 = 4 << 20;
 
 /// Response timeout for source brokers, in addition to the fetch wait. When it expires, the
 /// consumer disconnects from the unresponsive broker and fetches from the new partition leaders. It
@@ -44,6 +53,8 @@ pub struct Settings {
     brokers: String,
     compression: &'static str,
     record_bytes: u64,
+    /// `batch.size` unless the task sets it.
+    default_batch_bytes: u64,
     /// Upper bound of `batch.size`, whatever the task sets.
     max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
@@ -119,6 +130,7 @@ impl Settings {
             brokers: broker_list(brokers, side)?,
             compression: "none",
             record_bytes: 1024 * 1024,
+            default_batch_bytes: largest_batch(DEFAULT_TOPIC_LIMIT),
             max_batch_bytes: u64::MAX,
             properties: BTreeMap::new(),
             security: security::properties(security, side)?,
@@ -148,19 +160,25 @@ impl Settings {
         self.record_bytes
     }
 
-    /// Limits the batches of future producers to what a topic with this `max.message.bytes` accepts.
-    /// Returns whether they become smaller.
-    pub fn fit_batches(&mut self, max_message_bytes: u64) -> bool {
+    /// Sizes the batches of future producers for topics with these `max.message.bytes`, of which
+    /// `u64::MAX` is unknown, on brokers that are `round_trip` away. Returns whether the size has
+    /// changed.
+    pub fn fit_batches(&mut self, limits: impl Iterator<Item = u64>, round_trip: Duration) -> bool {
+        let limits = limits.map(|it| if it == u64::MAX { ASSUMED_TOPIC_LIMIT } else { it });
+        let Some(limit) = limits.min() else { return false };
         let before = self.batch_bytes();
-        // Compression can enlarge a batch.
-        self.max_batch_bytes =
-            (max_message_bytes - max_message_bytes / 8).clamp(1, self.max_batch_bytes);
-        self.batch_bytes() < before
+        self.max_batch_bytes = self.max_batch_bytes.min(largest_batch(limit));
+        if round_trip >= FAR_ROUND_TRIP {
+            self.default_batch_bytes = FAR_BATCH_BYTES;
+        }
+        self.batch_bytes() != before
     }
 
-    fn batch_bytes(&self) -> u64 {
+    /// Returns the maximum size of a batch before compression.
+    pub(crate) fn batch_bytes(&self) -> u64 {
         let own = self.properties.get("batch.size").and_then(|bytes| bytes.parse().ok());
-        own.unwrap_or_else(|| BATCH_BYTES.min(self.message_bytes())).min(self.max_batch_bytes)
+        let default = self.default_batch_bytes.min(self.message_bytes());
+        own.unwrap_or(default).min(self.max_batch_bytes)
     }
 
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
@@ -222,7 +240,7 @@ impl Settings {
         // A long linger adds no latency: full batches are sent immediately and commits flush the
         // rest. librdkafka busy-polls if a batch's linger expires while an earlier batch is in
         // flight.
-        properties.set("linger.ms", "500");
+        properties.set("linger.ms", "2000");
         properties.set("batch.size", self.batch_bytes().to_string());
         properties.set("batch.num.messages", "50000");
         properties.extend(self.base());
@@ -400,6 +418,13 @@ impl Properties {
     }
 }
 
+/// Returns the largest batch, before compression, that a topic with this `max.message.bytes` always
+/// accepts. librdkafka sends a batch uncompressed if compression would enlarge it; the margin is
+/// for brokers that recompress with the topic's own codec.
+fn largest_batch(limit: u64) -> u64 {
+    limit.saturating_sub(limit / 32 + 128).max(1)
+}
+
 fn validate_properties(
     properties: &BTreeMap<String, String>,
     list: &[&str],
@@ -479,6 +504,24 @@ mod tests {
             Settings::new(&target(&[("linger.ms", "3")]), ByteSize(1 << 20)).expect("settings");
         assert_eq!(value(&settings.producer("t"), "linger.ms").as_deref(), Some("3"));
         assert_eq!(value(&settings.reader(Isolation::Committed), "linger.ms"), None);
+    }
+
+    #[test]
+    fn batch_size_follows_the_smallest_limit_and_the_distance() {
+        let fitted = |limits: &[u64], millis| {
+            let mut settings = Settings::new(&target(&[]), ByteSize(16 << 20)).expect("settings");
+            let mut fit =
+                || settings.fit_batches(limits.iter().copied(), Duration::from_millis(millis));
+            let changed = fit();
+            assert!(!fit(), "the size is stable");
+            changed.then(|| settings.batch_bytes())
+        };
+        assert_eq!(fitted(&[DEFAULT_TOPIC_LIMIT], 60), None);
+        assert_eq!(fitted(&[], 60), None);
+        assert_eq!(fitted(&[8 << 20], 1), None);
+        assert_eq!(fitted(&[8 << 20], 60), Some(FAR_BATCH_BYTES));
+        assert_eq!(fitted(&[8 << 20, 262_144], 60), Some(253_824));
+        assert_eq!(fitted(&[8 << 20, u64::MAX], 60), Some(968_622));
     }
 
     #[test]

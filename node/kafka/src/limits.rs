@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::config::FAR_ROUND_TRIP;
+
 /// Prefetch and batch size limits.
 ///
 /// One client uses about `queue_bytes` plus a decompressed `fetch_bytes` per broker, excluding the
@@ -44,7 +46,7 @@ pub struct BusyPartitionPolicy {
 }
 
 impl Default for BusyPartitionPolicy {
-    /// The threshold is a quarter of the default prefetch queue.
+    /// The threshold is a quarter of the main client's prefetch queue.
     fn default() -> Self {
         Self { busy_bytes: 4 << 20, quiet_period: Duration::from_secs(60) }
     }
@@ -66,13 +68,19 @@ impl Default for SourceLimits {
 }
 
 impl SourceLimits {
-    /// Returns suitable limits for `count` partitions.
+    /// Returns suitable limits for a shard with `count` partitions.
     #[must_use]
     pub fn for_partitions(count: usize) -> Self {
         match count {
-            0..=256 => Self::default(),
+            0..=256 => Self::for_few(),
             _ => Self::for_many(),
         }
+    }
+
+    /// Returns limits for a shard with few partitions. The client's queue is small because the
+    /// shard reads ahead into a queue of its own, within the node's memory budget.
+    fn for_few() -> Self {
+        Self { queue_bytes: 2 << 20, batch_bytes: 512 << 10, ..Self::default() }
     }
 
     /// Returns limits for a consumer of many partitions.
@@ -90,9 +98,19 @@ impl SourceLimits {
         }
     }
 
+    /// Adapts the limits to brokers that are `round_trip` away. librdkafka keeps one fetch per broker
+    /// in flight, so a single partition must be able to fill a distant broker's response.
+    #[must_use]
+    pub fn at_distance(self, round_trip: Duration) -> Self {
+        if round_trip < FAR_ROUND_TRIP {
+            return self;
+        }
+        Self { partition_bytes: self.fetch_bytes, ..self }
+    }
+
     /// Returns the limits for the dedicated client of busy partitions.
     pub(crate) fn for_busy(self) -> Self {
-        let Self { partition_bytes, fetch_wait, busy_policy, .. } = Self::default();
-        Self { partition_bytes, fetch_wait, busy_policy, ..self }
+        let Self { queue_bytes, partition_bytes, fetch_wait, busy_policy, .. } = Self::for_few();
+        Self { queue_bytes, partition_bytes, fetch_wait, busy_policy, ..self }
     }
 }

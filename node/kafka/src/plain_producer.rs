@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::{Idempotence, Settings};
 use crate::destination::Destination;
-use crate::drain::UnflushedRecords;
+use crate::drain;
 use crate::fault::kind_of;
 use crate::ffi::{Client, Kind, Record};
 use crate::producer::{Sent, rejected_record, too_large};
@@ -32,7 +32,7 @@ pub struct PlainProducer {
     topics: Vec<Destination>,
     client: Arc<Client>,
     record_bytes: u64,
-    unflushed: UnflushedRecords,
+    batch_bytes: u64,
     sends_since_poll: u32,
 }
 
@@ -48,7 +48,7 @@ impl PlainProducer {
             topics: Vec::new(),
             client,
             record_bytes: settings.record_bytes(),
-            unflushed: UnflushedRecords::default(),
+            batch_bytes: settings.batch_bytes(),
             sends_since_poll: 0,
         })
     }
@@ -82,10 +82,7 @@ impl PlainProducer {
             return Err(too_large((&destination.name, record.partition), size, &bound));
         }
         match destination.topic(&self.client)?.produce(record, false) {
-            Ok(()) => {
-                self.unflushed.track(topic, record);
-                Ok(Sent::Queued)
-            }
+            Ok(()) => Ok(Sent::Queued),
             Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
             Err(call) => {
                 self.client.poll(Duration::ZERO);
@@ -103,18 +100,9 @@ impl PlainProducer {
     ///
     /// The error of the first failed delivery.
     pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let before = self.client.outstanding();
-        let enough = before - before / 8;
-        let deadline = Instant::now() + timeout;
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            self.client.poll(remaining.min(Duration::from_millis(20)));
-            self.check_deliveries()?;
-            let now = self.client.outstanding();
-            if now <= enough || remaining.is_zero() {
-                return Ok(now < before);
-            }
-        }
+        let progressed = drain::wait_for_capacity(&self.client, self.batch_bytes, timeout);
+        self.check_deliveries()?;
+        Ok(progressed)
     }
 
     /// Waits until all sent records are acknowledged, calling `check_continue` between short waits.
@@ -132,11 +120,10 @@ impl PlainProducer {
         loop {
             check_continue()?;
             let remaining = deadline.saturating_duration_since(Instant::now());
-            self.unflushed
-                .drain_full_batches(&self.client, Instant::now() + remaining.min(CALL_TIMEOUT));
-            self.client.flush(remaining.min(CALL_TIMEOUT));
+            let is_empty =
+                drain::flush(&self.client, self.batch_bytes, remaining.min(CALL_TIMEOUT));
             self.check_deliveries()?;
-            if self.client.outstanding() == 0 {
+            if is_empty {
                 return Ok(());
             }
             if let Err(auth_error) = self.client.check_authentication() {
@@ -146,6 +133,18 @@ impl PlainProducer {
                 return Err(self.timeout_error());
             }
         }
+    }
+
+    /// Returns the memory that undelivered records use.
+    #[must_use]
+    pub fn queued_bytes(&self) -> u64 {
+        self.client.queued_bytes()
+    }
+
+    /// Returns the network round-trip time to the brokers, or zero before their first response.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.client.round_trip()
     }
 
     /// Returns the size of the largest record in a batch that the brokers rejected as too large.

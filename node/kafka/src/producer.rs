@@ -13,9 +13,9 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::{BATCH_BYTES, Settings};
+use crate::config::Settings;
 use crate::destination::Destination;
-use crate::drain::UnflushedRecords;
+use crate::drain;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
 use crate::ffi::{CallError, Client, Headers, Kind, Record};
 use crate::side::Side;
@@ -29,6 +29,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The brokers' default `max.message.bytes`, without the batch header.
+const DEFAULT_LIMIT_BYTES: usize = 1 << 20;
 
 /// Whether a record was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +76,11 @@ pub struct TransactionalProducer {
     client: Arc<Client>,
     transactional_id: String,
     record_bytes: u64,
+    batch_bytes: u64,
     number: u64,
     phase: Phase,
     /// Records sent since the transaction began.
     sent: u64,
-    unflushed: UnflushedRecords,
     sends_since_poll: u32,
 }
 
@@ -118,10 +121,10 @@ impl TransactionalProducer {
             client,
             transactional_id: transactional_id.to_owned(),
             record_bytes: settings.record_bytes(),
+            batch_bytes: settings.batch_bytes(),
             number: NUMBER.fetch_add(1, Ordering::Relaxed),
             phase: Phase::Created,
             sent: 0,
-            unflushed: UnflushedRecords::default(),
             sends_since_poll: 0,
         })
     }
@@ -256,7 +259,6 @@ impl TransactionalProducer {
         match destination.topic(&self.client)?.produce(record, marked) {
             Ok(()) => {
                 self.sent += 1;
-                self.unflushed.track(handle.index, record);
                 if let Some(touched) = self.touched.get_mut(handle.index) {
                     *touched = true;
                 }
@@ -282,21 +284,9 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let before = self.client.outstanding();
-        let enough = before - before / 8;
-        let deadline = Instant::now() + timeout;
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            self.client.poll(remaining.min(Duration::from_millis(20)));
-            self.check_deliveries()?;
-            let now = self.client.outstanding();
-            if now <= enough {
-                return Ok(true);
-            }
-            if remaining.is_zero() {
-                return Ok(now < before);
-            }
-        }
+        let progressed = drain::wait_for_capacity(&self.client, self.batch_bytes, timeout);
+        self.check_deliveries()?;
+        Ok(progressed)
     }
 
     /// Sends all queued records, and waits for their delivery for at most `timeout`.
@@ -305,8 +295,20 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
-        self.client.flush(timeout);
+        drain::flush(&self.client, self.batch_bytes, timeout);
         self.check_deliveries()
+    }
+
+    /// Returns the memory that undelivered records use.
+    #[must_use]
+    pub fn queued_bytes(&self) -> u64 {
+        self.client.queued_bytes()
+    }
+
+    /// Returns the network round-trip time to the brokers, or zero before their first response.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.client.round_trip()
     }
 
     /// Returns the size of the largest record in a batch that the brokers rejected as too large.
@@ -322,14 +324,15 @@ impl TransactionalProducer {
             return self.end(Err(fault), false);
         }
         let deadline = Instant::now() + timeout;
-        self.client.poll(Duration::ZERO);
-        self.unflushed.drain_full_batches(&self.client, deadline);
+        // librdkafka's commit also flushes, but it would not stop for a delivery that only
+        // `check_deliveries` counts as failed.
+        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
         if let Err(fault) = self.check_deliveries() {
             self.try_abort();
             return self.end(Err(fault), false);
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
-        match self.retry_call(remaining, Client::commit_transaction) {
+        match flushed.and_then(|()| self.retry_call(remaining, Client::commit_transaction)) {
             Ok(()) => self.end(Ok(()), true),
             Err(call) => {
                 let fault = self.check_deliveries().err().unwrap_or_else(|| self.fault(&call));
@@ -371,6 +374,21 @@ impl TransactionalProducer {
         let clean = may_be_clean && outcome.is_ok() && counted;
         self.phase = if clean { Phase::Ready } else { Phase::Unusable };
         EndReport { clean, outcome, end_requests }
+    }
+
+    /// Waits until every record is delivered or one has failed. A timeout is retriable.
+    fn flush_for_commit(&self, timeout: Duration) -> Result<(), CallError> {
+        if drain::flush(&self.client, self.batch_bytes, timeout)
+            || self.client.failed_delivery().is_some()
+        {
+            return Ok(());
+        }
+        if let Some(cause) = self.client.failed_transaction() {
+            return Err(cause);
+        }
+        let text = format!("{} records were not acknowledged in time", self.client.outstanding());
+        let error = KafkaError { code: Code::OperationTimedOut, text };
+        Err(CallError { error, retriable: true, requires_abort: false })
     }
 
     /// Tries to abort a failed transaction so that it does not block consumers until it times out.
@@ -505,8 +523,8 @@ pub(crate) fn rejected_record(
     );
     if is_size_error {
         const BOUND: &str = "with batch overhead, it exceeds the topic's max.message.bytes";
-        // The limit applies to whole batches, which accumulate records up to `BATCH_BYTES`.
-        return match size as u64 >= BATCH_BYTES {
+        // The limit applies to whole batches, so only a large record is the likely cause.
+        return match size >= DEFAULT_LIMIT_BYTES / 2 {
             true => too_large((topic, partition), size, BOUND),
             false => batch_too_large((topic, partition), size, BOUND),
         };
@@ -524,9 +542,8 @@ fn batch_too_large((topic, partition): (&str, u32), size: usize, bound: &str) ->
     let message = format!("a batch whose largest record has {size} bytes is too large: {bound}");
     Fault::new(FaultKind::Encode, format!("topic {topic}, partition {partition}"), message).remedy(
         format!(
-            "raise the topic's max.message.bytes to at least {} and above the task's \
-         limits.recordBytes",
-            2 * BATCH_BYTES
+            "raise the topic's max.message.bytes to at least {DEFAULT_LIMIT_BYTES} and above the \
+             task's limits.recordBytes"
         ),
     )
 }

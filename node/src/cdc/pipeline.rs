@@ -29,7 +29,7 @@ use super::monitor::SourceMonitor;
 use super::snapshot::{MergerLink, Snapshots};
 use crate::runtime::delivery::Delivery;
 use crate::runtime::monitor::TargetMonitor;
-use crate::runtime::pipeline::{CHANNEL_CAPACITY, Pipeline, spawn_delivery, spawn_thread};
+use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::StageActor;
 pub(super) use decode::DecodeInput;
@@ -37,6 +37,10 @@ use decode::DecodeStage;
 use encode::EncodeStage;
 use produce::ProduceStage;
 use source::SourceActor;
+
+/// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
+/// without waiting for a wake-up.
+const CHANNEL_CAPACITY: usize = 1;
 
 /// The components of a PostgreSQL pipeline.
 pub(crate) struct PostgresParts {

@@ -161,6 +161,10 @@ impl RouteStartup for PostgresStartup<'_> {
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
         }
+        let limits = described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes);
+        if self.target.fit_batches(limits) {
+            return Ok(Fact::ProducerLost);
+        }
         self.tables = tables;
         self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
         Ok(Fact::TopicsFetched(described))

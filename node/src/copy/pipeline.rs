@@ -1,15 +1,14 @@
 //! The pipeline of a copy shard: a reader thread, the delivery thread and the monitors.
 
 use tidewire_shared::Fault;
-use tokio::sync::mpsc;
 
 use super::delivery::CopyBatchWriter;
 use super::groups::GroupSync;
 use super::monitor::SourceTopicsMonitor;
-use super::read::Reader;
+use super::read::{ReadAhead, Reader};
 use crate::runtime::delivery::Delivery;
 use crate::runtime::monitor::TargetMonitor;
-use crate::runtime::pipeline::{CHANNEL_CAPACITY, Pipeline, spawn_delivery, spawn_thread};
+use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
 
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
@@ -27,13 +26,13 @@ pub(crate) struct CopyParts {
 /// or encoding. Both are threads because librdkafka calls block.
 pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
     let kill = parts.delivery.kill.clone();
-    let (sender, batches) = mpsc::channel(CHANNEL_CAPACITY);
+    let (sender, batches) = ReadAhead::channel();
     let delivery_done = spawn_delivery(parts.delivery, batches)?;
     spawn_thread("watch-target", move || parts.target_monitor.run())?;
     spawn_thread("watch-source", move || parts.source_monitor.run())?;
     if let Some(groups) = parts.group_sync {
         spawn_thread("watch-groups", move || groups.run())?;
     }
-    spawn_thread("read", move || parts.reader.run(&sender))?;
+    spawn_thread("read", move || parts.reader.run(sender))?;
     Ok(Pipeline { kill, delivery_done, _heartbeat: None, _monitor_guards: parts.monitor_guards })
 }

@@ -1,19 +1,22 @@
 //! The reader thread of a copy task, which owns the consumer and passes fetched records to the
 //! delivery thread.
 //!
-//! The reader blocks while delivery is busy, and librdkafka stops fetching once its queue reaches
-//! its byte limit.
+//! The reader blocks while its read-ahead is full, and librdkafka stops fetching once its own queue
+//! reaches its byte limit.
+
+mod ahead;
 
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::{Consumer, Unreachable};
 use tidewire_shared::{Fault, FaultKind};
-use tokio::sync::mpsc;
 
 use super::delivery::CopyBatch;
 use super::monitor::SourceIdentity;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
+
+pub(crate) use ahead::ReadAhead;
 
 /// How long to wait for records before checking the kill switch.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -46,9 +49,9 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Runs until the pipeline stops. Any error trips the kill switch.
-    pub(crate) fn run(mut self, next: &mpsc::Sender<CopyBatch>) {
+    pub(crate) fn run(mut self, mut next: ReadAhead) {
         let _guard = self.kill.guard("read");
-        if let Err(fault) = self.read(next) {
+        if let Err(fault) = self.read(&mut next) {
             self.kill.trip(self.root_cause(fault));
         }
     }
@@ -64,12 +67,12 @@ impl Reader {
         }
     }
 
-    fn read(&mut self, next: &mpsc::Sender<CopyBatch>) -> Result<(), Fault> {
+    fn read(&mut self, next: &mut ReadAhead) -> Result<(), Fault> {
         let idle_period = IDLE_END_OFFSETS_INTERVAL
             + PER_PARTITION_INTERVAL * u32::try_from(self.slots).unwrap_or(u32::MAX);
         let mut last_report = Instant::now();
         let mut timer = BrokerCheckTimer { last_check: last_report };
-        while !self.kill.is_tripped() {
+        while !self.kill.is_tripped() && next.wait_for_capacity() {
             let fetched = self.consumer.next(POLL_TIMEOUT)?;
             let due = timer.is_due(Instant::now());
             if due || fetched.is_none() {
@@ -92,7 +95,7 @@ impl Reader {
             let metadata_requests = self.consumer.metadata_requests();
             let batch = CopyBatch { fetched, metadata_requests, end_offsets };
             // The delivery thread has exited and has already reported its reason.
-            if next.blocking_send(batch).is_err() {
+            if !next.send(batch) {
                 break;
             }
         }

@@ -17,7 +17,7 @@ use tidewire_node_core::copy::{
 };
 use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, Verdict};
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::spec::{Delivery, ExistingData, KafkaStart, KafkaTask, TopicRule};
+use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName};
 
 use super::admission::producer_capacity;
@@ -94,6 +94,17 @@ impl<'a> KafkaStartup<'a> {
             target: Arc::new(Topics::new(&self.target.settings)?),
         };
         Ok(self.clients.insert(clients).clone())
+    }
+
+    /// Returns the `max.message.bytes` of the task's dead-letter topic, or `u64::MAX` if unknown.
+    async fn dead_letter_limit(&mut self) -> Result<Option<u64>, Fault> {
+        let BadCopyRecord::DeadLetterTopic(name) = self.task.on_bad_record.clone() else {
+            return Ok(None);
+        };
+        let topics = self.clients()?.target;
+        let described = blocking(move || topics.describe(&[&name], REQUEST_TIMEOUT)).await?;
+        let facts = described.into_iter().find_map(|(_, facts)| facts.ok()?);
+        Ok(Some(facts.map_or(u64::MAX, |facts| facts.max_message_bytes)))
     }
 
     /// Fetches the offset bounds of the shard's source partitions.
@@ -340,12 +351,9 @@ impl RouteStartup for KafkaStartup<'_> {
         }
         self.layout = layout;
         self.log_lines.extend(log_lines);
-        let limit =
-            described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes).min();
-        if limit.is_some_and(|limit| self.target.settings.fit_batches(limit))
-            && self.task.delivery == Delivery::ExactlyOnce
-        {
-            // The transactional producer already exists, with larger batches.
+        let dead_letter_limit = self.dead_letter_limit().await?;
+        let limits = described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes);
+        if self.target.fit_batches(limits.chain(dead_letter_limit)) {
             return Ok(Fact::ProducerLost);
         }
         let Some(known) = known else { return Ok(Fact::TopicsFetched(described)) };

@@ -7,8 +7,9 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::Sent;
+use tidewire_node_core::delivery::memory::MemoryShare;
 use tidewire_node_core::delivery::pacing::{
-    Backlog, MAX_COMMIT_INTERVAL, Pace, TransactionSizeLimit, pace,
+    Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
 };
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_node_core::delivery::throttle::Throttle;
@@ -17,6 +18,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::mpsc;
 
 use super::kill::KillSwitch;
+use super::memory;
 use super::positions::StoredPosition;
 use super::sink::{Outgoing, Sink};
 use crate::fault_point;
@@ -107,8 +109,10 @@ pub(crate) struct Writer {
     started: Instant,
     open: Option<OpenTransaction>,
     last_commit: Instant,
-    commit_duration: Duration,
+    timing: Timing,
     allowance: TransactionSizeLimit,
+    /// The producer queue's part of the node's memory budget.
+    memory: MemoryShare<'static>,
 }
 
 /// Age and size of the uncommitted output.
@@ -126,7 +130,7 @@ impl Writer {
 
     /// Returns how long the last commit took.
     pub(crate) fn commit_duration(&self) -> Duration {
-        self.commit_duration
+        self.timing.last_commit
     }
 
     /// Returns whether all records written so far are durable.
@@ -165,7 +169,7 @@ impl Writer {
         }
     }
 
-    /// Enqueues a record, blocking while the producer's queue is full.
+    /// Enqueues a record, blocking while the producer's queue is full or over its share of memory.
     pub(crate) fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Fault> {
         let bytes = outgoing.record.size();
         let open = self.ensure_open()?;
@@ -173,7 +177,9 @@ impl Writer {
         open.records += 1;
         let mut stalled = Duration::ZERO;
         loop {
-            match self.sink.send(outgoing)? {
+            self.memory.resize(self.sink.queued_bytes());
+            let sent = if self.memory.is_full() { Sent::Full } else { self.sink.send(outgoing)? };
+            match sent {
                 Sent::Queued => return Ok(()),
                 Sent::Full if stalled >= STALL_TIMEOUT || self.kill.is_tripped() => {
                     return Err(Fault::new(
@@ -200,9 +206,10 @@ impl Writer {
     ) -> Result<Option<PositionHint>, Fault> {
         let started = Instant::now();
         let at = self.sink.commit(entry)?;
-        self.commit_duration = started.elapsed();
+        self.timing = Timing { last_commit: started.elapsed(), round_trip: self.sink.round_trip() };
+        self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);
-        self.allowance.adjust(bytes, self.commit_duration);
+        self.allowance.adjust(bytes, self.timing);
         self.last_commit = Instant::now();
         Ok(at)
     }
@@ -224,8 +231,9 @@ impl<C: BatchWriter> DeliveryLoop<C> {
             started: now,
             open: None,
             last_commit: now,
-            commit_duration: Duration::ZERO,
+            timing: Timing::default(),
             allowance: TransactionSizeLimit::default(),
+            memory: memory::share(),
         };
         Self { batch_writer, writer, throttle }
     }
@@ -293,7 +301,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         let Some(open) = &writer.open else { return Ok(None) };
         let full = writer.allowance.is_full(open.bytes);
         let since = writer.last_commit.elapsed();
-        let pace = pace(full, since, writer.commit_duration, self.batch_writer.backlog());
+        let pace = pace(full, since, writer.timing, self.batch_writer.backlog());
         let waits = pace == Pace::Commit && self.must_defer_commit()?;
         Ok(Some(if waits { Pace::Wait(IDLE_INTERVAL) } else { pace }))
     }

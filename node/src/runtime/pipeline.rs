@@ -7,10 +7,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::delivery::{BatchWriter, Delivery};
 use super::kill::KillSwitch;
 
-/// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
-/// without waiting for a wake-up.
-pub(crate) const CHANNEL_CAPACITY: usize = 1;
-
 /// A handle to a running pipeline.
 pub(crate) struct Pipeline {
     pub(crate) kill: KillSwitch,

@@ -82,6 +82,22 @@ impl Sink {
         }
     }
 
+    /// Returns the memory that undelivered records use.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        match self {
+            Self::Fenced(sink) => sink.producer.queued_bytes(),
+            Self::Leased(sink) => sink.producer.queued_bytes(),
+        }
+    }
+
+    /// Returns the network round-trip time to the brokers.
+    pub(crate) fn round_trip(&self) -> Duration {
+        match self {
+            Self::Fenced(sink) => sink.producer.round_trip(),
+            Self::Leased(sink) => sink.producer.round_trip(),
+        }
+    }
+
     /// Commits the records sent since [`Sink::begin`] with the position that covers them. Returns
     /// the location of the position record for the coordinators.
     pub(crate) fn commit<P: StoredPosition>(

@@ -9,8 +9,12 @@ const INITIAL_BYTES: u64 = 1 << 20;
 /// Upper and lower bounds of the adaptive size limit.
 const MAX_BYTES: u64 = 64 << 20;
 const MIN_BYTES: u64 = 64 << 10;
-/// The size limit doubles if a full transaction commits faster than this.
+/// The size limit doubles if a full transaction commits faster than this, not counting
+/// [`COMMIT_ROUND_TRIPS`].
 const QUICK_COMMIT: Duration = Duration::from_secs(1);
+/// Round trips of a commit of any size: the last full batches, the partial ones, the position
+/// record's partition and EndTxn.
+const COMMIT_ROUND_TRIPS: u32 = 4;
 /// The size limit shrinks if a commit takes longer than this, which is a fifth of the commit
 /// timeout.
 const SLOW_COMMIT: Duration = Duration::from_secs(5);
@@ -18,11 +22,23 @@ const SLOW_COMMIT: Duration = Duration::from_secs(5);
 const NEAR_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum interval between commits while the task has a backlog.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
+/// With a backlog, a transaction lasts at least this many round trips, because little is sent
+/// during those of its commit.
+const CATCH_UP_ROUND_TRIPS: u32 = 32;
 /// Maximum interval between commits, even with a slow broker or a source transaction that is
 /// delivered atomically. A third of `transaction.timeout.ms`.
 pub const MAX_COMMIT_INTERVAL: Duration = Duration::from_secs(10);
 /// A task that lags by less than this much WAL counts as nearly caught up.
 const NEAR_BYTES: u64 = 4 << 20;
+
+/// How quickly the target responds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timing {
+    /// The duration of the previous commit.
+    pub last_commit: Duration,
+    /// The network round-trip time to the brokers.
+    pub round_trip: Duration,
+}
 
 /// Size in bytes at which a transaction is committed regardless of its age. It adapts to recent
 /// commit durations, so that commits finish in time under a quota or on a slow link.
@@ -51,11 +67,12 @@ impl TransactionSizeLimit {
         waiting <= self.0.max(written.saturating_sub(waiting))
     }
 
-    /// Adjusts the limit after a commit of `bytes` that took `elapsed`.
-    pub fn adjust(&mut self, bytes: u64, elapsed: Duration) {
-        if elapsed > SLOW_COMMIT {
+    /// Adjusts the limit after a commit of `bytes` that took `timing.last_commit`.
+    pub fn adjust(&mut self, bytes: u64, timing: Timing) {
+        let quick = QUICK_COMMIT + timing.round_trip * COMMIT_ROUND_TRIPS;
+        if timing.last_commit > SLOW_COMMIT {
             self.0 = (bytes.min(self.0) / 2).max(MIN_BYTES);
-        } else if self.is_full(bytes) && elapsed < QUICK_COMMIT {
+        } else if self.is_full(bytes) && timing.last_commit < quick {
             self.0 = (self.0 * 2).min(MAX_BYTES);
         }
     }
@@ -93,16 +110,15 @@ pub enum Pace {
 
 /// Decides whether to commit the open transaction.
 ///
-/// `since_commit` is the time since the previous commit returned, and `last_commit` is its
-/// duration. After an idle period the interval has already elapsed, so an isolated change is
-/// committed immediately.
+/// `since_commit` is the time since the previous commit returned. After an idle period the interval
+/// has already elapsed, so an isolated change is committed immediately.
 #[must_use]
-pub fn pace(full: bool, since_commit: Duration, last_commit: Duration, backlog: Backlog) -> Pace {
+pub fn pace(full: bool, since_commit: Duration, timing: Timing, backlog: Backlog) -> Pace {
     let minimum = match backlog {
         Backlog::Near => NEAR_INTERVAL,
-        Backlog::CatchUp => CATCH_UP_INTERVAL,
+        Backlog::CatchUp => CATCH_UP_INTERVAL.max(timing.round_trip * CATCH_UP_ROUND_TRIPS),
     };
-    let wait = last_commit.max(minimum).min(MAX_COMMIT_INTERVAL);
+    let wait = timing.last_commit.max(minimum).min(MAX_COMMIT_INTERVAL);
     if full || since_commit >= wait {
         Pace::Commit
     } else {
@@ -118,23 +134,44 @@ mod tests {
         Duration::from_millis(ms)
     }
 
+    /// A commit to local brokers that took `millis`.
+    fn took(millis: u64) -> Timing {
+        Timing { last_commit: ms(millis), round_trip: Duration::ZERO }
+    }
+
+    #[test]
+    fn round_trip_lengthens_transactions_only_with_a_backlog() {
+        let far = Timing { last_commit: ms(200), round_trip: ms(60) };
+        assert_eq!(pace(false, ms(0), far, Backlog::CatchUp), Pace::Wait(ms(1_920)));
+        assert_eq!(pace(false, ms(200), far, Backlog::Near), Pace::Commit);
+    }
+
+    #[test]
+    fn round_trips_do_not_keep_transactions_small() {
+        let mut limit = TransactionSizeLimit::default();
+        limit.adjust(INITIAL_BYTES, took(1_200));
+        assert_eq!(limit.0, INITIAL_BYTES);
+        limit.adjust(INITIAL_BYTES, Timing { round_trip: ms(300), ..took(1_200) });
+        assert_eq!(limit.0, 2 * INITIAL_BYTES);
+    }
+
     #[test]
     fn first_change_after_idle_commits_immediately() {
-        assert_eq!(pace(false, ms(5_000), ms(8), Backlog::Near), Pace::Commit);
+        assert_eq!(pace(false, ms(5_000), took(8), Backlog::Near), Pace::Commit);
     }
 
     #[test]
     fn the_wait_is_at_least_as_long_as_the_commit_took() {
-        assert_eq!(pace(false, ms(0), ms(8), Backlog::Near), Pace::Wait(ms(20)));
-        assert_eq!(pace(false, ms(30), ms(70), Backlog::Near), Pace::Wait(ms(40)));
-        assert_eq!(pace(false, ms(70), ms(70), Backlog::Near), Pace::Commit);
-        assert_eq!(pace(false, ms(100), ms(8), Backlog::CatchUp), Pace::Wait(ms(150)));
-        assert_eq!(pace(false, ms(0), ms(60_000), Backlog::CatchUp), Pace::Wait(ms(10_000)));
+        assert_eq!(pace(false, ms(0), took(8), Backlog::Near), Pace::Wait(ms(20)));
+        assert_eq!(pace(false, ms(30), took(70), Backlog::Near), Pace::Wait(ms(40)));
+        assert_eq!(pace(false, ms(70), took(70), Backlog::Near), Pace::Commit);
+        assert_eq!(pace(false, ms(100), took(8), Backlog::CatchUp), Pace::Wait(ms(150)));
+        assert_eq!(pace(false, ms(0), took(60_000), Backlog::CatchUp), Pace::Wait(ms(10_000)));
     }
 
     #[test]
     fn full_transaction_commits_immediately() {
-        assert_eq!(pace(true, ms(0), ms(8), Backlog::CatchUp), Pace::Commit);
+        assert_eq!(pace(true, ms(0), took(8), Backlog::CatchUp), Pace::Commit);
     }
 
     #[test]
@@ -142,12 +179,12 @@ mod tests {
         let mut limit = TransactionSizeLimit::default();
         let mut sizes = vec![limit.0];
         for _ in 0..7 {
-            limit.adjust(limit.0, ms(40));
+            limit.adjust(limit.0, took(40));
             sizes.push(limit.0 >> 20);
         }
         assert_eq!(sizes, [1 << 20, 2, 4, 8, 16, 32, 64, 64]);
         let before = limit;
-        limit.adjust(1, ms(4_000));
+        limit.adjust(1, took(4_000));
         assert_eq!(limit, before, "neither quick nor slow");
     }
 
@@ -171,7 +208,7 @@ mod tests {
     #[test]
     fn small_transaction_does_not_raise_the_limit() {
         let mut limit = TransactionSizeLimit::default();
-        limit.adjust(INITIAL_BYTES - 1, ms(1));
+        limit.adjust(INITIAL_BYTES - 1, took(1));
         assert_eq!(limit, TransactionSizeLimit::default());
     }
 
@@ -184,10 +221,10 @@ mod tests {
             let bytes = limit.0 + (1 << 20);
             let elapsed = Duration::from_secs_f64(bytes as f64 / 120_000.0);
             assert!(elapsed < Duration::from_secs(18), "{elapsed:?}");
-            limit.adjust(bytes, elapsed);
+            limit.adjust(bytes, Timing { last_commit: elapsed, ..Timing::default() });
         }
         limit = TransactionSizeLimit(MIN_BYTES);
-        limit.adjust(MIN_BYTES, ms(60_000));
+        limit.adjust(MIN_BYTES, took(60_000));
         assert_eq!(limit, TransactionSizeLimit(MIN_BYTES), "the lower bound holds");
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::sync::Mutex;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Instant;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -27,6 +27,8 @@ pub(super) struct CallbackState {
     pub(super) brokers: BrokerThreads,
     /// Offset of the last delivered marked record, or -1 if there is none.
     pub(super) marked_offset: AtomicI64,
+    /// Memory of the produced records whose delivery has not been reported.
+    pub(super) queued_bytes: AtomicU64,
     pub(super) failed: Mutex<Option<FailedDelivery>>,
     last_error: Mutex<Option<(Instant, KafkaError)>>,
     /// A topic that the brokers reported as missing, and the error.
@@ -45,6 +47,7 @@ impl CallbackState {
             requests: RequestTracker::default(),
             brokers: BrokerThreads::default(),
             marked_offset: AtomicI64::new(-1),
+            queued_bytes: AtomicU64::new(0),
             failed: Mutex::new(None),
             last_error: Mutex::new(None),
             missing_topic: Mutex::new(None),

@@ -116,6 +116,16 @@ impl Client {
         self.state.requests.metadata_requests()
     }
 
+    /// Returns whether any request awaits its response.
+    pub(crate) fn is_awaiting_response(&self) -> bool {
+        self.state.requests.waiting_since().is_some()
+    }
+
+    /// Returns the shortest response time so far, or zero before the first response.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.state.requests.round_trip().unwrap_or_default()
+    }
+
     /// Returns the lowest release among the brokers. Requires `debug=feature`.
     pub(crate) fn release(&self) -> Option<Release> {
         lock(&self.state.api_versions).release()

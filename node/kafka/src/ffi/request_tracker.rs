@@ -6,7 +6,7 @@ use std::ffi::{c_char, c_int, c_void};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 
@@ -37,6 +37,10 @@ struct Broker {
     /// later.
     awaited_since: Option<Instant>,
     last_response: Option<Instant>,
+    /// The shortest response time of a request that had no later one in flight.
+    round_trip: Option<Duration>,
+    /// When the latest request was sent.
+    last_request: Option<Instant>,
 }
 
 impl RequestTracker {
@@ -62,6 +66,11 @@ impl RequestTracker {
         waiting.filter_map(|broker| broker.awaited_since).min()
     }
 
+    /// Returns the network round-trip time to the nearest broker.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.brokers().values().filter_map(|broker| broker.round_trip).min()
+    }
+
     fn brokers(&self) -> MutexGuard<'_, HashMap<ThreadId, Broker>> {
         lock(&self.brokers)
     }
@@ -74,8 +83,9 @@ impl RequestTracker {
         }
         let mut brokers = self.brokers();
         let broker = brokers.entry(thread::current().id()).or_default();
+        broker.last_request = Some(Instant::now());
         if broker.in_flight == 0 {
-            broker.awaited_since = Some(Instant::now());
+            broker.awaited_since = broker.last_request;
         }
         broker.in_flight += 1;
     }
@@ -86,6 +96,10 @@ impl RequestTracker {
         let mut brokers = self.brokers();
         let Some(broker) = brokers.get_mut(&thread::current().id()) else { return };
         let now = Some(Instant::now());
+        if succeeded && broker.in_flight == 1 {
+            let latest = broker.last_request.map(|sent| sent.elapsed());
+            broker.round_trip = broker.round_trip.into_iter().chain(latest).min();
+        }
         // A request that failed before being sent was never counted.
         broker.in_flight = broker.in_flight.saturating_sub(1);
         broker.awaited_since = now;
@@ -183,6 +197,17 @@ mod tests {
         assert!(tracker.waiting_since().is_some() && tracker.last_response().is_some());
         assert_eq!((tracker.take_end_requests(), tracker.metadata_requests()), (1, 3));
         assert_eq!(tracker.take_end_requests(), 0);
+    }
+
+    #[test]
+    fn round_trip_counts_only_successful_responses() {
+        let tracker = RequestTracker::default();
+        tracker.sent(METADATA);
+        tracker.received(METADATA, false);
+        assert_eq!(tracker.round_trip(), None);
+        tracker.sent(METADATA);
+        tracker.received(METADATA, true);
+        assert!(tracker.round_trip().is_some());
     }
 
     #[test]

@@ -19,6 +19,12 @@ use crate::fault::KafkaError;
 /// Opaque value that marks records whose offset is recorded on delivery. Never dereferenced.
 const MARK: *mut c_void = std::ptr::without_provenance_mut(1);
 
+/// Approximate memory that librdkafka uses for a queued record besides its key and value.
+const RECORD_OVERHEAD_BYTES: u64 = 160;
+
+/// librdkafka's offset of a record for which no broker has reported one.
+const NO_OFFSET: i64 = -1001;
+
 /// The first record whose delivery failed.
 #[derive(Clone, Debug)]
 pub(crate) struct FailedDelivery {
@@ -107,6 +113,11 @@ impl Client {
         Some(self.state.marked_offset.load(Ordering::Acquire)).filter(|offset| *offset >= 0)
     }
 
+    /// Returns the memory of the records whose delivery has not been reported.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.state.queued_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the client's first failed delivery, which is never cleared.
     pub(crate) fn failed_delivery(&self) -> Option<FailedDelivery> {
         lock(&self.state.failed).clone()
@@ -146,6 +157,8 @@ impl Topic {
         if outcome.is_ok() {
             // The queued message owns its headers.
             std::mem::forget(headers);
+            let bytes = record.size() as u64 + RECORD_OVERHEAD_BYTES;
+            self.client.state.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         outcome
     }
@@ -258,7 +271,12 @@ pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> 
 }
 
 /// Records the first failed delivery and the offsets of marked records. Called during polls and
-/// during a commit's flush.
+/// flushes.
+///
+/// If a broker rejects a batch and accepts the next, librdkafka reports both as delivered, the
+/// first without offsets. Brokers do that when they have no sequence number of the producer for the
+/// partition, and librdkafka sends the next batch early if a batch has fewer than five records.
+/// Such a record counts as failed.
 pub(super) unsafe extern "C" fn on_delivery(
     _rk: *mut sys::rd_kafka_t,
     message: *const sys::rd_kafka_message_t,
@@ -266,19 +284,24 @@ pub(super) unsafe extern "C" fn on_delivery(
 ) {
     // SAFETY: librdkafka's message is live for the callback.
     let message = unsafe { &*message.cast::<sys::RawMessage>() };
-    let code = message.err;
-    if code == sys::RawCode::NO_ERROR && message._private != MARK {
-        return;
-    }
     // SAFETY: `opaque` is the address given at installation.
     let state = unsafe { callback_state(opaque) };
-    if code == sys::RawCode::NO_ERROR {
-        state.marked_offset.store(message.offset, Ordering::Release);
-        return;
-    }
-    let mut failed = lock(&state.failed);
     let size = message.len.saturating_add(message.key_len);
-    let error = super::code_error(code);
+    state.queued_bytes.fetch_sub(size as u64 + RECORD_OVERHEAD_BYTES, Ordering::Relaxed);
+    let error = match message.err {
+        sys::RawCode::NO_ERROR if message.offset == NO_OFFSET => KafkaError {
+            code: Code::OutOfOrderSequenceNumber,
+            text: "the broker acknowledged a batch without acknowledging an earlier one".to_owned(),
+        },
+        sys::RawCode::NO_ERROR => {
+            if message._private == MARK {
+                state.marked_offset.store(message.offset, Ordering::Release);
+            }
+            return;
+        }
+        code => super::code_error(code),
+    };
+    let mut failed = lock(&state.failed);
     if failed.as_ref().is_none_or(|first| first.is_superseded_by(&error, size)) {
         // SAFETY: a delivery report always carries its topic.
         let topic = unsafe { text_from(sys::rd_kafka_topic_name, message.rkt) };

@@ -91,6 +91,12 @@ impl Fetched {
         self.bytes
     }
 
+    /// Estimates the memory that the items use, including librdkafka's overhead.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.bytes as u64 + self.len() as u64 * RECORD_OVERHEAD_BYTES
+    }
+
     /// Summarizes each run of consecutive items from the same partition.
     pub(super) fn partition_runs(&self) -> impl Iterator<Item = PartitionRun> {
         self.messages.chunk_by(|one, next| one.slot == next.slot).filter_map(|messages| {

@@ -187,6 +187,12 @@ impl Topics {
             .collect())
     }
 
+    /// Returns the network round-trip time to the brokers, or zero before their first response.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.client.round_trip()
+    }
+
     /// Returns the topic metadata and settings that prechecks and task startup need.
     ///
     /// # Errors

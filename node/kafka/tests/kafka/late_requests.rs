@@ -1,9 +1,10 @@
 //! Tests that an EndTxn retried by librdkafka makes the end unclean, and that replacing the
-//! producer preserves exactly-once delivery.
+//! producer preserves exactly-once delivery. Also tests that a batch cannot overtake another.
 
 use std::time::Duration;
 
 use tidewire_kafka::{Settings, TransactionalProducer};
+use tidewire_shared::FaultKind;
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
@@ -102,4 +103,26 @@ fn timed_out_commit_does_not_affect_successor() {
     assert!(second.commit(REQUEST_TIMEOUT).clean);
     let after = values(&kafka, &topic);
     assert_eq!(after, [before, vec!["second".to_owned()]].concat());
+}
+
+#[test]
+fn batch_that_overtakes_a_rejected_one_fails_the_commit() {
+    const PRODUCE: i16 = 0;
+    let (proxy, kafka) = behind_proxy();
+    let (settings, topic) = (settings(&kafka), fresh_topic(&kafka, 1));
+    let mut producer = producer(&settings, &unique_name("id"));
+    let handle = producer.topic(&topic);
+    // The broker rejects the first batch with a retriable error, as it does before it has become
+    // the leader of a new topic. It has no sequence number to check the second batch against.
+    proxy.rewrite_next_request(PRODUCE, topic.as_bytes(), topic.to_uppercase().as_bytes());
+    producer.begin().expect("begin");
+    // Each record fills a batch.
+    for _ in 0..4 {
+        producer.send(&handle, 0, None, &vec![b'v'; 600_000], &[]).expect("send");
+    }
+    let end = producer.commit(REQUEST_TIMEOUT);
+    assert_eq!(values(&kafka, &topic).len(), 0, "{end:?}");
+    let fault = end.outcome.expect_err("a batch is missing");
+    assert_eq!(fault.kind, FaultKind::TargetBusy);
+    assert!(fault.message.contains("an earlier one"), "{fault}");
 }

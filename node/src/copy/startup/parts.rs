@@ -227,7 +227,8 @@ impl PipelineBuilder<'_> {
     async fn open(&self) -> Result<Consumer, Fault> {
         let settings = self.source.clone();
         let partitions = self.start.params.clone();
-        let limits = cap_to_rate_limits(limits(partitions.len()), &self.task.limits);
+        let limits = cap_to_rate_limits(limits(partitions.len()), &self.task.limits)
+            .at_distance(self.clients.source.round_trip());
         blocking(move || {
             let mut consumer = Consumer::open(&settings, limits)?;
             if !partitions.is_empty() {

@@ -1,0 +1,54 @@
+//! The queue from the reader of a copy task to its delivery thread, bounded by the node's memory
+//! budget.
+
+use std::collections::VecDeque;
+
+use futures::executor::block_on;
+use tidewire_kafka::Fetched;
+use tidewire_node_core::delivery::memory::MemoryShare;
+use tokio::sync::mpsc;
+
+use crate::copy::delivery::CopyBatch;
+use crate::runtime::memory;
+
+/// Bounds the queue when batches are small, for example under a rate limit.
+const MAX_BATCHES: usize = 32;
+
+/// The sending half of the queue.
+pub(crate) struct ReadAhead {
+    sender: mpsc::Sender<CopyBatch>,
+    /// The memory of each queued batch, oldest first.
+    sizes: VecDeque<u64>,
+    memory: MemoryShare<'static>,
+}
+
+impl ReadAhead {
+    pub(crate) fn channel() -> (Self, mpsc::Receiver<CopyBatch>) {
+        let (sender, receiver) = mpsc::channel(MAX_BATCHES);
+        (Self { sender, sizes: VecDeque::new(), memory: memory::share() }, receiver)
+    }
+
+    /// Queues a batch. Returns `false` if the delivery thread has exited.
+    pub(crate) fn send(&mut self, batch: CopyBatch) -> bool {
+        self.sizes.push_back(batch.fetched.as_ref().map_or(0, Fetched::memory_bytes));
+        self.sender.blocking_send(batch).is_ok()
+    }
+
+    /// Blocks while the queue is over its share of the budget. Returns `false` if the delivery
+    /// thread has exited.
+    pub(crate) fn wait_for_capacity(&mut self) -> bool {
+        loop {
+            let free = self.sender.capacity();
+            let received = self.sizes.len().saturating_sub(MAX_BATCHES - free);
+            self.sizes.drain(..received);
+            self.memory.resize(self.sizes.iter().sum());
+            if !self.memory.is_full() {
+                return true;
+            }
+            // One more slot becomes free when the delivery thread takes a batch.
+            if block_on(self.sender.reserve_many(free + 1)).is_err() {
+                return false;
+            }
+        }
+    }
+}
