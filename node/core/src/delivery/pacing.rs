@@ -9,7 +9,7 @@ const INITIAL_BYTES: u64 = 1 << 20;
 /// Upper and lower bounds of the adaptive size limit.
 const MAX_BYTES: u64 = 64 << 20;
 const MIN_BYTES: u64 = 64 << 10;
-/// The size limit doubles if a full transaction commits faster than this, not counting
+/// The size limit grows if a full transaction commits faster than this, not counting
 /// [`COMMIT_ROUND_TRIPS`].
 const QUICK_COMMIT: Duration = Duration::from_secs(1);
 /// Round trips of a commit of any size: the last full batches, the partial ones, the position
@@ -24,7 +24,7 @@ const NEAR_INTERVAL: Duration = Duration::from_millis(20);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
 /// With a backlog, a transaction lasts at least this many round trips, because little is sent
 /// during those of its commit.
-const CATCH_UP_ROUND_TRIPS: u32 = 32;
+const CATCH_UP_ROUND_TRIPS: u32 = 64;
 /// Maximum interval between commits, even with a slow broker or a source transaction that is
 /// delivered atomically. A third of `transaction.timeout.ms`.
 pub const MAX_COMMIT_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,7 +73,9 @@ impl TransactionSizeLimit {
         if timing.last_commit > SLOW_COMMIT {
             self.0 = (bytes.min(self.0) / 2).max(MIN_BYTES);
         } else if self.is_full(bytes) && timing.last_commit < quick {
-            self.0 = (self.0 * 2).min(MAX_BYTES);
+            // A commit that consists mostly of round trips is far from limited by its size.
+            let is_latency_bound = timing.last_commit < timing.round_trip * 2 * COMMIT_ROUND_TRIPS;
+            self.0 = (self.0 * if is_latency_bound { 4 } else { 2 }).min(MAX_BYTES);
         }
     }
 }
@@ -142,7 +144,7 @@ mod tests {
     #[test]
     fn round_trip_lengthens_transactions_only_with_a_backlog() {
         let far = Timing { last_commit: ms(200), round_trip: ms(60) };
-        assert_eq!(pace(false, ms(0), far, Backlog::CatchUp), Pace::Wait(ms(1_920)));
+        assert_eq!(pace(false, ms(0), far, Backlog::CatchUp), Pace::Wait(ms(3_840)));
         assert_eq!(pace(false, ms(200), far, Backlog::Near), Pace::Commit);
     }
 
@@ -152,7 +154,9 @@ mod tests {
         limit.adjust(INITIAL_BYTES, took(1_200));
         assert_eq!(limit.0, INITIAL_BYTES);
         limit.adjust(INITIAL_BYTES, Timing { round_trip: ms(300), ..took(1_200) });
-        assert_eq!(limit.0, 2 * INITIAL_BYTES);
+        assert_eq!(limit.0, 4 * INITIAL_BYTES);
+        limit.adjust(limit.0, Timing { round_trip: ms(60), ..took(1_200) });
+        assert_eq!(limit.0, 8 * INITIAL_BYTES);
     }
 
     #[test]
