@@ -132,6 +132,30 @@ fn interrupted_cutover_of_one_topic_resumes_and_force_covers_a_dead_source() {
     );
 }
 
+/// Resets the group on the target to an offset behind its source offset, and afterwards restores it.
+fn check_reset_is_not_undone(fixture: &CopyFixture) {
+    let b = &fixture.target;
+    let target =
+        Topics::new(&Settings::for_inspection(&[b.bootstrap()], &Default::default()).unwrap())
+            .unwrap();
+    let reset = |offset| GroupOffset {
+        topic: "a.orders".to_owned(),
+        partition: 0,
+        offset,
+        metadata: String::new(),
+    };
+    let before = b.group_offsets("app", "a.orders").unwrap()[&0].try_into().unwrap();
+    target.alter_group_offsets("app", &[reset(5)], TIMEOUT).unwrap();
+    until("the reset is seen", || {
+        target.group_offsets("app", TIMEOUT).unwrap()[0].metadata == "tidewire superseded"
+    });
+    assert_eq!(
+        task(fixture, "cutover", &["--dry-run"])["groups"][0]["offsets"][0]["targetOffset"],
+        5
+    );
+    target.alter_group_offsets("app", &[reset(before)], TIMEOUT).unwrap();
+}
+
 #[test]
 #[ignore = "long"]
 fn group_returns_to_the_source_without_reading_records_again() {
@@ -187,26 +211,7 @@ fn group_returns_to_the_source_without_reading_records_again() {
     read.extend(consume(a, "app", "orders", 20));
     wait_for(b, "a.orders", "order 80");
 
-    // An operator's reset on the target is not undone.
-    let target =
-        Topics::new(&Settings::for_inspection(&[b.bootstrap()], &Default::default()).unwrap())
-            .unwrap();
-    let reset = |offset| GroupOffset {
-        topic: "a.orders".to_owned(),
-        partition: 0,
-        offset,
-        metadata: String::new(),
-    };
-    let before = b.group_offsets("app", "a.orders").unwrap()[&0].try_into().unwrap();
-    target.alter_group_offsets("app", &[reset(5)], TIMEOUT).unwrap();
-    until("the reset is seen", || {
-        target.group_offsets("app", TIMEOUT).unwrap()[0].metadata == "tidewire superseded"
-    });
-    assert_eq!(
-        task(&fixture, "cutover", &["--dry-run"])["groups"][0]["offsets"][0]["targetOffset"],
-        5
-    );
-    target.alter_group_offsets("app", &[reset(before)], TIMEOUT).unwrap();
+    check_reset_is_not_undone(&fixture);
 
     // After a cutover, the group also reads what producers write to the target.
     task(&fixture, "cutover", &[]);
