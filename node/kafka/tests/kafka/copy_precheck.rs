@@ -233,7 +233,9 @@ fn check_topic_mismatches(plain: &KafkaTask, target: &Kafka) {
     assert!(item.found.contains("dr.clicks_a has 4 partitions, clicks_a has 1"), "{item:?}");
     let item = named(&all, "topic_configs");
     assert!(item.found.contains("LogAppendTime"), "{item:?}");
-    let item = named(&all, "message_size");
+    assert_eq!(named(&all, "message_size").result, Pass, "the task may raise the limit");
+    let sync_configs = SyncConfigs { enabled: false, ..SyncConfigs::default() };
+    let item = named(&items(&KafkaTask { sync_configs, ..plain.clone() }), "message_size");
     assert_eq!((item.result, item.overridable), (Fail, true), "{item:?}");
     assert!(item.remedy.contains("--entity-name dr.clicks_a"), "{item:?}");
 }
@@ -382,7 +384,8 @@ fn reports_limitations_of_old_brokers() {
     task.delivery = Delivery::AtLeastOnce;
     until(|| named(&items(&task), "topics_exist").found == "1 target topic exists");
     let all = items(&task);
-    let expected = [("source_version", Warn), ("target_version", Warn)];
+    let expected =
+        ["source_version", "target_version", "topic_configs", "message_size"].map(|it| (it, Warn));
     assert_eq!(non_passing(&all), expected, "{all:#?}");
     assert_eq!(named(&all, "source_version").found, "1.0 or later, older than 2.3");
     let item = named(&all, "target_version");
@@ -398,7 +401,7 @@ fn reports_limitations_of_old_brokers() {
     // Swap the source and target.
     (task.source.brokers, task.target.brokers) = (task.target.brokers, task.source.brokers);
     let all = items(&task);
-    assert_eq!(non_passing(&all), [("source_version", Warn), ("target_version", Warn)], "{all:#?}");
+    assert_eq!(non_passing(&all), expected, "{all:#?}");
     task.delivery = Delivery::ExactlyOnce;
     let item = named(&items(&task), "target_transactions");
     assert_eq!((item.result, item.found.as_str()), (Fail, "1.0 or later, older than 2.3"));

@@ -21,18 +21,23 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     let mut largest = 0;
     for copied in &context.copies {
         let Some(original) = context.facts.source.topic(&copied.source.name) else { continue };
-        let Some(source) = bytes(original.number(MAX)) else { continue };
+        let existing = context.facts.target.topic(&copied.target);
+        let is_reported = existing.is_none_or(|copy| copy.number(MAX).is_some());
+        let Some(source) = bytes(original.number(MAX)).filter(|_| is_reported) else {
+            unknown.push(format!(
+                "the size limit of {} or of its target is unknown",
+                copied.source.name
+            ));
+            continue;
+        };
         if task_limit.is_some_and(|limit| source > limit.saturating_add(BATCH_OVERHEAD)) {
             largest = largest.max(source);
             over.push(format!("{} allows records up to {}", copied.source.name, ByteSize(source)));
         }
         let required = task_limit.map_or(source, |limit| limit.min(source));
         // The task raises the limit itself when a record needs it.
-        let copy = context
-            .facts
-            .target
-            .topic(&copied.target)
-            .filter(|copy| !may_relax(MAX, &sync) || !copy.allows(Operation::AlterConfigs));
+        let copy =
+            existing.filter(|copy| !may_relax(MAX, &sync) || !copy.allows(Operation::AlterConfigs));
         if let Some(target) = copy.and_then(|copy| bytes(copy.number(MAX)))
             && target < required
         {
@@ -65,8 +70,8 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     if !unknown.is_empty() {
         return Finding::warn(
             lines(&unknown),
-            "a record larger than the brokers' message.max.bytes blocks its partition",
-            format!("create these target topics manually with the same {MAX} as the source"),
+            "a record larger than the target's limit blocks its partition",
+            format!("create or alter these target topics to have the same {MAX} as their source"),
         );
     }
     Finding::pass(

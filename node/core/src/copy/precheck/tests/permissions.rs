@@ -45,6 +45,7 @@ fn describe_configs_is_required_only_if_used() {
     let item = named(&items(hide), "source_rights");
     assert_eq!((item.result, named(&items(hide), "topic_configs").result), (Warn, Warn));
     assert_eq!(item.found, "not authorized to read the settings of orders");
+    assert_eq!(named(&items(hide), "message_size").result, Warn);
     let quiet = SyncConfigs { enabled: false, ..SyncConfigs::default() };
     let all = changed(&KafkaTask { sync_configs: quiet, ..task() }, hide);
     assert_eq!(named(&all, "source_rights").result, Pass);

@@ -187,7 +187,9 @@ fn restamping_of_planned_topic_warns() {
 
 #[test]
 fn unreported_settings_and_lower_size_retention_warn() {
-    let item = only(items(|facts| original(facts).settings = Ok(BTreeMap::new())));
+    let all = items(|facts| original(facts).settings = Ok(BTreeMap::new()));
+    assert_eq!(named(&all, "message_size").result, Warn);
+    let item = named(&all, "topic_configs");
     assert!(item.result == Warn && item.found.contains("do not report"), "{item:?}");
     let item = only(with(&[("retention.bytes", "-1")], &[("retention.bytes", "1000")]));
     assert_eq!((item.result, item.remedy), (Warn, set("retention.bytes=-1")));
