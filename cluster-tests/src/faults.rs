@@ -173,11 +173,14 @@ pub fn freeze_owner(fixture: &impl FaultTarget, time: Duration) -> Result<()> {
 /// Fails if no node reaches the point or no other node takes over.
 pub fn freeze_at(fixture: &impl FaultTarget, point: &str, time: Duration) -> Result<()> {
     fixture.settled_owner()?;
-    fixture.points().arm(point)?;
     if matches!(point, "before_init_producer" | "after_claim") {
         fixture.cluster().cli_ok(&["task", "pause", fixture.task()])?;
         fixture.cluster().wait(fixture.task(), "Paused", PHASE_TIMEOUT)?;
+        // A shard that restarts after an earlier fault would block there, and keep the task from pausing.
+        fixture.points().arm(point)?;
         fixture.cluster().cli_ok(&["task", "resume", fixture.task()])?;
+    } else {
+        fixture.points().arm(point)?;
     }
     let blocked = wait_blocked_at(fixture, point)?;
     freeze(fixture, &blocked, time, || fixture.points().release(point))
