@@ -5,9 +5,10 @@
 //! trip. Full batches are sent without a flush, so producers flush only when the connections fall
 //! idle, which means that only partial batches remain.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::ffi::Client;
+use crate::ffi::{Client, RECORD_OVERHEAD_BYTES, Record};
 
 /// How long to wait for a delivery before checking whether the connections are idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -15,41 +16,106 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Duration of one flush, which bounds the time that a broker thread spins.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Waits until all records are delivered, a delivery fails or `timeout` expires. Returns whether
-/// the queue is empty.
-pub(crate) fn flush(client: &Client, batch_bytes: u64, timeout: Duration) -> bool {
-    drain_to(0, client, batch_bytes, timeout);
-    client.queued_bytes() == 0
+/// Tracks how a producer's queue is spread over partitions, to choose when to flush it.
+#[derive(Debug)]
+pub(crate) struct Drain {
+    batch_bytes: u64,
+    /// Bytes queued since the queue was last empty, by topic index and partition.
+    queued: BTreeMap<(usize, u32), u64>,
+    /// The largest value in `queued`.
+    largest: u64,
 }
 
-/// Waits until an eighth of the queue has drained, a delivery fails or `timeout` expires. Returns
-/// `false` if the queue holds records and none was delivered.
-pub(crate) fn wait_for_capacity(client: &Client, batch_bytes: u64, timeout: Duration) -> bool {
-    let before = client.queued_bytes();
-    drain_to(before - before / 8, client, batch_bytes, timeout);
-    client.queued_bytes() < before.max(1)
-}
+impl Drain {
+    pub(crate) fn new(batch_bytes: u64) -> Self {
+        Self { batch_bytes, queued: BTreeMap::new(), largest: 0 }
+    }
 
-fn drain_to(target_bytes: u64, client: &Client, batch_bytes: u64, timeout: Duration) {
-    let deadline = Instant::now() + timeout;
-    let mut is_flushing = false;
-    client.poll(Duration::ZERO);
-    loop {
+    /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
+    pub(crate) fn track(&mut self, topic: usize, record: &Record<'_>, queued_bytes: u64) {
+        let bytes = record.size() as u64 + RECORD_OVERHEAD_BYTES;
+        if queued_bytes <= bytes {
+            *self = Self::new(self.batch_bytes);
+        }
+        let partition = self.queued.entry((topic, record.partition)).or_default();
+        *partition += bytes;
+        self.largest = self.largest.max(*partition);
+    }
+
+    /// Returns the number of partitions written since the queue was last empty.
+    pub(crate) fn partitions(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Waits until all records are delivered, a delivery fails or `timeout` expires. Returns
+    /// whether the queue is empty.
+    pub(crate) fn flush(&self, client: &Client, timeout: Duration) -> bool {
+        self.drain_to(0, client, timeout);
+        client.queued_bytes() == 0
+    }
+
+    /// Waits until an eighth of the queue has drained, a delivery fails or `timeout` expires.
+    /// Returns `false` if the queue holds records and none was delivered.
+    pub(crate) fn wait_for_capacity(&self, client: &Client, timeout: Duration) -> bool {
         let before = client.queued_bytes();
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        if before <= target_bytes || remaining.is_zero() || client.failed_delivery().is_some() {
-            return;
+        self.drain_to(before - before / 8, client, timeout);
+        client.queued_bytes() < before.max(1)
+    }
+
+    /// Whether a partition may have a second batch, which would have to wait for the first.
+    fn may_spin(&self, queued_bytes: u64) -> bool {
+        queued_bytes.min(self.largest) >= self.batch_bytes
+    }
+
+    fn drain_to(&self, target_bytes: u64, client: &Client, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        let mut is_flushing = false;
+        client.poll(Duration::ZERO);
+        loop {
+            let before = client.queued_bytes();
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if before <= target_bytes || remaining.is_zero() || client.failed_delivery().is_some() {
+                return;
+            }
+            if !self.may_spin(before) {
+                client.flush(remaining);
+            } else if is_flushing {
+                client.flush(FLUSH_INTERVAL);
+            } else {
+                client.poll(POLL_INTERVAL);
+            }
+            if client.queued_bytes() == before {
+                is_flushing = !client.is_awaiting_response();
+            }
         }
-        if before < batch_bytes {
-            // No partition has a second batch that would have to wait.
-            client.flush(remaining);
-        } else if is_flushing {
-            client.flush(FLUSH_INTERVAL);
-        } else {
-            client.poll(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Queues one 1 KiB record for each partition, and returns the size of the queue.
+    fn queue(drain: &mut Drain, mut queued: u64, partitions: impl Iterator<Item = u32>) -> u64 {
+        for partition in partitions {
+            queued += 1024 + RECORD_OVERHEAD_BYTES;
+            let record = Record { partition, value: Some(&[0; 1024]), ..Record::default() };
+            drain.track(0, &record, queued);
         }
-        if client.queued_bytes() == before {
-            is_flushing = !client.is_awaiting_response();
-        }
+        queued
+    }
+
+    #[test]
+    fn queue_without_a_full_batch_is_flushed_at_once() {
+        let mut drain = Drain::new(1 << 20);
+        let spread = queue(&mut drain, 0, (0..8_000).map(|it| it % 2_000));
+        assert_eq!((drain.partitions(), drain.may_spin(spread)), (2_000, false));
+
+        let skewed = queue(&mut drain, spread, (0..1_000).map(|_| 7));
+        assert!(drain.may_spin(skewed));
+        assert!(!drain.may_spin(1 << 19), "less than a batch remains");
+
+        let after_draining = queue(&mut drain, 0, 0..1_500);
+        assert_eq!((drain.partitions(), drain.may_spin(after_draining)), (1_500, false));
     }
 }

@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::{Idempotence, Settings};
 use crate::destination::Destination;
-use crate::drain;
+use crate::drain::Drain;
 use crate::fault::kind_of;
 use crate::ffi::{Client, Kind, Record};
 use crate::producer::{Sent, rejected_record, too_large};
@@ -32,7 +32,7 @@ pub struct PlainProducer {
     topics: Vec<Destination>,
     client: Arc<Client>,
     record_bytes: u64,
-    batch_bytes: u64,
+    drain: Drain,
     sends_since_poll: u32,
 }
 
@@ -48,7 +48,7 @@ impl PlainProducer {
             topics: Vec::new(),
             client,
             record_bytes: settings.record_bytes(),
-            batch_bytes: settings.batch_bytes(),
+            drain: Drain::new(settings.batch_bytes()),
             sends_since_poll: 0,
         })
     }
@@ -82,7 +82,10 @@ impl PlainProducer {
             return Err(too_large((&destination.name, record.partition), size, &bound));
         }
         match destination.topic(&self.client)?.produce(record, false) {
-            Ok(()) => Ok(Sent::Queued),
+            Ok(()) => {
+                self.drain.track(topic, record, self.client.queued_bytes());
+                Ok(Sent::Queued)
+            }
             Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
             Err(call) => {
                 self.client.poll(Duration::ZERO);
@@ -100,7 +103,7 @@ impl PlainProducer {
     ///
     /// The error of the first failed delivery.
     pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let progressed = drain::wait_for_capacity(&self.client, self.batch_bytes, timeout);
+        let progressed = self.drain.wait_for_capacity(&self.client, timeout);
         self.check_deliveries()?;
         Ok(progressed)
     }
@@ -120,8 +123,7 @@ impl PlainProducer {
         loop {
             check_continue()?;
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let is_empty =
-                drain::flush(&self.client, self.batch_bytes, remaining.min(CALL_TIMEOUT));
+            let is_empty = self.drain.flush(&self.client, remaining.min(CALL_TIMEOUT));
             self.check_deliveries()?;
             if is_empty {
                 return Ok(());
@@ -139,6 +141,12 @@ impl PlainProducer {
     #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.client.queued_bytes()
+    }
+
+    /// Returns the number of partitions written since the queue was last empty.
+    #[must_use]
+    pub fn queued_partitions(&self) -> usize {
+        self.drain.partitions()
     }
 
     /// Returns the network round-trip time to the brokers, or zero before their first response.

@@ -15,7 +15,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::Settings;
 use crate::destination::Destination;
-use crate::drain;
+use crate::drain::Drain;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
 use crate::ffi::{CallError, Client, Headers, Kind, Record};
 use crate::side::Side;
@@ -76,7 +76,7 @@ pub struct TransactionalProducer {
     client: Arc<Client>,
     transactional_id: String,
     record_bytes: u64,
-    batch_bytes: u64,
+    drain: Drain,
     number: u64,
     phase: Phase,
     /// Records sent since the transaction began.
@@ -121,7 +121,7 @@ impl TransactionalProducer {
             client,
             transactional_id: transactional_id.to_owned(),
             record_bytes: settings.record_bytes(),
-            batch_bytes: settings.batch_bytes(),
+            drain: Drain::new(settings.batch_bytes()),
             number: NUMBER.fetch_add(1, Ordering::Relaxed),
             phase: Phase::Created,
             sent: 0,
@@ -259,6 +259,7 @@ impl TransactionalProducer {
         match destination.topic(&self.client)?.produce(record, marked) {
             Ok(()) => {
                 self.sent += 1;
+                self.drain.track(handle.index, record, self.client.queued_bytes());
                 if let Some(touched) = self.touched.get_mut(handle.index) {
                     *touched = true;
                 }
@@ -284,7 +285,7 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let progressed = drain::wait_for_capacity(&self.client, self.batch_bytes, timeout);
+        let progressed = self.drain.wait_for_capacity(&self.client, timeout);
         self.check_deliveries()?;
         Ok(progressed)
     }
@@ -295,7 +296,7 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
-        drain::flush(&self.client, self.batch_bytes, timeout);
+        self.drain.flush(&self.client, timeout);
         self.check_deliveries()
     }
 
@@ -303,6 +304,12 @@ impl TransactionalProducer {
     #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.client.queued_bytes()
+    }
+
+    /// Returns the number of partitions written since the queue was last empty.
+    #[must_use]
+    pub fn queued_partitions(&self) -> usize {
+        self.drain.partitions()
     }
 
     /// Returns the network round-trip time to the brokers, or zero before their first response.
@@ -378,9 +385,7 @@ impl TransactionalProducer {
 
     /// Waits until every record is delivered or one has failed. A timeout is retriable.
     fn flush_for_commit(&self, timeout: Duration) -> Result<(), CallError> {
-        if drain::flush(&self.client, self.batch_bytes, timeout)
-            || self.client.failed_delivery().is_some()
-        {
+        if self.drain.flush(&self.client, timeout) || self.client.failed_delivery().is_some() {
             return Ok(());
         }
         if let Some(cause) = self.client.failed_transaction() {

@@ -204,9 +204,10 @@ impl Writer {
         &mut self,
         entry: &PositionEntry<P>,
     ) -> Result<Option<PositionHint>, Fault> {
-        let started = Instant::now();
+        let (started, partitions) = (Instant::now(), self.sink.queued_partitions());
         let at = self.sink.commit(entry)?;
-        self.timing = Timing { last_commit: started.elapsed(), round_trip: self.sink.round_trip() };
+        let round_trip = self.sink.round_trip();
+        self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);
         self.allowance.adjust(bytes, self.timing);

@@ -90,6 +90,14 @@ impl Sink {
         }
     }
 
+    /// Returns the number of partitions for which a commit may have to send records.
+    pub(crate) fn queued_partitions(&self) -> usize {
+        match self {
+            Self::Fenced(sink) => sink.producer.queued_partitions(),
+            Self::Leased(sink) => sink.producer.queued_partitions(),
+        }
+    }
+
     /// Returns the network round-trip time to the brokers.
     pub(crate) fn round_trip(&self) -> Duration {
         match self {

@@ -10,14 +10,17 @@ const INITIAL_BYTES: u64 = 1 << 20;
 const MAX_BYTES: u64 = 64 << 20;
 const MIN_BYTES: u64 = 64 << 10;
 /// The size limit grows if a full transaction commits faster than this, not counting
-/// [`COMMIT_ROUND_TRIPS`].
+/// [`COMMIT_ROUND_TRIPS`] and [`PARTITION_OVERHEAD`].
 const QUICK_COMMIT: Duration = Duration::from_secs(1);
 /// Round trips of a commit of any size: the last full batches, the partial ones, the position
 /// record's partition and EndTxn.
 const COMMIT_ROUND_TRIPS: u32 = 4;
 /// The size limit shrinks if a commit takes longer than this, which is a fifth of the commit
-/// timeout.
+/// timeout, not counting [`PARTITION_OVERHEAD`]. It never grows after a longer commit.
 const SLOW_COMMIT: Duration = Duration::from_secs(5);
+/// Time that each partition may add to a commit of any size, up to [`SLOW_COMMIT`] in total.
+/// librdkafka sends a request for each, so smaller transactions would only add requests.
+const PARTITION_OVERHEAD: Duration = Duration::from_millis(2);
 /// Minimum interval between commits when the task is nearly caught up.
 const NEAR_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum interval between commits while the task has a backlog.
@@ -38,6 +41,8 @@ pub struct Timing {
     pub last_commit: Duration,
     /// The network round-trip time to the brokers.
     pub round_trip: Duration,
+    /// The number of partitions that the previous commit wrote to.
+    pub partitions: usize,
 }
 
 /// Size in bytes at which a transaction is committed regardless of its age. It adapts to recent
@@ -69,10 +74,12 @@ impl TransactionSizeLimit {
 
     /// Adjusts the limit after a commit of `bytes` that took `timing.last_commit`.
     pub fn adjust(&mut self, bytes: u64, timing: Timing) {
-        let quick = QUICK_COMMIT + timing.round_trip * COMMIT_ROUND_TRIPS;
-        if timing.last_commit > SLOW_COMMIT {
+        let partitions = u32::try_from(timing.partitions).unwrap_or(u32::MAX);
+        let overhead = (PARTITION_OVERHEAD * partitions).min(SLOW_COMMIT);
+        let quick = QUICK_COMMIT + timing.round_trip * COMMIT_ROUND_TRIPS + overhead;
+        if timing.last_commit > SLOW_COMMIT + overhead {
             self.0 = (bytes.min(self.0) / 2).max(MIN_BYTES);
-        } else if self.is_full(bytes) && timing.last_commit < quick {
+        } else if self.is_full(bytes) && timing.last_commit < quick.min(SLOW_COMMIT) {
             // A commit that consists mostly of round trips is far from limited by its size.
             let is_latency_bound = timing.last_commit < timing.round_trip * 2 * COMMIT_ROUND_TRIPS;
             self.0 = (self.0 * if is_latency_bound { 4 } else { 2 }).min(MAX_BYTES);
@@ -138,12 +145,12 @@ mod tests {
 
     /// A commit to local brokers that took `millis`.
     fn took(millis: u64) -> Timing {
-        Timing { last_commit: ms(millis), round_trip: Duration::ZERO }
+        Timing { last_commit: ms(millis), ..Timing::default() }
     }
 
     #[test]
     fn round_trip_lengthens_transactions_only_with_a_backlog() {
-        let far = Timing { last_commit: ms(200), round_trip: ms(60) };
+        let far = Timing { round_trip: ms(60), ..took(200) };
         assert_eq!(pace(false, ms(0), far, Backlog::CatchUp), Pace::Wait(ms(3_840)));
         assert_eq!(pace(false, ms(200), far, Backlog::Near), Pace::Commit);
     }
@@ -157,6 +164,16 @@ mod tests {
         assert_eq!(limit.0, 4 * INITIAL_BYTES);
         limit.adjust(limit.0, Timing { round_trip: ms(60), ..took(1_200) });
         assert_eq!(limit.0, 8 * INITIAL_BYTES);
+    }
+
+    #[test]
+    fn many_partitions_do_not_keep_transactions_small() {
+        let mut limit = TransactionSizeLimit::default();
+        let mut after = |millis| {
+            limit.adjust(limit.0, Timing { partitions: 2_000, ..took(millis) });
+            limit.0 / INITIAL_BYTES
+        };
+        assert_eq!([4_000, 4_000, 6_000, 9_500].map(&mut after), [2, 4, 4, 2]);
     }
 
     #[test]
@@ -219,15 +236,20 @@ mod tests {
     /// Under a 120 kB/s quota, no commit approaches the 25 s timeout, however large the backlog.
     #[test]
     fn slow_brokers_get_transactions_that_they_can_commit() {
-        let mut limit = TransactionSizeLimit::default();
-        for _ in 0..50 {
-            // Batches are not split, so a transaction can exceed the limit by one batch.
-            let bytes = limit.0 + (1 << 20);
-            let elapsed = Duration::from_secs_f64(bytes as f64 / 120_000.0);
-            assert!(elapsed < Duration::from_secs(18), "{elapsed:?}");
-            limit.adjust(bytes, Timing { last_commit: elapsed, ..Timing::default() });
+        for partitions in [1, 100_000] {
+            let mut limit = TransactionSizeLimit::default();
+            for _ in 0..50 {
+                // Batches are not split, so a transaction can exceed the limit by one batch.
+                let bytes = limit.0 + (1 << 20);
+                let elapsed = Duration::from_secs_f64(bytes as f64 / 120_000.0);
+                assert!(elapsed < Duration::from_secs(18), "{elapsed:?}");
+                limit.adjust(
+                    bytes,
+                    Timing { last_commit: elapsed, partitions, ..Timing::default() },
+                );
+            }
         }
-        limit = TransactionSizeLimit(MIN_BYTES);
+        let mut limit = TransactionSizeLimit(MIN_BYTES);
         limit.adjust(MIN_BYTES, took(60_000));
         assert_eq!(limit, TransactionSizeLimit(MIN_BYTES), "the lower bound holds");
     }

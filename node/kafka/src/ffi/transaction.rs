@@ -20,7 +20,7 @@ use crate::fault::KafkaError;
 const MARK: *mut c_void = std::ptr::without_provenance_mut(1);
 
 /// Approximate memory that librdkafka uses for a queued record besides its key and value.
-const RECORD_OVERHEAD_BYTES: u64 = 160;
+pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 160;
 
 /// librdkafka's offset of a record for which no broker has reported one.
 const NO_OFFSET: i64 = -1001;
