@@ -23,10 +23,12 @@ pub mod rewind;
 pub mod schema;
 pub mod secret;
 pub mod spec;
+pub mod spelling;
 mod stored_secrets;
 pub mod table_position;
 pub mod table_report;
 pub mod topic_hold;
+pub mod topic_name;
 pub mod unit;
 pub mod version;
 

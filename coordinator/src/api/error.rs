@@ -4,15 +4,12 @@ use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
 use tidewire_proto::transport::NO_QUORUM_METADATA;
-use tidewire_shared::{RetryClass, TaskName};
+use tidewire_shared::{RetryClass, TaskName, spelling};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use crate::leader::WorkError;
 use crate::raft::{Handle, ProposeError, ReadError};
-
-/// Names of tasks and tables with a lower similarity are not suggested.
-pub(super) const MIN_SIMILARITY: f64 = 0.8;
 
 fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy: &str) -> Status {
     let detail = ErrorDetail {
@@ -35,15 +32,6 @@ pub(crate) fn unreachable(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::FailedPrecondition, "unreachable", object, message, remedy)
 }
 
-/// Returns the most similar of `names` and its similarity score, where 1 means identical.
-pub(crate) fn nearest<'n>(
-    label: &str,
-    names: impl Iterator<Item = &'n str>,
-) -> Option<(f64, &'n str)> {
-    let similarity = |name| (strsim::jaro_winkler(label, name), name);
-    names.map(similarity).max_by(|(a, _), (b, _)| a.total_cmp(b))
-}
-
 /// The object does not exist.
 pub(crate) fn not_found(object: &str, remedy: &str) -> Status {
     detailed_status(Code::NotFound, "not_found", object, "does not exist", remedy)
@@ -58,12 +46,12 @@ pub(crate) fn task_not_found(object: &str) -> Status {
 pub(crate) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
     let object = format!("task {name}");
     let names = state.tasks().map(|task| task.name().as_str());
-    match nearest(name.as_str(), names) {
-        Some((similarity, nearest)) if similarity > MIN_SIMILARITY => {
+    match spelling::nearest(name.as_str(), names) {
+        Some(nearest) => {
             let remedy = format!("did you mean {nearest}? `tidewire task list` shows all tasks");
             not_found(&object, &remedy)
         }
-        _ => task_not_found(&object),
+        None => task_not_found(&object),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the table that a user names among those that a task reports.
 
 use tidewire_document::parse_table_reference;
-use tidewire_shared::{TableReport, TaskName};
+use tidewire_shared::{TableReport, TaskName, spelling};
 use tonic::Status;
 
 use super::error;
@@ -58,12 +58,10 @@ fn unqualified(name: &str) -> &str {
 
 fn unknown_table(tables: &[TableReport], text: &str, task: &TaskName) -> Status {
     // A shared schema would make all names look similar, so only the table names are compared.
-    let wanted = unqualified(text).trim_matches('"').to_lowercase();
-    let names: Vec<_> = tables.iter().map(|it| unqualified(&it.name).to_lowercase()).collect();
-    let nearest = error::nearest(&wanted, names.iter().map(String::as_str))
-        .filter(|(similarity, _)| *similarity > error::MIN_SIMILARITY)
-        .and_then(|(_, nearest)| tables.iter().zip(&names).find(|(_, name)| *name == nearest));
-    let hint = nearest.map(|(it, _)| format!("did you mean {}? ", it.name)).unwrap_or_default();
+    let wanted = unqualified(text).trim_matches('"');
+    let nearest = spelling::nearest(wanted, tables.iter().map(|it| unqualified(&it.name)))
+        .and_then(|nearest| tables.iter().find(|it| unqualified(&it.name) == nearest));
+    let hint = nearest.map(|it| format!("did you mean {}? ", it.name)).unwrap_or_default();
     let remedy = format!("{hint}`tidewire task get {task} -o json` lists the task's tables");
     error::not_found(&format!("table {text} in task {task}"), &remedy)
 }

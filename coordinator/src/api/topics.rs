@@ -4,16 +4,13 @@ use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{CommandKind, Task, TopicHolds};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::TopicHold;
+use tidewire_shared::{TopicHold, spelling, topic_name};
 use tonic::Status;
 
 use super::context::{propose, request_id, resolve};
 use super::error::{self, task_not_found};
 use super::task::view_task;
 use crate::leader::Leader;
-
-/// Kafka's limit.
-const TOPIC_BYTES_MAX: usize = 249;
 
 pub(super) async fn hold(
     leader: Leader,
@@ -61,8 +58,7 @@ fn check_known(
     reported: Option<&BTreeSet<&str>>,
     topic: &str,
 ) -> Result<(), Status> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let is_name = (1..=TOPIC_BYTES_MAX).contains(&topic.len()) && topic.bytes().all(is_legal);
+    let is_name = topic_name::check(topic).is_ok();
     let is_selected =
         task.spec().as_copy().is_some_and(|it| it.topics.iter().any(|rule| rule.selects(topic)));
     if holds.contains_key(topic) || reported.map_or(is_name && is_selected, |it| it.contains(topic))
@@ -70,15 +66,13 @@ fn check_known(
         return Ok(());
     }
     let known = reported.into_iter().flatten().copied().chain(holds.keys().map(String::as_str));
-    let remedy = match error::nearest(topic, known)
-        .filter(|(similarity, _)| *similarity > error::MIN_SIMILARITY)
-    {
-        Some((_, nearest)) => format!("did you mean {nearest}?"),
+    let remedy = match spelling::nearest(topic, known) {
+        Some(nearest) => format!("did you mean {nearest}?"),
         None => format!(
             "use its exact name on the source; `tidewire positions show {}` lists them",
             task.name()
         ),
     };
-    let shown: String = topic.chars().take(TOPIC_BYTES_MAX).collect();
+    let shown: String = topic.chars().take(topic_name::MAX_LENGTH).collect();
     Err(error::not_found(&format!("source topic {shown} of task {}", task.name()), &remedy))
 }

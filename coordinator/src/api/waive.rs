@@ -2,8 +2,8 @@
 
 use tidewire_coordinator_core::{Command, CommandKind, RequestId};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::TaskId;
 use tidewire_shared::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
+use tidewire_shared::{TaskId, spelling};
 use tonic::Status;
 
 use super::context::propose;
@@ -101,12 +101,12 @@ fn require_known(item: &str) -> Result<(), Status> {
     if item_rule(item).is_some() {
         return Ok(());
     }
-    let nearest = error::nearest(item, item_rules().iter().map(|rule| rule.name));
-    let nearest = nearest.map_or("", |(_, name)| name);
+    let nearest = spelling::nearest(item, item_rules().iter().map(|rule| rule.name));
+    let hint = nearest.map(|name| format!("did you mean {name}? ")).unwrap_or_default();
     Err(error::invalid(
         &format!("precheck item {item}"),
         "there is no such item",
-        &format!("did you mean {nearest}? `tidewire task precheck` lists all of them"),
+        &format!("{hint}`tidewire task precheck` lists all of them"),
     ))
 }
 

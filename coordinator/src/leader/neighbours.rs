@@ -9,7 +9,7 @@ use tidewire_proto::position::v1::PositionHint;
 use tidewire_shared::spec::{
     BadRecord, Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule,
 };
-use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec};
+use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
 use super::observation::wire_hint;
 
@@ -200,7 +200,7 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.
 fn sanitize(name: &str) -> String {
-    let keep = |c: char| c.is_ascii_alphanumeric() || "._-*?".contains(c);
+    let keep = |c: char| topic_name::is_legal(c) || matches!(c, '*' | '?');
     name.chars().map(|c| if keep(c) { c } else { '_' }).collect()
 }
 

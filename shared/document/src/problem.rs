@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::Deref;
 
+use tidewire_shared::spelling;
+
 /// Reading stops after this many problems.
 pub(crate) const MAX_PROBLEMS: usize = 50;
 /// Longer messages are cut, because they may quote a value of any length.
@@ -111,20 +113,9 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// Returns the known name that `text` most likely misspells.
-pub(crate) fn nearest<'a>(text: &str, known: &[&'a str]) -> Option<&'a str> {
-    let text = text.chars().take(64).collect::<String>().to_lowercase();
-    known
-        .iter()
-        .map(|name| (strsim::jaro_winkler(&text, &name.to_lowercase()), *name))
-        .filter(|(similarity, _)| *similarity > 0.75)
-        .max_by(|(left, _), (right, _)| left.total_cmp(right))
-        .map(|(_, name)| name)
-}
-
 /// Suggests the nearest known name, or lists all of them if none is close.
 pub(crate) fn suggestion(text: &str, known: &[&str]) -> String {
-    match nearest(text, known) {
+    match spelling::nearest(text, known.iter().copied()) {
         Some(name) => format!("did you mean `{name}`?"),
         None => format!("expected one of: {}", known.join(", ")),
     }

@@ -8,10 +8,10 @@ use std::collections::HashSet;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tidewire_shared::schema::{NEEDS, ONLY_WITH, RANGE};
-use tidewire_shared::{ByteSize, Period};
+use tidewire_shared::{ByteSize, Period, spelling};
 
 use crate::cursor::{Cursor, likely_cause};
-use crate::problem::{nearest, suggestion};
+use crate::problem::suggestion;
 use crate::registry::Type;
 use crate::schema::{applies, keys, leaves, referenced, strings, type_name, variants};
 
@@ -182,7 +182,9 @@ fn unknown_keys<'s>(at: &Cursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
         let remedy = match below.first() {
             Some(first) => format!("it belongs under `{}`: `{first}.{name}`", below.join("` or `")),
             None => {
-                misspelled.extend(nearest(name, &known).filter(|key| !at.has(key)));
+                misspelled.extend(
+                    spelling::nearest(name, known.iter().copied()).filter(|key| !at.has(key)),
+                );
                 suggestion(name, &known)
             }
         };

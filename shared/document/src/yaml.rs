@@ -58,8 +58,11 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     let message = [" `", " at line ", ", set DuplicateKeyPolicy"]
         .iter()
         .fold(message.as_str(), |message, cut| message.split(cut).next().unwrap_or(message));
-    let remedy =
-        "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`";
+    let remedy = if message.contains("escape") {
+        "use single quotes, in which a backslash is an ordinary character"
+    } else {
+        "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`"
+    };
     // `[${BROKERS}]` is a syntax error because of its braces.
     let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.0);
     let variable = line.and_then(|(_, line)| Problem::unexpanded_variable(line));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{ObjectRule, TableName};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, topic_name};
 
 /// A catalog table that patterns can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub fn resolve(rules: &[ObjectRule], database: &str, listed: &[ListedTable]) -> 
 /// Kafka does not allow become `_`.
 #[must_use]
 pub fn topic_of(template: &str, database: &str, table: &TableName) -> String {
-    let legal = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
+    let legal = |c: char| if topic_name::is_legal(c) { c } else { '_' };
     pieces(template)
         .into_iter()
         .map(|piece| match piece {
@@ -155,17 +155,11 @@ pub fn collisions(
 /// # Errors
 /// `Configuration`, naming the table and the topic.
 pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
-    let topic = table.topic.as_str();
-    let reserved = ["__tidewire_positions", "__consumer_offsets", "__transaction_state"];
-    let reason = match topic {
-        "" | "." | ".." => "is not a valid topic name",
-        topic if topic.len() > 249 => "exceeds Kafka's limit of 249 characters",
-        topic if reserved.contains(&topic) => "is reserved for internal use",
-        _ => return Ok(()),
-    };
-    let message = format!("maps to topic `{topic}`, which {reason}");
-    Err(Fault::new(FaultKind::Configuration, format!("table {}", table.name), message)
-        .remedy("add a separate rule for this table with a different topic"))
+    topic_name::check_target(&table.topic).map_err(|reason| {
+        let message = format!("maps to topic `{}`, which is {reason}", table.topic);
+        Fault::new(FaultKind::Configuration, format!("table {}", table.name), message)
+            .remedy("add a separate rule for this table with a different topic")
+    })
 }
 
 #[cfg(test)]

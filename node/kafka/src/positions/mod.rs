@@ -12,6 +12,7 @@ mod topic;
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
 pub use show::{ShownPosition, show};
+pub use tidewire_shared::topic_name::POSITIONS as TOPIC;
 pub use topic::partition_of;
 pub(crate) use topic::probe;
 
@@ -24,9 +25,6 @@ use crate::config::{Settings, TRANSACTION_TIMEOUT_MS};
 use crate::ffi::Record;
 use crate::producer::{Sent, TransactionalProducer};
 use crate::topics::Topics;
-
-/// The topic's name (docs/concepts/delivery.md).
-pub const TOPIC: &str = "__tidewire_positions";
 
 /// Default partition count of the positions topic.
 pub const PARTITIONS: u32 = 64;

@@ -12,6 +12,8 @@ use tidewire_shared::spec::{
 
 use super::alert;
 use crate::Problem;
+use tidewire_shared::topic_name::MAX_LENGTH;
+
 use crate::cursor::Cursor;
 use crate::node::Node;
 use crate::registry::Registry;
@@ -124,8 +126,9 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
     let mut starts = Vec::new();
     for (topic, partitions) in at.entries() {
         // The name is copied for every partition.
-        if topic.len() > 249 {
-            return partitions.fail("has too long a topic name", "use at most 249 characters");
+        if topic.len() > MAX_LENGTH {
+            let remedy = format!("use at most {MAX_LENGTH} characters");
+            return partitions.fail("has too long a topic name", remedy);
         }
         for (partition, at) in partitions.entries() {
             let (topic, offset) = (topic.to_owned(), at.node.to()?);

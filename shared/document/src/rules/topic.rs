@@ -2,10 +2,12 @@
 
 use tidewire_shared::schema::{TableTopic, Topic, TopicPattern, TopicRename};
 use tidewire_shared::spec::NamePattern;
+use tidewire_shared::spelling::nearest;
+use tidewire_shared::topic_name::{self, InvalidName, MAX_LENGTH};
 
 use crate::cursor::Cursor;
 use crate::node::Node;
-use crate::problem::{Problem, nearest};
+use crate::problem::Problem;
 use crate::registry::Registry;
 
 const TABLE_VARIABLES: [&str; 3] = ["database", "schema", "table"];
@@ -56,7 +58,8 @@ fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
     let plain = placeholders.iter().fold(text.to_owned(), |plain, it| plain.replace(it, "x"));
     let known = format!("placeholders are {}", placeholders.join(", "));
     if let Some((name, _)) = plain.split_once('{').and_then(|(_, rest)| rest.split_once('}')) {
-        let remedy = nearest(name, variables).map_or(known, |it| format!("did you mean {{{it}}}?"));
+        let remedy = nearest(name, variables.iter().copied())
+            .map_or(known, |it| format!("did you mean {{{it}}}?"));
         return Err(Problem::new(format!("unknown {{{name}}}"), remedy));
     }
     if plain.contains(['{', '}']) {
@@ -67,7 +70,7 @@ fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
 
 /// Like [`name`], but also rejects the topics of Kafka and Tidewire.
 fn target(text: &str, plain: &str) -> Result<(), Problem> {
-    if matches!(text, "__tidewire_positions" | "__consumer_offsets" | "__transaction_state") {
+    if topic_name::check_target(text) == Err(InvalidName::Reserved) {
         return Err(Problem::new(format!("{text} is an internal topic"), "choose another topic"));
     }
     name(text, plain)
@@ -75,11 +78,10 @@ fn target(text: &str, plain: &str) -> Result<(), Problem> {
 
 /// Applies Kafka's naming rules to `plain`, which is `text` without placeholders and wildcards.
 fn name(text: &str, plain: &str) -> Result<(), Problem> {
-    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    if plain.len() > 249 || matches!(plain, "." | "..") || !plain.bytes().all(is_allowed) {
+    if topic_name::check(plain).is_err() {
         return Err(Problem::new(
             format!("`{text}` is not a valid topic name"),
-            "use at most 249 characters from a-z, A-Z, 0-9, `.`, `_` and `-`",
+            format!("use at most {MAX_LENGTH} characters from a-z, A-Z, 0-9, `.`, `_` and `-`"),
         ));
     }
     Ok(())

@@ -628,6 +628,12 @@ const MIRROR_CASES: &[(&str, &str, &str)] = &[
         "10:15: topics[0].exclude[0]: `clicks tmp` is not a valid topic name; use at most 249 \
          characters from a-z, A-Z, 0-9, `.`, `_` and `-`",
     ),
+    (
+        "clicks_tmp",
+        r#""/tmp\d+/""#,
+        "10:15: while parsing a quoted scalar, found unknown escape character; use single quotes, \
+         in which a backslash is an ordinary character",
+    ),
     ("shards: auto", "shards: 0", "14:9: shards: 0 is out of range; use a number from 1 to 1000"),
     (
         "existingData",

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use tidewire_shared::filter::{Comparison, Expression, Operand, SUPPORTED_SYNTAX};
+use tidewire_shared::spelling;
 
 use super::class::TypeClass;
 use super::like::Pattern;
@@ -87,9 +88,6 @@ impl Condition {
     }
 }
 
-/// The minimum similarity at which a column name is suggested for a typo.
-const MIN_SIMILARITY: f64 = 0.8;
-
 struct Binder<'a> {
     columns: &'a [FilterColumn<'a>],
 }
@@ -105,10 +103,8 @@ impl Binder<'_> {
 
     /// Returns a "did you mean" suffix for an unknown column, or an empty string.
     fn suggestion(&self, name: &str) -> String {
-        let similarity = |column: &&FilterColumn<'_>| strsim::jaro_winkler(name, column.name);
-        let nearest = self.columns.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-        let similar = nearest.filter(|column| similarity(column) >= MIN_SIMILARITY);
-        similar.map_or_else(String::new, |column| format!(": did you mean {}?", column.name))
+        let nearest = spelling::nearest(name, self.columns.iter().map(|column| column.name));
+        nearest.map_or_else(String::new, |column| format!(": did you mean {column}?"))
     }
 
     fn node(&self, expression: &Expression) -> Result<Node, String> {

@@ -2,18 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::FaultKind;
 use tidewire_shared::spec::{NamePattern, is_internal};
+use tidewire_shared::{FaultKind, topic_name};
 
 use super::{CopyContext, Finding, listed};
 use crate::copy::CopiedTopic;
 use crate::precheck::counted;
-
-/// Kafka's limit on the length of a topic name.
-const MAX_NAME_LENGTH: usize = 249;
-/// Internal topics of Kafka and Tidewire, which cannot be copy targets.
-const RESERVED_TOPICS: [&str; 3] =
-    ["__consumer_offsets", "__transaction_state", "__tidewire_positions"];
 
 /// Checks that the rules select topics and that each has a distinct, valid target name.
 pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
@@ -90,8 +84,10 @@ fn count_of(names: &[String], one: &str, many: &str) -> String {
 fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
     let description =
         |copied: &CopiedTopic, why| format!("{} to {} ({why})", copied.source.name, copied.target);
-    let problems: Vec<String> =
-        copies.iter().filter_map(|it| Some(description(it, name_error(&it.target)?))).collect();
+    let problems: Vec<String> = copies
+        .iter()
+        .filter_map(|it| Some(description(it, topic_name::check_target(&it.target).err()?)))
+        .collect();
     (!problems.is_empty()).then(|| {
         Finding::fail(
             format!("would copy {}", listed(&problems, ", ")),
@@ -99,20 +95,6 @@ fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
             "change topics.rename, for example rename: \"dr.{topic}\"",
         )
     })
-}
-
-/// Returns the reason why `name` cannot be a target topic, if any.
-fn name_error(name: &str) -> Option<&'static str> {
-    let legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    match name {
-        "" | "." | ".." => Some("not a valid Kafka topic name"),
-        _ if name.len() > MAX_NAME_LENGTH => Some("longer than 249 characters"),
-        _ if !name.chars().all(legal) => {
-            Some("Kafka allows only letters, digits, `.`, `_` and `-`")
-        }
-        _ if RESERVED_TOPICS.contains(&name) => Some("an internal topic of Kafka or Tidewire"),
-        _ => None,
-    }
 }
 
 /// Reports source topics whose target names are equal or differ only in `.` and `_`.

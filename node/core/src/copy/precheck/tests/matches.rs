@@ -88,7 +88,7 @@ fn invalid_target_names_fail() {
     for (rename, expected) in [
         (
             "my {topic}",
-            "would copy orders to my orders (Kafka allows only letters, digits, `.`, `_` and `-`)",
+            "would copy orders to my orders (not limited to letters, digits, `.`, `_` and `-`)",
         ),
         ("..", "would copy orders to .. (not a valid Kafka topic name)"),
         (

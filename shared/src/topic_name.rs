@@ -1,0 +1,81 @@
+//! The rules for Kafka topic names.
+
+/// Kafka's limit on the length of a topic name.
+pub const MAX_LENGTH: usize = 249;
+
+/// The topic that holds the position records (docs/concepts/delivery.md).
+pub const POSITIONS: &str = "__tidewire_positions";
+
+const RESERVED: [&str; 3] = ["__consumer_offsets", "__transaction_state", POSITIONS];
+
+/// Why a name cannot be used. The text completes the sentence "The name is …".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidName {
+    /// The name is empty, `.` or `..`.
+    #[error("not a valid Kafka topic name")]
+    EmptyOrDots,
+    /// The name exceeds [`MAX_LENGTH`].
+    #[error("longer than {MAX_LENGTH} characters")]
+    TooLong,
+    /// The name contains a character that [`is_legal`] rejects.
+    #[error("not limited to letters, digits, `.`, `_` and `-`")]
+    IllegalCharacter,
+    /// The name is valid, but tasks must not write their output to that topic.
+    #[error("an internal topic of Kafka or Tidewire")]
+    Reserved,
+}
+
+/// Whether Kafka allows the character in a topic name.
+#[must_use]
+pub fn is_legal(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
+}
+
+/// Checks that Kafka accepts `name`.
+///
+/// # Errors
+/// The first rule that the name breaks.
+pub fn check(name: &str) -> Result<(), InvalidName> {
+    match name {
+        "" | "." | ".." => Err(InvalidName::EmptyOrDots),
+        _ if name.len() > MAX_LENGTH => Err(InvalidName::TooLong),
+        _ if !name.chars().all(is_legal) => Err(InvalidName::IllegalCharacter),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a task may write its output to a topic called `name`.
+///
+/// # Errors
+/// The first rule that the name breaks.
+pub fn check_target(name: &str) -> Result<(), InvalidName> {
+    if RESERVED.contains(&name) { Err(InvalidName::Reserved) } else { check(name) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_follow_kafkas_rules() {
+        for name in ["a", "...", "dr.Orders_2-eu", POSITIONS, &"x".repeat(MAX_LENGTH)] {
+            assert_eq!(check(name), Ok(()), "{name}");
+        }
+        for name in ["", ".", ".."] {
+            assert_eq!(check(name), Err(InvalidName::EmptyOrDots), "{name}");
+        }
+        for name in ["my orders", "a/b", "café"] {
+            assert_eq!(check(name), Err(InvalidName::IllegalCharacter), "{name}");
+        }
+        assert_eq!(check(&"x".repeat(MAX_LENGTH + 1)), Err(InvalidName::TooLong));
+    }
+
+    #[test]
+    fn internal_topics_cannot_be_targets() {
+        for name in RESERVED {
+            assert_eq!(check_target(name), Err(InvalidName::Reserved), "{name}");
+        }
+        assert_eq!(check_target("__orders"), Ok(()));
+        assert_eq!(check_target(".."), Err(InvalidName::EmptyOrDots));
+    }
+}
