@@ -16,6 +16,7 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 use crate::console_wizard::inspect;
 use crate::copy_options::until;
 use crate::copy_topic_changes::{values, write};
+use crate::prometheus::wait_for_sample;
 use crate::task_fixture::TIMEOUT;
 
 /// Starts a copy of `orders` and `clicks`, which have five records each.
@@ -57,6 +58,10 @@ fn topic_is_paused_rewound_and_resumed_while_others_continue() {
     let status = task(&fixture, "get", &[]);
     assert_eq!((&status["health"], &status["caughtUp"]), (&json!("healthy"), &json!(false)));
     assert_eq!(values(&fixture.target, "clicks").len(), 5);
+    wait_for_sample(
+        &fixture.cluster,
+        r#"tidewire_task_held_topics{task="mirror",state="paused"} 1"#,
+    );
 
     let refused =
         fixture.cluster.cli(&["task", "rewind", COPY, "--to", "orders=earliest", "--yes"]).unwrap();
@@ -132,6 +137,51 @@ fn interrupted_cutover_of_one_topic_resumes_and_force_covers_a_dead_source() {
     );
 }
 
+#[test]
+#[ignore = "long"]
+fn at_least_once_copy_is_cut_over() {
+    let fixture = two_topics("shards: 2\ndelivery: at_least_once\nsyncGroups: {match: [app]}");
+    consume(&fixture.source, "app", "orders", 3);
+    write(&fixture.source, "orders", "orders", 5..7);
+    let report = task(&fixture, "cutover", &[]);
+    assert_eq!(report["groups"][0]["state"], "translated", "{report}");
+    assert_eq!(report["partitions"][1]["copiedOffset"], 7, "{report}");
+    assert_eq!(
+        consume(&fixture.target, "app", "orders", 4),
+        ["orders 3", "orders 4", "orders 5", "orders 6"]
+    );
+}
+
+/// Starts a copy that prefixes topics with `a.`, and one in the other direction, called `back`.
+fn copy_both_ways(fixture: &CopyFixture) {
+    let (a, b) = (&fixture.source, &fixture.target);
+    let lines = |own, other| {
+        format!(
+            "shards: 1\nsyncGroups: {{match: [app]}}\ntopics: [{{all: true, exclude: ['{other}.*'], rename: '{own}.{{topic}}'}}]"
+        )
+    };
+    fixture.copy(&lines("a", "b")).unwrap();
+    let back = CopyDocument {
+        name: "back",
+        source: &b.bootstrap(),
+        target: &a.bootstrap(),
+        lines: &lines("b", "a"),
+    };
+    let file = fixture.cluster.document("back", &back.yaml()).unwrap();
+    let apply = [
+        "task",
+        "apply",
+        "-f",
+        file.to_str().unwrap(),
+        "--override",
+        "topics_match",
+        "--start",
+        "--wait",
+    ];
+    fixture.cluster.cli_ok(&apply).unwrap();
+    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
+}
+
 /// Resets the group on the target to an offset behind its source offset, and afterwards restores it.
 fn check_reset_is_not_undone(fixture: &CopyFixture) {
     let b = &fixture.target;
@@ -168,30 +218,7 @@ fn group_returns_to_the_source_without_reading_records_again() {
     writer.send("orders", &vec![ProducerRecord::value("aborted"); 7]).unwrap();
     writer.abort().unwrap();
     let written = write(a, "orders", "order", 0..100);
-    let lines = |own, other| {
-        format!(
-            "shards: 1\nsyncGroups: {{match: [app]}}\ntopics: [{{all: true, exclude: ['{other}.*'], rename: '{own}.{{topic}}'}}]"
-        )
-    };
-    fixture.copy(&lines("a", "b")).unwrap();
-    let back = CopyDocument {
-        name: "back",
-        source: &b.bootstrap(),
-        target: &a.bootstrap(),
-        lines: &lines("b", "a"),
-    };
-    let file = fixture.cluster.document("back", &back.yaml()).unwrap();
-    let apply = [
-        "task",
-        "apply",
-        "-f",
-        file.to_str().unwrap(),
-        "--override",
-        "topics_match",
-        "--start",
-        "--wait",
-    ];
-    fixture.cluster.cli_ok(&apply).unwrap();
+    copy_both_ways(&fixture);
     let wait_for = |kafka: &Kafka, topic: &str, next: &str| {
         let records = Reader::all(kafka, &[topic]).unwrap();
         let record =
@@ -203,7 +230,6 @@ fn group_returns_to_the_source_without_reading_records_again() {
     };
 
     let mut read = consume(a, "app", "orders", 10);
-    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
     wait_for(b, "a.orders", "order 10");
     read.extend(consume(b, "app", "a.orders", 50));
     wait_for(a, "orders", "order 60");
@@ -222,6 +248,29 @@ fn group_returns_to_the_source_without_reading_records_again() {
         a.group_offsets("app", "orders").unwrap() == end
     });
     assert_eq!(read[..100], written);
+}
+
+#[test]
+#[ignore = "long"]
+fn group_returns_from_restamped_records_only_once_it_has_read_them_all() {
+    let fixture = CopyFixture::start(1, 1).unwrap();
+    let (a, b) = (&fixture.source, &fixture.target);
+    a.create_topic("orders", 1, &[]).unwrap();
+    b.create_topic("a.orders", 1, &[("message.timestamp.type", "LogAppendTime")]).unwrap();
+    write(a, "orders", "order", 0..10);
+    copy_both_ways(&fixture);
+
+    consume(b, "app", "a.orders", 4);
+    until("the group is reported", || {
+        let log = fixture.cluster.cli_ok(&["task", "logs", "back"]).unwrap();
+        log.contains("cannot translate the offset of consumer group app")
+    });
+    assert_eq!(a.group_offsets("app", "orders").unwrap(), BTreeMap::new());
+
+    consume(b, "app", "a.orders", 6);
+    until("the group is at the end of the source", || {
+        a.group_offsets("app", "orders").unwrap() == BTreeMap::from([(0, 10)])
+    });
 }
 
 #[test]

@@ -59,8 +59,8 @@ fn allows_for_compaction_and_retention_and_names_the_first_difference() {
         "{output:?}"
     );
     assert!(output.stderr.contains("differs in 2 of 5 partitions"), "{output:?}");
-    assert_eq!(
-        fixture.cluster.cli(&["task", "verify", COPY, "--topic", "absent"]).unwrap().code,
-        4
-    );
+    for verb in ["verify", "cutover"] {
+        let output = fixture.cluster.cli(&["task", verb, COPY, "--topic", "odrers"]).unwrap();
+        assert!(output.code == 4 && output.stderr.contains("did you mean orders?"), "{output:?}");
+    }
 }

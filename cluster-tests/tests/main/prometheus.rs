@@ -30,6 +30,11 @@ fn get(server: &Member, path: &str) -> (u16, String) {
     (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
 }
 
+/// Waits until the leader exports `sample`, which is a whole line.
+pub(crate) fn wait_for_sample(cluster: &Cluster, sample: &str) {
+    until(sample, || get(&cluster.leader().unwrap(), "/metrics").1.lines().any(|it| it == sample));
+}
+
 fn promtool(arguments: &[&str]) -> Command {
     let mut command = Command::new("promtool");
     command.args(arguments).current_dir(MONITORING);

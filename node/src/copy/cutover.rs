@@ -13,9 +13,9 @@ use tidewire_proto::cutover::v1::Partition;
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 
-use super::groups::REQUEST_TIMEOUT;
-use super::inspection::{CopiedTopics, InspectedTask, copied_offset, unknown_topic};
+use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use crate::fault_point;
+use crate::work_order::source_end::offsets;
 use groups::GroupInspection;
 
 /// A partition that does not grow for this long has no producers, and a group that does not commit has
@@ -29,20 +29,21 @@ type Ends = BTreeMap<(String, u32), (i64, bool)>;
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
     let Cutover { task, topics, watch, translate } = order;
     let task = InspectedTask::new(cluster, task)?;
-    let is_selected = |topic: &str| topics.is_empty() || topics.iter().any(|it| it == topic);
-    let before = task.layout(is_selected).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
+    let selection = Selection::new(topics);
+    let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
     let mut groups = GroupInspection::begin(&task, before.is_ok());
     if watch && before.is_ok() {
         std::thread::sleep(WATCH_INTERVAL);
     }
-    let mut copied = task.copied()?;
-    copied.retain(|topic, _| is_selected(topic));
-    if before.is_ok() && !translate.is_empty() {
+    let copied = task.copied()?;
+    if let Ok((_, layout)) = &before
+        && !translate.is_empty()
+    {
         fault_point::reach("cutover_translate");
-        groups.translate(&translate, &copied);
+        groups.translate(layout, &Selection::new(translate), &copied);
     }
     let source = before.and_then(|(before, layout)| Ok((before, ends(&task, &layout)?, layout)));
-    let mut partitions = copied_partitions(&task, &copied);
+    let mut partitions = copied_partitions(&task, &selection, &copied);
     if let Ok((before, after, layout)) = &source {
         for (at, (end, is_open)) in after {
             let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
@@ -54,11 +55,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
                 *is_open || before.get(at).is_some_and(|before| before.0 != *end);
         }
     }
-    if let Some(unknown) =
-        topics.iter().find(|it| !partitions.keys().any(|(topic, _)| topic == *it))
-    {
-        return Err(unknown_topic(unknown));
-    }
+    selection.require_found(&partitions.keys().map(|at| at.0.as_str()).collect(), &copied)?;
     let partitions: Vec<_> = partitions.into_values().collect();
     let (groups, group_fault) = groups.finish(&partitions);
     Ok(CutoverFacts {
@@ -72,23 +69,24 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
 fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {
     let names: Vec<_> =
         layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect();
-    let fetch = |isolation| {
-        task.source.topics.offsets(&names, OffsetSpec::Latest(isolation), REQUEST_TIMEOUT)
-    };
+    let fetch = |isolation| offsets(&task.source.topics, &names, OffsetSpec::Latest(isolation));
     let (high, stable) = (fetch(Isolation::Uncommitted)?, fetch(Isolation::Committed)?);
-    let ends = names.iter().zip(high.into_iter().zip(stable)).map(|(at, (high, stable))| {
-        let (high, stable) = (high?.unwrap_or_default(), stable?.unwrap_or_default());
-        Ok(((at.0.to_owned(), at.1), (high, stable < high)))
-    });
-    ends.collect()
+    let ends = names
+        .iter()
+        .zip(high.into_iter().zip(stable))
+        .map(|(at, (high, stable))| ((at.0.to_owned(), at.1), (high, stable < high)));
+    Ok(ends.collect())
 }
 
-/// Returns the partitions that have a position and that the task still selects.
+/// Returns the selected partitions that have a position and that the task still copies.
 fn copied_partitions(
     task: &InspectedTask,
-    copied: &CopiedTopics,
+    selection: &Selection,
+    copied: &TopicPositions,
 ) -> BTreeMap<(String, u32), Partition> {
-    let selected = copied.iter().filter(|(topic, _)| rule_of(&task.spec.topics, topic).is_some());
+    let selected = copied.iter().filter(|(topic, _)| {
+        selection.includes(topic) && rule_of(&task.spec.topics, topic).is_some()
+    });
     let keys =
         selected.flat_map(|(topic, known)| known.partitions.keys().map(|it| (topic.clone(), *it)));
     keys.map(|at| (at.clone(), partition(task, copied, &at))).collect()
@@ -96,7 +94,7 @@ fn copied_partitions(
 
 fn partition(
     task: &InspectedTask,
-    copied: &CopiedTopics,
+    copied: &TopicPositions,
     (topic, number): &(String, u32),
 ) -> Partition {
     Partition {

@@ -1,13 +1,13 @@
 //! Access to a copy task from outside its shards, for verification, cutover and failback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_kafka::Settings;
 use tidewire_node_core::copy::{Layout, SourceTopic};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec, TopicPosition};
+use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec, TopicPosition, spelling};
 
 use super::groups::ClusterClient;
 use super::startup::{latest_positions, source_settings};
@@ -17,7 +17,7 @@ use crate::runtime::work_order::{first_shard, invalid, parse};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a task has copied, by source topic.
-pub(super) type CopiedTopics = BTreeMap<String, TopicPosition>;
+pub(super) type TopicPositions = BTreeMap<String, TopicPosition>;
 
 /// A copy task with clients for both clusters. All methods block.
 pub(super) struct InspectedTask {
@@ -33,12 +33,10 @@ impl InspectedTask {
     /// Creates the clients, which connect in the background.
     pub(super) fn new(cluster: &ClusterId, task: Option<pb::CopyTask>) -> Result<Self, Fault> {
         let pb::CopyTask { spec, task_id, shards } = task.unwrap_or_default();
-        let TaskSpec::KafkaToKafka(spec) = parse(spec)? else {
-            return Err(invalid("is not for a Kafka copy task"));
-        };
+        let spec = copy_spec(spec)?;
         Ok(Self {
             source: ClusterClient::new(source_settings(&spec)?)?,
-            target: ClusterClient::new(Settings::new(&spec.target, spec.limits.record_bytes)?)?,
+            target: target_client(&spec)?,
             first: first_shard(&task_id)?,
             cluster: cluster.clone(),
             shards,
@@ -47,8 +45,8 @@ impl InspectedTask {
     }
 
     /// Reads the committed positions of all shards. Does not contact the source.
-    pub(super) fn copied(&self) -> Result<CopiedTopics, Fault> {
-        let mut copied = CopiedTopics::new();
+    pub(super) fn copied(&self) -> Result<TopicPositions, Fault> {
+        let mut copied = TopicPositions::new();
         let positions =
             latest_positions(&self.spec, &self.first, self.shards.clone(), &self.cluster)?;
         // A current shard's offset replaces that of a predecessor.
@@ -62,27 +60,69 @@ impl InspectedTask {
         Ok(copied)
     }
 
-    /// Lists the source, and returns all partitions of the task's topics that `is_wanted` accepts.
-    pub(super) fn layout(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Layout, Fault> {
+    /// Lists the source, and returns all partitions of the task's selected topics.
+    pub(super) fn layout(&self, selection: &Selection) -> Result<Layout, Fault> {
         // An unreachable source shows sooner this way than by the timeout of a large listing.
         self.source.topics.count_brokers(PROBE_TIMEOUT)?;
         let mut listed: Vec<SourceTopic> = self.source.topics.list(REQUEST_TIMEOUT)?;
-        listed.retain(|topic| is_wanted(&topic.name));
+        listed.retain(|topic| selection.includes(&topic.name));
         Layout::new(&self.spec.topics, &listed, (0, 1))
     }
 }
 
+/// Parses the spec in a work order.
+pub(super) fn copy_spec(
+    spec: Option<tidewire_proto::task::v1::TaskSpec>,
+) -> Result<KafkaTask, Fault> {
+    match parse(spec)? {
+        TaskSpec::KafkaToKafka(spec) => Ok(spec),
+        TaskSpec::PostgresToKafka(_) => Err(invalid("is not for a Kafka copy task")),
+    }
+}
+
+/// Creates a client for a task's target, which connects in the background.
+pub(super) fn target_client(spec: &KafkaTask) -> Result<ClusterClient, Fault> {
+    ClusterClient::new(Settings::new(&spec.target, spec.limits.record_bytes)?)
+}
+
 /// Returns the offset below which a partition has been copied, if copying has begun.
-pub(super) fn copied_offset(copied: &CopiedTopics, topic: &str, partition: u32) -> Option<i64> {
+pub(super) fn copied_offset(copied: &TopicPositions, topic: &str, partition: u32) -> Option<i64> {
     Some(copied.get(topic)?.partitions.get(&partition)?.next)
 }
 
-/// Returns the error for a requested topic that the task does not copy.
-pub(super) fn unknown_topic(topic: &str) -> Fault {
-    Fault::new(
-        FaultKind::Configuration,
-        format!("topic {topic}"),
-        "is not a source topic of the task",
-    )
-    .remedy("use its exact name on the source; `tidewire positions show <task>` lists them")
+/// The source topics that a request names. Naming none selects all.
+#[derive(Default)]
+pub(super) struct Selection(BTreeSet<String>);
+
+impl Selection {
+    pub(super) fn new(topics: Vec<String>) -> Self {
+        Self(topics.into_iter().collect())
+    }
+
+    pub(super) fn is_all(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn includes(&self, topic: &str) -> bool {
+        self.is_all() || self.0.contains(topic)
+    }
+
+    /// Fails if a named topic is not among those `found`, and suggests one that has been `copied`.
+    pub(super) fn require_found(
+        &self,
+        found: &BTreeSet<&str>,
+        copied: &TopicPositions,
+    ) -> Result<(), Fault> {
+        let Some(topic) = self.0.iter().find(|it| !found.contains(it.as_str())) else {
+            return Ok(());
+        };
+        let others = copied.keys().filter(|it| *it != topic).map(String::as_str);
+        let remedy = match spelling::nearest(topic, others) {
+            Some(nearest) => format!("did you mean {nearest}?"),
+            None => "use its exact name on the source; `tidewire positions show <task>` lists them"
+                .to_owned(),
+        };
+        let message = "is not a source topic of the task";
+        Err(Fault::new(FaultKind::Configuration, format!("topic {topic}"), message).remedy(remedy))
+    }
 }

@@ -14,7 +14,7 @@ use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 
 use super::groups::{ClusterClient, REQUEST_TIMEOUT};
-use super::inspection::{CopiedTopics, InspectedTask, copied_offset, unknown_topic};
+use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use crate::runtime::verification::{self, Verification};
 use crate::work_order::source_end::{offsets, stable_ends};
 use partition_log::Reader;
@@ -39,14 +39,14 @@ pub(crate) fn start(
             cut_over_topics,
             verification,
         };
-        run.compare_all(&request.unwrap_or_default().topics)
+        run.compare_all(&Selection::new(request.unwrap_or_default().topics))
             .map_err(|it| it.of_task(&task.spec.name))
     })
 }
 
 struct Run<'a> {
     task: &'a InspectedTask,
-    copied: CopiedTopics,
+    copied: TopicPositions,
     cut_over_topics: Vec<String>,
     source: Reader<'a>,
     target: Reader<'a>,
@@ -54,23 +54,19 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn compare_all(&mut self, requested: &[String]) -> Result<(), Fault> {
-        let is_wanted =
-            |topic: &str| requested.is_empty() || requested.iter().any(|it| it == topic);
+    fn compare_all(&mut self, selection: &Selection) -> Result<(), Fault> {
         self.verification.progress("listing the source topics".to_owned())?;
-        let layout = self.task.layout(is_wanted)?;
-        let deleted = self.copied.keys().filter(|it| is_wanted(it) && layout.find(it).is_none());
+        let layout = self.task.layout(selection)?;
+        let deleted =
+            self.copied.keys().filter(|it| selection.includes(it) && layout.find(it).is_none());
         let deleted: Vec<_> = deleted
             .filter_map(|topic| Some((topic.clone(), rule_of(&self.task.spec.topics, topic)?)))
             .collect();
-        let is_known = |topic: &&String| {
-            layout.find(topic).is_some() || deleted.iter().any(|it| it.0 == **topic)
-        };
-        if let Some(unknown) = requested.iter().find(|topic| !is_known(topic)) {
-            return Err(unknown_topic(unknown));
-        }
+        let listed = layout.topics().iter().map(|it| it.source.name.as_str());
+        let found = listed.chain(deleted.iter().map(|(topic, _)| topic.as_str()));
+        selection.require_found(&found.collect(), &self.copied)?;
         let deleted: Vec<_> = (deleted.iter())
-            .filter(|(topic, _)| !requested.is_empty() || !self.cut_over_topics.contains(topic))
+            .filter(|(topic, _)| !selection.is_all() || !self.cut_over_topics.contains(topic))
             .flat_map(|(topic, rule)| {
                 self.copied[topic]
                     .partitions

@@ -133,6 +133,13 @@ impl TailSearch {
         self.has_last && !(self.is_ambiguous && self.is_followed)
     }
 
+    /// Whether a group at this target offset has consumed the last copied record. Many consumers
+    /// commit the offset after a record, which precedes the transaction marker.
+    #[must_use]
+    pub fn is_consumed_at(&self, offset: i64) -> bool {
+        self.is_exact() && self.after.is_some_and(|after| offset >= after)
+    }
+
     /// Whether no source record was sampled.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -356,6 +363,17 @@ mod tests {
         unread.push(43, RecordFingerprint::new(2, None, None, []), 1);
         assert!(!unread.are_copied(43));
         assert!(unread.are_copied(44));
+    }
+
+    #[test]
+    fn group_before_the_last_transaction_marker_has_consumed_the_tail() {
+        let record = |content| fingerprint(&(0, 5, content, true));
+        let mut search = TailSearch::default();
+        b"ab".iter().for_each(|it| search.push(record(*it)));
+        search.visit(8, record(b'a'), false);
+        assert!(!search.is_consumed_at(11), "the last record has not been found");
+        search.visit(9, record(b'b'), false);
+        assert_eq!([9, 10, 11].map(|it| search.is_consumed_at(it)), [false, true, true]);
     }
 
     #[test]

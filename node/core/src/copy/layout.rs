@@ -42,7 +42,10 @@ pub struct CopiedPartition<'l> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     rules: Vec<TopicRule>,
+    /// Sorted by source name.
     topics: Vec<CopiedTopic>,
+    /// Indexes into `topics`, by target name.
+    by_target: BTreeMap<String, usize>,
     shard: u32,
     shards: u32,
     /// Source cluster ID, if the brokers report one.
@@ -63,16 +66,15 @@ impl Layout {
         (shard, shards): (u32, u32),
     ) -> Result<Self, Fault> {
         let mut topics = selected_topics(rules, listed);
-        topics.sort_by(|a, b| a.target.cmp(&b.target));
-        for pair in topics.windows(2) {
-            if let [a, b] = pair
-                && a.target == b.target
-            {
-                let (first, second) = (&a.source.name, &b.source.name);
+        topics.sort_by(|a, b| a.source.name.cmp(&b.source.name));
+        let mut by_target = BTreeMap::new();
+        for (index, topic) in topics.iter().enumerate() {
+            if let Some(earlier) = by_target.insert(topic.target.clone(), index) {
+                let (first, second) = (&topics[earlier].source.name, &topic.source.name);
                 return Err(Fault::new(
                     FaultKind::Configuration,
                     format!("topics {first} and {second}"),
-                    format!("would both be copied to {}", a.target),
+                    format!("would both be copied to {}", topic.target),
                 )
                 .remedy(
                     "give each topic a distinct target name, for example with `rename: \
@@ -80,10 +82,10 @@ impl Layout {
                 ));
             }
         }
-        topics.sort_by(|a, b| a.source.name.cmp(&b.source.name));
         Ok(Self {
             rules: rules.to_vec(),
             topics,
+            by_target,
             shard,
             shards,
             cluster: None,
@@ -169,6 +171,12 @@ impl Layout {
         self.topics.get(index)
     }
 
+    /// Looks up a copied topic by its target name.
+    #[must_use]
+    pub fn find_by_target(&self, target: &str) -> Option<&CopiedTopic> {
+        self.topics.get(*self.by_target.get(target)?)
+    }
+
     /// Returns the partitions that the shard copies, ordered by topic and partition number.
     pub fn partitions(&self) -> impl Iterator<Item = CopiedPartition<'_>> {
         self.topics.iter().enumerate().flat_map(move |(topic, copied)| {
@@ -181,9 +189,8 @@ impl Layout {
     /// Returns the shard's source topics that have the same name as one of the task's target
     /// topics. If source and target are the same cluster, these form a loop.
     pub fn loop_candidates(&self) -> impl Iterator<Item = &str> {
-        let targets: BTreeSet<&str> = self.topics.iter().map(|it| it.target.as_str()).collect();
         let read = self.topics_of_shard().map(|it| it.source.name.as_str());
-        read.filter(move |name| targets.contains(name))
+        read.filter(|name| self.by_target.contains_key(*name))
     }
 
     /// Checks, by name and ID, that no target topic is also one of the task's source topics. Loops
@@ -238,7 +245,7 @@ impl Layout {
     /// Returns the name of the source topic that is copied to `target`.
     #[must_use]
     pub fn source_of(&self, target: &str) -> Option<&str> {
-        self.topics.iter().find(|it| it.target == target).map(|it| it.source.name.as_str())
+        self.find_by_target(target).map(|it| it.source.name.as_str())
     }
 
     /// Whether a pending deletion is for a target partition that is assigned to this shard. Returns

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tidewire_node_core::copy::Layout;
 use tidewire_proto::cutover::v1::{Group, GroupOffset, GroupState, Partition};
 use tidewire_shared::Fault;
 
@@ -11,7 +12,7 @@ use crate::copy::groups::commit::{GroupOffsets, is_inexact, parse_translated};
 use crate::copy::groups::{
     ClusterClient, GroupOutcome, GroupResults, OffsetSearch, REQUEST_TIMEOUT, Translator,
 };
-use crate::copy::inspection::{CopiedTopics, InspectedTask};
+use crate::copy::inspection::{InspectedTask, Selection, TopicPositions};
 
 /// How long one step keeps searching. It must end before the leader gives up on it.
 const TRANSLATE_TIMEOUT: Duration = Duration::from_secs(480);
@@ -36,12 +37,17 @@ impl<'a> GroupInspection<'a> {
         inspection
     }
 
-    /// Translates the offsets in these stopped topics, for as long as the searches advance.
-    pub(super) fn translate(&mut self, topics: &[String], copied: &CopiedTopics) {
+    /// Translates the offsets in the stopped topics, for as long as the searches advance.
+    pub(super) fn translate(
+        &mut self,
+        layout: &Layout,
+        stopped: &Selection,
+        copied: &TopicPositions,
+    ) {
         if self.task.spec.sync_groups.is_off() {
             return;
         }
-        let results = self.run_rounds(topics, copied);
+        let results = self.run_rounds(layout, stopped, copied);
         for (group, result) in self.check(results).unwrap_or_default() {
             if let Some(outcome) = self.check(result) {
                 self.outcomes.insert(group, outcome);
@@ -49,9 +55,16 @@ impl<'a> GroupInspection<'a> {
         }
     }
 
-    fn run_rounds(&self, topics: &[String], copied: &CopiedTopics) -> Result<GroupResults, Fault> {
+    fn run_rounds(
+        &self,
+        layout: &Layout,
+        stopped: &Selection,
+        copied: &TopicPositions,
+    ) -> Result<GroupResults, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
-        let layout = self.task.layout(|topic| topics.iter().any(|it| it == topic))?;
+        let mut sources: Vec<_> = layout.topics().iter().map(|it| it.source.clone()).collect();
+        sources.retain(|topic| stopped.includes(&topic.name));
+        let layout = layout.refreshed(&sources)?;
         let search = OffsetSearch::new(source.clone(), target.clone());
         let mut translator = Translator::new(spec.sync_groups.clone(), search, layout);
         let durable = || {

@@ -16,7 +16,10 @@ use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
 use super::commit::{SUPERSEDED_METADATA, parse_translated, translated_commit};
 use super::search::{Durable, SearchOutcome, SearchRequest};
 use super::{ClusterClient, OffsetSearch, PartitionPair, REQUEST_TIMEOUT, warning_text};
-use crate::copy::inspection::{CopiedTopics, InspectedTask, copied_offset};
+use crate::copy::inspection::{
+    InspectedTask, Selection, TopicPositions, copied_offset, copy_spec, target_client,
+};
+use crate::runtime::work_order::first_shard;
 use crate::task_log::TaskLog;
 
 /// Runs one round for all groups that the reverse task selects. Blocks.
@@ -26,23 +29,24 @@ pub(crate) fn run(
     order: pb::Failback,
 ) -> Result<pb::FailbackDone, Fault> {
     let forward = InspectedTask::new(cluster, order.forward)?;
-    let reverse = InspectedTask::new(cluster, order.reverse)?;
+    let pb::CopyTask { spec, task_id, shards } = order.reverse.unwrap_or_default();
+    let reverse = copy_spec(spec)?;
     let mut groups = forward.target.topics.groups(REQUEST_TIMEOUT)?;
-    groups.retain(|group| reverse.spec.sync_groups.selects(group));
+    groups.retain(|group| reverse.sync_groups.selects(group));
     if groups.is_empty() {
         return Ok(pb::FailbackDone::default());
     }
     let failback = Failback {
         search: OffsetSearch::new(forward.source.clone(), forward.target.clone()),
-        layout: forward.layout(|_| true)?,
-        origin: &reverse.target,
+        layout: forward.layout(&Selection::default())?,
+        origin: target_client(&reverse)?,
         forward: &forward,
         copied: OnceCell::new(),
     };
     let results = groups.iter().map(|group| failback.translate(group));
     let warnings: Vec<String> = results.filter_map(warning_text).collect();
-    let index = reverse.shards.first().map_or(0, |shard| shard.shard);
-    let log = log.for_shard(&ShardId { index, ..reverse.first.clone() }, Epoch::default());
+    let index = shards.first().map_or(0, |shard| shard.shard);
+    let log = log.for_shard(&ShardId { index, ..first_shard(&task_id)? }, Epoch::default());
     warnings
         .iter()
         .filter(|it| !order.warnings.contains(it))
@@ -54,10 +58,10 @@ pub(crate) fn run(
 struct Failback<'a> {
     forward: &'a InspectedTask,
     /// The source cluster with the reverse task's credentials, which may commit offsets there.
-    origin: &'a ClusterClient,
+    origin: ClusterClient,
     search: OffsetSearch,
     layout: Layout,
-    copied: OnceCell<Result<CopiedTopics, Fault>>,
+    copied: OnceCell<Result<TopicPositions, Fault>>,
 }
 
 /// One offset for each partition.
@@ -71,7 +75,7 @@ impl Failback<'_> {
             .values()
             .filter(|it| parse_translated(it).is_none() && it.metadata != SUPERSEDED_METADATA);
         let consumed: Offsets<'_> = (by_consumers.filter_map(|it| {
-            let copied = self.layout.topics().iter().find(|copied| copied.target == it.topic)?;
+            let copied = self.layout.find_by_target(&it.topic)?;
             let (topic, target_topic) = (&copied.source.name, &copied.target);
             Some((PartitionPair { topic, partition: it.partition, target_topic }, it.offset))
         }))
@@ -153,12 +157,12 @@ impl Failback<'_> {
                 request(at, it.durable, TranslationBounds { source_end: it.durable, ..it })
             })
             .collect();
-        let ends = self.search.find_ends(&requests.iter().collect::<Vec<_>>(), &|| false)?;
-        let drained = requests.iter().zip(ends).filter(|(request, end)| {
+        let tails = self.search.search_tails(&requests.iter().collect::<Vec<_>>(), &|| false)?;
+        let drained = requests.iter().zip(tails).filter(|(request, tail)| {
             // With an open transaction, the last copied records may not have been visible.
             let is_complete = request.bounds.target_end >= request.bounds.high;
             is_complete
-                && matches!(end, Some(SearchOutcome::Found(end)) if consumed[&request.at] >= *end)
+                && tail.as_ref().is_some_and(|tail| tail.is_consumed_at(consumed[&request.at]))
         });
         Ok(drained.map(|(request, _)| (request.at, request.group)).collect())
     }

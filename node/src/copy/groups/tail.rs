@@ -22,6 +22,21 @@ impl OffsetSearch {
         requests: &[&SearchRequest<'_>],
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Vec<Option<SearchOutcome>>, Fault> {
+        let outcome = |request: &SearchRequest<'_>, tail: TailSearch| {
+            let offset = tail.offset(request.floor, request.bounds.target_end);
+            if tail.is_exact() { SearchOutcome::Found(offset) } else { request.fallback(offset) }
+        };
+        let tails = requests.iter().zip(self.search_tails(requests, is_cancelled)?);
+        Ok(tails.map(|(request, tail)| Some(outcome(request, tail?))).collect())
+    }
+
+    /// Searches each target partition for the last records of its source. A search that did not
+    /// finish in time yields `None`.
+    pub(super) fn search_tails(
+        &self,
+        requests: &[&SearchRequest<'_>],
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<Option<TailSearch>>, Fault> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
@@ -37,14 +52,14 @@ impl OffsetSearch {
         });
         let by_timestamp =
             self.target.topics.offsets_for_times(&times.collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
-        let (mut numbers, mut from, mut ends) =
+        let (mut numbers, mut from, mut done) =
             (Vec::new(), Vec::new(), vec![None; requests.len()]);
         for (number, by_timestamp) in
             by_timestamp.into_iter().enumerate().filter(|(it, _)| sampled.contains(it))
         {
             let (SearchRequest { at, floor, .. }, tail) = (requests[number], &tails[number]);
             if tail.is_empty() {
-                ends[number] = Some(requests[number].fallback(*floor));
+                done[number] = Some(tail.clone());
                 continue;
             }
             let start =
@@ -64,15 +79,9 @@ impl OffsetSearch {
                     )
             })?;
         for number in finished.into_iter().map(|position| numbers[position]) {
-            let (request, tail) = (requests[number], &tails[number]);
-            let offset = tail.offset(request.floor, request.bounds.target_end);
-            ends[number] = Some(if tail.is_exact() {
-                SearchOutcome::Found(offset)
-            } else {
-                request.fallback(offset)
-            });
+            done[number] = Some(std::mem::take(&mut tails[number]));
         }
-        Ok(ends)
+        Ok(done)
     }
 
     /// Reads the last records of each source partition. Returns the indexes that finished in time.
