@@ -11,6 +11,7 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::copy_options::until;
 use crate::copy_topic_changes::{values, write};
+use crate::prometheus::wait_for_sample;
 use crate::task_fixture::TIMEOUT;
 
 /// Waits for a topic problem that contains `text`, and returns it.
@@ -73,6 +74,10 @@ fn deleted_topics_and_lost_records_block_nothing_else() {
     assert!(fixture.cluster.wait(COPY, "caught-up", Duration::from_secs(2)).is_err());
     let text = fixture.cluster.cli_ok(&["task", "get", COPY]).unwrap();
     assert!(text.contains("partition 0 of topic orders is blocked"), "{text}");
+    wait_for_sample(
+        &fixture.cluster,
+        r#"tidewire_task_topic_problems{task="mirror",problem="blocked"} 3"#,
+    );
 }
 
 #[test]

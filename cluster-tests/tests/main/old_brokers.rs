@@ -168,7 +168,7 @@ fn check_both_directions(version: &str) {
 
 #[test]
 #[ignore = "long"]
-fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
+fn copies_from_and_to_kafka_0_10_and_blocks_on_headers() {
     let (old, new, tasks) = (OldKafka::start(V0_10).unwrap(), current_kafka(), Tasks::start());
     let (old_brokers, new_brokers) = (old.bootstrap(), new.bootstrap());
     old.create_topic("from-old", 2).unwrap();
@@ -191,7 +191,9 @@ fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
     let mut writer = Writer::start(&new, "gzip", None).unwrap();
     writer.send("to-old", &plain(0)).unwrap();
     writer.send("to-old", &plain(1)).unwrap();
-    let lines = format!("topics: [{{match: [to-old]}}]\n{LIMITS}\ndelivery: at_least_once");
+    let lines = format!(
+        "topics: [{{match: [to-old]}}]\n{LIMITS}\ndelivery: at_least_once\nonBadRecord: skip"
+    );
     let (code, items) = tasks.precheck((&new_brokers, &old_brokers), &lines);
     assert_eq!(code, 0, "{items:?}");
     let warned = item(&items, "target_version");
@@ -211,7 +213,7 @@ fn copies_from_and_to_kafka_0_10_and_fails_on_headers() {
         reported(tasks.0.cli_ok(&logs).unwrap())
     }));
 
-    // The partition must stop before the record with headers.
+    // The partition must stop before the record with headers, although the task skips bad records.
     let headed = with_headers(1).pop().unwrap();
     let plain = |value| ProducerRecord { partition: 1, ..ProducerRecord::value(value) };
     writer.send("to-old", &[plain("before"), headed, plain("behind")]).unwrap();
