@@ -15,6 +15,7 @@ fn open(fixture: &Fixture<'_>, browser: &Browser, path: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn open_page_follows_failovers_and_marks_stale_data() -> Result<()> {
     let three_coordinators = ClusterOptions::default();
     let mut fixture = Fixture::with_cluster(

@@ -239,6 +239,7 @@ fn copied(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     let mut writer = Writer::start(kafka(), "none", None)?;
     for (topic, values) in

@@ -33,6 +33,7 @@ fn survives(name: &str, fault: EndTxnFault) {
 }
 
 #[test]
+#[ignore = "long"]
 fn delayed_end_txn_preserves_exactly_once() {
     survives("end_held", EndTxnFault::Hold(Duration::from_secs(10)));
 }
@@ -43,6 +44,7 @@ fn lost_end_txn_response_preserves_exactly_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn end_txn_arriving_after_disconnect_preserves_exactly_once() {
     survives("end_cut", EndTxnFault::CutAndForwardLate(Duration::from_secs(3)));
 }

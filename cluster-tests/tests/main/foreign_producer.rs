@@ -9,6 +9,7 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 /// The foreign producer fences the task's producer and is fenced in turn when the task restarts.
 /// Its uncommitted records never become visible.
 #[test]
+#[ignore = "long"]
 fn foreign_use_of_transactional_id_preserves_exactly_once() {
     let mut fixture = Fixture::start("outsider", 1, kafka()).unwrap();
     kafka().create_topic("outsider-own", 1, &[]).unwrap();

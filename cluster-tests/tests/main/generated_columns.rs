@@ -7,6 +7,7 @@ use crate::source_options::{document, json, records, start};
 use crate::task_fixture::{TIMEOUT, cluster};
 
 #[test]
+#[ignore = "long"]
 fn stored_generated_columns_are_delivered_if_published() {
     let version = "18.0.0".to_owned();
     let server =

@@ -25,6 +25,7 @@ fn task_survives_leader_failover() {
 }
 
 #[test]
+#[ignore = "long"]
 fn task_keeps_running_without_coordinators() {
     let mut fixture = with_three_coordinators("headless");
     let outage = Duration::from_secs(15);

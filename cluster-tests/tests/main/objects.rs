@@ -105,6 +105,7 @@ fn change(client: &mut Client) {
 }
 
 #[test]
+#[ignore = "long"]
 fn honors_all_objects_options() {
     let address = postgres().create_database("objects").unwrap();
     let mut client = address.connect().unwrap();

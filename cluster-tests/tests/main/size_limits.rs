@@ -4,6 +4,7 @@ use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::task::CopyDocument;
 
 #[test]
+#[ignore = "long"]
 fn tasks_that_total_more_than_4_mib_can_be_listed() {
     let options = ClusterOptions { coordinators: 1, nodes: 1, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).unwrap();

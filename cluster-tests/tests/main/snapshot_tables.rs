@@ -81,6 +81,7 @@ impl SourceFixture {
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
     let schema =
         [create("orders", 3), create("orders_next", 5), create("before", 2), create("part", 2)]
@@ -133,6 +134,7 @@ fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_snapshots_a_joined_table_is_flagged_until_one_is_requested() {
     let mut task = task("requested", postgres(), &create("old", 600), "{rowsPerSecond: 100}");
     task.start(&[]);

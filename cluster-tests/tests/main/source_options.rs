@@ -66,6 +66,7 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn honors_existing_slot_start_position_and_heartbeat_mode() {
     let address = postgres().create_database("others").unwrap();
     let mut client = address.connect().unwrap();

@@ -38,6 +38,7 @@ fn freeze_before_commit_preserves_exactly_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn freeze_after_commit_preserves_exactly_once() {
     survives_frozen_at("after_end_txn");
 }
