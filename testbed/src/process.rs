@@ -157,13 +157,15 @@ impl Drop for Frozen {
     }
 }
 
-/// Returns whether the process exists and is not a zombie.
+/// Returns whether the process has a thread that has not exited. Its state is that of the main
+/// thread, which becomes a zombie while the others still hold the process's files and locks.
 #[must_use]
 pub fn alive(pid: u32) -> bool {
     if pid_of(pid).and_then(|pid| Ok(test_kill_process(pid)?)).is_err() {
         return false;
     }
-    state_of(pid).is_none_or(|state| state != 'Z')
+    let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    state_of(pid).is_none_or(|state| state != 'Z') || threads() > 1
 }
 
 /// Returns the Linux process state, such as `R`, `S`, `T` (stopped) or `Z` (zombie).
@@ -218,4 +220,31 @@ pub fn run(command: &mut Command) -> Result<String> {
         bail!("{program} failed ({}): {end}", output.status);
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAIN_THREAD_EXITS: &str = "
+        #include <pthread.h>
+        #include <unistd.h>
+        static void *idle(void *unused) { pause(); return unused; }
+        int main(void) { pthread_t other; pthread_create(&other, 0, idle, 0); pthread_exit(0); }
+    ";
+
+    #[test]
+    fn process_is_alive_until_its_last_thread_exits() -> Result<()> {
+        let directory = crate::guard::Scratch::new("tidewire-process-")?;
+        let path = |name| directory.path().join(name);
+        fs::write(path("main.c"), MAIN_THREAD_EXITS)?;
+        run(Command::new("cc").arg("-pthread").arg(path("main.c")).arg("-o").arg(path("main")))?;
+        let mut process = Process::spawn("main", &mut Command::new(path("main")), &path("log"))?;
+        let (pid, timeout) = (process.pid(), Duration::from_secs(30));
+        process.wait_ready(timeout, || state_of(pid) == Some('Z'))?;
+        assert!(alive(pid));
+        stop_pid(pid, timeout);
+        assert!(!alive(pid));
+        Ok(())
+    }
 }
