@@ -9,11 +9,10 @@ use tidewire_shared::schema::{Offsets, Timestamp};
 use tidewire_shared::spec::{
     KafkaStart, KafkaTask, NamePattern, Shards, StartOffset, SyncGroups, TopicRule,
 };
+use tidewire_shared::topic_name::MAX_LENGTH;
 
 use super::alert;
 use crate::Problem;
-use tidewire_shared::topic_name::MAX_LENGTH;
-
 use crate::cursor::Cursor;
 use crate::node::Node;
 use crate::registry::Registry;
