@@ -64,7 +64,7 @@ pub(crate) async fn run(channel: Channel, name: String, running: Arc<AtomicU32>)
                     task_id,
                     shard,
                     epoch,
-                    counters: None,
+                    report: None,
                 }))
                 .await?;
             }

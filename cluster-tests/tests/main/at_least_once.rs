@@ -148,6 +148,29 @@ fn cdc_replays_contiguously_after_owner_is_killed() {
     run.prove(|| Reader::all(kafka(), &[name]).unwrap());
 }
 
+/// The tasks' checkpoints share log entries, so a pause often follows another task's checkpoint.
+#[test]
+#[ignore = "long"]
+fn pause_after_catching_up_repeats_nothing() {
+    let pause_repeatedly = |name| {
+        let mut task = Task::with(name, postgres(), TABLE, |yaml| {
+            yaml.replace("delivery: exactly_once", "delivery: at_least_once")
+        });
+        for id in 1..=15 {
+            task.insert(id..=id);
+            task_fixture::cluster().wait(name, "caught-up", TIMEOUT).unwrap();
+            task.pause();
+            task.resume();
+        }
+        assert_eq!(task.verify_inserts(), 15);
+    };
+    thread::scope(|scope| {
+        for name in ["leased-pause-1", "leased-pause-2", "leased-pause-3", "leased-pause-4"] {
+            scope.spawn(move || pause_repeatedly(name));
+        }
+    });
+}
+
 /// Copied records have no write time appended, so whole values are compared.
 #[test]
 #[ignore = "long"]

@@ -82,6 +82,21 @@ pub struct Session {
     pub shards: Option<BTreeMap<ShardId, ShardObservation>>,
 }
 
+/// An owner's confirmation that it has stopped a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Release {
+    epoch: Epoch,
+    /// The shard's final report, which may be newer than any heartbeat.
+    pub(crate) report: Option<ShardObservation>,
+}
+
+impl Release {
+    /// Returns whether the replicated state still assigns the shard under the released epoch.
+    fn is_pending(&self, shard: &Shard) -> bool {
+        shard.assignment().is_some() && self.epoch >= shard.epoch()
+    }
+}
+
 /// The kind of a work order, a one-off job that a node runs in addition to its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkKind {
@@ -117,7 +132,7 @@ pub struct Observed {
     pub(crate) checkpointed_ms: u64,
     pub(crate) sessions: BTreeMap<NodeName, Session>,
     pub(crate) health: BTreeMap<ShardId, ShardHealth>,
-    pub(crate) released: BTreeMap<ShardId, Epoch>,
+    released: BTreeMap<ShardId, Release>,
     pub(crate) prepared: BTreeMap<ShardId, (NodeName, u64)>,
     pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
     /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
@@ -162,7 +177,8 @@ impl Observed {
         self.update_health(state, now_ms);
         let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);
         self.recent_actions.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < longest_ms);
-        self.released.retain(|id, _| state.shard(id).is_some());
+        self.released
+            .retain(|id, release| state.shard(id).is_some_and(|shard| release.is_pending(shard)));
         self.prepared.retain(|id, (node, _)| {
             let is_draining =
                 |owner: &Assignment| state.node(&owner.node).is_some_and(Node::is_draining);
@@ -261,9 +277,22 @@ impl Observed {
     }
 
     /// Records a node's confirmation that the shard has no writes in flight under this epoch.
-    pub fn shard_released(&mut self, shard: ShardId, epoch: Epoch) {
-        let newest = self.released.entry(shard).or_default();
-        *newest = epoch.max(*newest);
+    ///
+    /// A repeated confirmation is ignored, because the node may have discarded the final report.
+    pub fn shard_released(
+        &mut self,
+        shard: ShardId,
+        epoch: Epoch,
+        report: Option<ShardObservation>,
+    ) {
+        if self.released.get(&shard).is_none_or(|known| known.epoch < epoch) {
+            self.released.insert(shard, Release { epoch, report });
+        }
+    }
+
+    /// Returns the current owner's confirmation that it has stopped the shard.
+    pub(crate) fn release_of(&self, id: &ShardId, shard: &Shard) -> Option<&Release> {
+        self.released.get(id).filter(|release| release.is_pending(shard))
     }
 
     /// Records that a work order completed. The caller proposes its result.

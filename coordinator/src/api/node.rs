@@ -176,7 +176,7 @@ async fn listen(
                     return Ok(());
                 }
             }
-            Some(Message::Released(released)) => leader.released(key, &released)?,
+            Some(Message::Released(released)) => leader.released(key, released)?,
             Some(Message::Leaving(_)) => leader.leaving(key).await,
             Some(Message::Register(_)) => {
                 return Err(ConvertError::new("register", "must be sent only once").into());

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_coordinator_core::{Command, may_renew, reconcile};
+use futures::future::join_all;
+use tidewire_coordinator_core::{Command, CommandKind, may_renew, reconcile};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
@@ -41,9 +42,9 @@ impl Leader {
             }
             while in_flight.try_join_next().is_some() {}
             let started = Instant::now();
-            for command in self.round(in_flight.is_empty()) {
-                let leader = self.clone();
-                in_flight.spawn(async move { leader.submit(command).await });
+            let commands = self.round(in_flight.is_empty());
+            if !commands.is_empty() {
+                in_flight.spawn(self.clone().submit_round(commands));
             }
             // A round holds the lock that heartbeats need, so longer rounds run less often.
             let pause = (started.elapsed() * 4).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL);
@@ -84,6 +85,17 @@ impl Leader {
         }
         let actions = reconcile(&state, &term.observed, now);
         dispatch(term, (&state, &self.vault), actions, may_propose, now.mono_ms)
+    }
+
+    /// Proposes the commands of a round concurrently, except that checkpoints are applied first:
+    /// another command may end the epoch in which they were reported.
+    async fn submit_round(self, commands: Vec<Command>) {
+        let (checkpoints, others): (Vec<_>, Vec<_>) = commands
+            .into_iter()
+            .partition(|command| matches!(command.kind, CommandKind::Checkpoints { .. }));
+        for commands in [checkpoints, others] {
+            join_all(commands.into_iter().map(|command| self.submit(command))).await;
+        }
     }
 
     async fn submit(&self, command: Command) {

@@ -177,20 +177,22 @@ impl Leader {
         Ok(true)
     }
 
-    /// Records that a node has stopped a shard, and its final counters. Only the owner can release a
+    /// Records that a node has stopped a shard, and its final report. Only the owner can release a
     /// shard, and only on its current session.
     ///
     /// # Errors
-    /// Fails if the task ID is invalid.
+    /// Fails if the task ID or the report is malformed.
     pub(crate) fn released(
         &self,
         key: &SessionKey,
-        released: &Released,
+        released: Released,
     ) -> Result<(), ConvertError> {
         let task = tidewire_proto::convert::parsed("released.task_id", &released.task_id)?;
         let shard = ShardId { task, index: released.shard };
         let epoch = Epoch(released.epoch);
-        let counters = released.counters.unwrap_or_default().try_into()?;
+        let report = released.report.map(ShardReport::try_from).transpose();
+        let report = report.map_err(|error| error.within("released.report"))?;
+        let counters = report.as_ref().map(|report| report.counters).unwrap_or_default();
         let state = self.handle.state();
         if let Some(term) = self.lock().as_mut()
             && term.sessions.get(&key.node).is_some_and(|outbox| outbox.serial == key.serial)
@@ -199,7 +201,7 @@ impl Leader {
                 Reading { epoch, instance: key.instance, counters, errors: 0, released: true };
             term.activity.record_reading(&state, &shard, reading);
             if state.owns(&key.node, key.instance, &shard, epoch) {
-                term.observed.shard_released(shard, epoch);
+                term.observed.shard_released(shard, epoch, report.map(observation));
             }
         }
         self.wake();

@@ -160,8 +160,13 @@ impl NodeClient {
     }
 
     /// Reports a shard as released, whether or not this node owns it.
-    pub(crate) async fn release(&self, task: &str, epoch: u64) {
-        let released = Released { task_id: task.to_owned(), shard: 0, epoch, counters: None };
+    pub(crate) async fn release(
+        &self,
+        task: &str,
+        epoch: u64,
+        report: Option<task_pb::ShardReport>,
+    ) {
+        let released = Released { task_id: task.to_owned(), shard: 0, epoch, report };
         let released = FromNode { message: Some(Message::Released(released)) };
         self.to_leader.send(released).await.expect("session");
     }
@@ -257,8 +262,7 @@ async fn listen(
             }
             Some(LeaderMessage::Revoke(Revoke { task_id, shard, epoch })) => {
                 shards.lock().expect("lock").remove(&(task_id.clone(), shard));
-                let released =
-                    Message::Released(Released { task_id, shard, epoch, counters: None });
+                let released = Message::Released(Released { task_id, shard, epoch, report: None });
                 drop(to_leader.send(FromNode { message: Some(released) }).await);
             }
             Some(LeaderMessage::Lease(lease)) => *leased.lock().expect("lock") = lease.sequence,

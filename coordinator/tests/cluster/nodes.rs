@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::admin::v1::{ListNodesRequest, Task};
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
+use tidewire_proto::task::v1::ShardReport;
 use tonic::Code;
 
 use crate::group::{Group, eventually};
@@ -106,11 +107,31 @@ async fn only_its_owner_can_release_a_shard() {
     let task = running(&group, "c1", "orders").await;
     let before = &task.shards[0];
     let non_owner = nodes.iter().find(|node| node.name != before.node).expect("non-owner");
-    non_owner.release(&task.id, before.epoch).await;
+    non_owner.release(&task.id, before.epoch, None).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let after = running(&group, "c1", "orders").await;
     let after = &after.shards[0];
     assert_eq!((&after.node, after.epoch), (&before.node, before.epoch));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn position_in_a_release_is_stored_before_the_next_epoch() {
+    let group = Group::start(1);
+    group.settled(1).await;
+    let node = NodeClient::connect(&group.endpoints(), "node-1", 11).await;
+    group.apply("c1", "r1", "orders").await.expect("applied");
+    group.start_task("c1", "orders").await.expect("started");
+    let task = running(&group, "c1", "orders").await;
+    let before = &task.shards[0];
+    let reported = before.report.clone().expect("a report");
+    let last = ShardReport { durable_lsn: 9_000_000, serial: 1_000_000, ..reported };
+    node.release(&task.id, before.epoch, Some(last)).await;
+    let after = eventually("the shard is reassigned", async || {
+        let mut task = group.task("c1", "orders").await.ok()?;
+        task.shards.pop().filter(|shard| shard.epoch > before.epoch)
+    })
+    .await;
+    assert_eq!(after.committed_lsn, 9_000_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]

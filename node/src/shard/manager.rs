@@ -124,12 +124,12 @@ impl Manager {
     }
 }
 
-/// Reports that a shard has stopped, with its final counters if it ran here under this epoch.
+/// Reports that a shard has stopped, with its final report if it ran here under this epoch.
 fn released(shard: &ShardId, epoch: Epoch, meter: Option<&Meter>) -> pb::from_node::Message {
     pb::from_node::Message::Released(pb::Released {
         task_id: shard.task.to_string(),
         shard: shard.index,
         epoch: epoch.0,
-        counters: meter.map(|meter| meter.report().counters.into()),
+        report: meter.map(|meter| meter.report().into()),
     })
 }

@@ -112,8 +112,8 @@ pub enum Directive {
 #[must_use]
 pub fn reconcile(state: &ClusterState, observed: &Observed, now: Now) -> Vec<Action> {
     let mut plan = Plan::new(state, observed, now);
-    checkpoint::reconcile(&mut plan);
     shard::reconcile(&mut plan);
+    checkpoint::reconcile(&mut plan);
     work::reconcile(&mut plan);
     node::reconcile(&mut plan);
     balance::reconcile(&mut plan);

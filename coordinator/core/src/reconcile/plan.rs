@@ -57,6 +57,26 @@ impl<'r> Plan<'r> {
         self.push(Action::Propose(Command::internal(self.now.wall_ms, kind)));
     }
 
+    /// Proposes a command ahead of this round's other actions, even if it was proposed recently.
+    pub(super) fn propose_first(&mut self, kind: CommandKind) {
+        self.actions.insert(0, Action::Propose(Command::internal(self.now.wall_ms, kind)));
+    }
+
+    /// Returns the shards that this round reassigns, releases or records as failed.
+    pub(super) fn stopping_shards(&self) -> BTreeSet<&ShardId> {
+        let shards = self.actions.iter().filter_map(|action| match action {
+            Action::Propose(Command {
+                kind:
+                    CommandKind::Assign { shard, .. }
+                    | CommandKind::Release { shard, .. }
+                    | CommandKind::TaskFailed { shard, .. },
+                ..
+            }) => Some(shard),
+            _ => None,
+        });
+        shards.collect()
+    }
+
     /// Sends to a node if its process has an open session.
     pub(super) fn send(&mut self, node: &NodeName, instance: u64, directive: Directive) {
         if self.is_reachable(node, instance) {

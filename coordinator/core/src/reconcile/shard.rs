@@ -67,8 +67,7 @@ impl OwnedShard<'_> {
             }
             return;
         }
-        let released = plan.observed.released.get(&self.id);
-        if released.is_some_and(|epoch| *epoch >= self.shard.epoch()) {
+        if plan.observed.release_of(&self.id, self.shard).is_some() {
             return self.relocate(plan);
         }
         let report = plan.observed.owner_report(&self.id, self.shard);

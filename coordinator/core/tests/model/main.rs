@@ -2,6 +2,7 @@
 //! individual scenarios.
 
 mod alerts;
+mod checkpoints;
 mod commands;
 mod connections;
 mod convergence;

@@ -363,8 +363,9 @@ impl Cluster {
                 }
                 Directive::Revoke { shard, epoch } => {
                     if process.shards.get(&shard).is_none_or(|(running, _)| *running <= epoch) {
-                        process.shards.remove(&shard);
-                        self.observed.shard_released(shard, epoch);
+                        let stopped = process.shards.remove(&shard).filter(|it| it.0 == epoch);
+                        let last = stopped.map(|(_, fault)| report(epoch, fault, self.serial, 0));
+                        self.observed.shard_released(shard, epoch, last);
                     }
                 }
                 Directive::Prepare { .. } => {}

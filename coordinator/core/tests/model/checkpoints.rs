@@ -1,0 +1,77 @@
+//! Tests that an owner's last position is stored before its epoch ends. An at_least_once shard
+//! resumes from that position, so an older one repeats records.
+
+use tidewire_coordinator_core::{CommandKind, Shard, TaskAction};
+use tidewire_shared::ShardId;
+
+use crate::sample;
+use crate::simulation::Cluster;
+
+fn shard<'c>(cluster: &'c Cluster, id: &ShardId) -> &'c Shard {
+    cluster.state.shard(id).expect("the shard")
+}
+
+/// Stops the progress of a running shard and calls `end_epoch`, at every step of a heartbeat and
+/// checkpoint cycle. Asserts that the last position is stored when the epoch has ended.
+fn assert_last_position_is_stored(end_epoch: impl Fn(&mut Cluster, &ShardId)) {
+    for steps in 0..20 {
+        let mut cluster = Cluster::new();
+        cluster.join(sample::node(0));
+        cluster.steps(5);
+        cluster.create(0);
+        let id = ShardId { task: cluster.task(0), index: 0 };
+        let start = CommandKind::SetDesired { task: id.task.clone(), action: TaskAction::Start };
+        cluster.propose(start);
+        cluster.until("the first checkpoint", |it| shard(it, &id).checkpoint().is_some());
+        cluster.join(sample::node(1));
+        cluster.steps(2 + steps);
+
+        cluster.stalled = true;
+        let epoch = shard(&cluster, &id).epoch();
+        end_epoch(&mut cluster, &id);
+        cluster.until("the epoch ends", |it| {
+            shard(it, &id).epoch() > epoch || shard(it, &id).assignment().is_none()
+        });
+        let stored = shard(&cluster, &id).checkpoint().map(|it| it.hint.serial);
+        assert_eq!(stored, Some(cluster.serial), "after {steps} steps");
+    }
+}
+
+fn wait_for_heartbeat(cluster: &mut Cluster, id: &ShardId) {
+    cluster.until("the leader has the last position", |it| {
+        let report = it.observed.owner_report(id, shard(it, id));
+        report.is_some_and(|report| report.hint.serial == it.serial)
+    });
+}
+
+#[test]
+fn pause_stores_the_final_position() {
+    assert_last_position_is_stored(|cluster, id| {
+        let task = id.task.clone();
+        cluster.propose(CommandKind::SetDesired { task, action: TaskAction::Pause });
+    });
+}
+
+#[test]
+fn move_stores_the_final_position() {
+    assert_last_position_is_stored(|cluster, id| {
+        cluster.propose(CommandKind::MoveShard { shard: id.clone(), node: sample::node(1) });
+    });
+}
+
+#[test]
+fn update_stores_the_last_reported_position() {
+    assert_last_position_is_stored(|cluster, id| {
+        wait_for_heartbeat(cluster, id);
+        let spec = sample::spec_of("task-0", 1);
+        cluster.propose(CommandKind::ModifyTask { task: id.task.clone(), spec });
+    });
+}
+
+#[test]
+fn failover_stores_the_last_reported_position() {
+    assert_last_position_is_stored(|cluster, id| {
+        wait_for_heartbeat(cluster, id);
+        cluster.kill(&sample::node(0));
+    });
+}
