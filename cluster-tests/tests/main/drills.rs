@@ -12,6 +12,7 @@ use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::oracle::Format;
 use tidewire_testbed::reader::Reader;
+use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::task::CopyDocument;
 use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -19,6 +20,7 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 use crate::cluster_identity::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const POSITIONS: &str = "__tidewire_positions";
 /// Holds the next owner before it reads its position, while a test tampers with the target.
 const TAKEOVER: &str = "before_init_producer";
 
@@ -202,11 +204,36 @@ fn stall_that_outlasts_the_recovery_counts_as_interruption() {
     assert!(Duration::from_millis(interruption_ms) >= STALL, "{interruption_ms} ms");
 }
 
+/// A killed owner of another task leaves such a transaction until the broker aborts it.
+#[test]
+#[ignore = "long"]
+fn drill_waits_for_an_open_transaction_in_the_positions_topic() {
+    let kafka = Kafka::start(KafkaOptions::default()).unwrap();
+    let fixture = Fixture::start("drill_open", 2, &kafka).unwrap();
+    let partitions = kafka.end_offsets(POSITIONS).unwrap().written.into_keys();
+    let key = Some(b"other".to_vec());
+    let records: Vec<_> = partitions
+        .map(|partition| ProducerRecord {
+            partition,
+            key: key.clone(),
+            ..ProducerRecord::value("")
+        })
+        .collect();
+    let mut writer = Writer::start(&kafka, "none", Some("drill-open")).unwrap();
+    writer.begin().unwrap();
+    writer.send(POSITIONS, &records).unwrap();
+    let run = start(&fixture.cluster, "--fault drain-node", "1m");
+    std::thread::sleep(Duration::from_secs(15));
+    let waiting = fixture.cluster.json(&["drill", "get", "1"]).unwrap();
+    assert!(waiting["injectedAt"].is_null() && waiting["stage"] != "finished", "{waiting}");
+    writer.abort().unwrap();
+    finish(run, &[]);
+}
+
 #[test]
 #[ignore = "long"]
 fn copy_passes_until_a_forged_position_skips_records() {
     const NAME: &str = "drill-source";
-    const POSITIONS: &str = "__tidewire_positions";
     let points = FaultPoints::new().unwrap();
     let env = vec![points.variable()];
     let options = ClusterOptions { coordinators: 1, nodes: 2, env, ..ClusterOptions::default() };

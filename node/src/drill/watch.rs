@@ -98,7 +98,8 @@ impl Watch {
                 Some(positions) => {
                     let hint = shard.hint.map(TryInto::try_into).transpose().map_err(invalid)?;
                     let partition = positions.partition_of(shard.ordinal);
-                    let read = positions.read(&key, partition, hint.as_ref(), REQUEST_TIMEOUT)?;
+                    let read =
+                        positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
                     let from = read.offset.map_or(read.end, |offset| read.end.max(offset + 1));
                     position_starts.entry(partition).or_insert(from);
                     (read.record.unwrap_or_default(), from)
