@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, DrainCause, NodeRegistration, Rejection, ShardObservation,
     admit, may_renew,
 };
-use tidewire_proto::convert::ConvertError;
+use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::{Heartbeat, Kept, Lease, Registered, Released, ToNode};
 use tidewire_shared::{Epoch, NodeName, ShardId, ShardReport};
@@ -187,11 +187,10 @@ impl Leader {
         key: &SessionKey,
         released: Released,
     ) -> Result<(), ConvertError> {
-        let task = tidewire_proto::convert::parsed("released.task_id", &released.task_id)?;
+        let task = parsed("released.task_id", &released.task_id)?;
         let shard = ShardId { task, index: released.shard };
         let epoch = Epoch(released.epoch);
-        let report = released.report.map(ShardReport::try_from).transpose();
-        let report = report.map_err(|error| error.within("released.report"))?;
+        let report: Option<ShardReport> = optional("released.report", released.report)?;
         let counters = report.as_ref().map(|report| report.counters).unwrap_or_default();
         let state = self.handle.state();
         if let Some(term) = self.lock().as_mut()

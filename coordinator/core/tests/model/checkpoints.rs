@@ -6,6 +6,7 @@ use tidewire_shared::ShardId;
 
 use crate::sample;
 use crate::simulation::Cluster;
+use crate::snapshots::running;
 
 fn shard<'c>(cluster: &'c Cluster, id: &ShardId) -> &'c Shard {
     cluster.state.shard(id).expect("the shard")
@@ -15,13 +16,8 @@ fn shard<'c>(cluster: &'c Cluster, id: &ShardId) -> &'c Shard {
 /// checkpoint cycle. Asserts that the last position is stored when the epoch has ended.
 fn assert_last_position_is_stored(end_epoch: impl Fn(&mut Cluster, &ShardId)) {
     for steps in 0..20 {
-        let mut cluster = Cluster::new();
-        cluster.join(sample::node(0));
-        cluster.steps(5);
-        cluster.create(0);
+        let mut cluster = running(sample::spec("task-0"));
         let id = ShardId { task: cluster.task(0), index: 0 };
-        let start = CommandKind::SetDesired { task: id.task.clone(), action: TaskAction::Start };
-        cluster.propose(start);
         cluster.until("the first checkpoint", |it| shard(it, &id).checkpoint().is_some());
         cluster.join(sample::node(1));
         cluster.steps(2 + steps);
