@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::ffi::{Client, RECORD_OVERHEAD_BYTES, Record};
+use crate::ffi::{Client, Record, queued_size};
 
 /// How long to wait for a delivery before checking whether the connections are idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,7 +33,7 @@ impl Drain {
 
     /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
     pub(crate) fn track(&mut self, topic: usize, record: &Record<'_>, queued_bytes: u64) {
-        let bytes = record.size() as u64 + RECORD_OVERHEAD_BYTES;
+        let bytes = queued_size(record.size());
         if queued_bytes <= bytes {
             *self = Self::new(self.batch_bytes);
         }
@@ -98,7 +98,7 @@ mod tests {
     /// Queues one 1 KiB record for each partition, and returns the size of the queue.
     fn queue(drain: &mut Drain, mut queued: u64, partitions: impl Iterator<Item = u32>) -> u64 {
         for partition in partitions {
-            queued += 1024 + RECORD_OVERHEAD_BYTES;
+            queued += queued_size(1024);
             let record = Record { partition, value: Some(&[0; 1024]), ..Record::default() };
             drain.track(0, &record, queued);
         }

@@ -41,7 +41,7 @@ pub(crate) use metadata::{MetadataScope, TopicMetadata};
 pub(crate) use partitions::{Element, Partitions};
 pub use record::{Headers, Record, Timestamp};
 pub(crate) use topic::{Topic, TopicOptions};
-pub(crate) use transaction::{CallError, RECORD_OVERHEAD_BYTES};
+pub(crate) use transaction::{CallError, queued_size};
 
 use std::ffi::{CStr, CString, c_char};
 use std::slice;

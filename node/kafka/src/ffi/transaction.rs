@@ -20,7 +20,12 @@ use crate::fault::KafkaError;
 const MARK: *mut c_void = std::ptr::without_provenance_mut(1);
 
 /// Approximate memory that librdkafka uses for a queued record besides its key and value.
-pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 160;
+const RECORD_OVERHEAD_BYTES: u64 = 160;
+
+/// Returns what a record of `size` bytes adds to [`Client::queued_bytes`].
+pub(crate) const fn queued_size(size: usize) -> u64 {
+    size as u64 + RECORD_OVERHEAD_BYTES
+}
 
 /// librdkafka's offset of a record for which no broker has reported one.
 const NO_OFFSET: i64 = -1001;
@@ -157,7 +162,7 @@ impl Topic {
         if outcome.is_ok() {
             // The queued message owns its headers.
             std::mem::forget(headers);
-            let bytes = record.size() as u64 + RECORD_OVERHEAD_BYTES;
+            let bytes = queued_size(record.size());
             self.client.state.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         outcome
@@ -287,7 +292,7 @@ pub(super) unsafe extern "C" fn on_delivery(
     // SAFETY: `opaque` is the address given at installation.
     let state = unsafe { callback_state(opaque) };
     let size = message.len.saturating_add(message.key_len);
-    state.queued_bytes.fetch_sub(size as u64 + RECORD_OVERHEAD_BYTES, Ordering::Relaxed);
+    state.queued_bytes.fetch_sub(queued_size(size), Ordering::Relaxed);
     let error = match message.err {
         sys::RawCode::NO_ERROR if message.offset == NO_OFFSET => KafkaError {
             code: Code::OutOfOrderSequenceNumber,
