@@ -1,8 +1,8 @@
 //! Cluster versions, and the features that each one introduces.
 //!
-//! A cluster version numbers what members can read and do; release 0.1.0 is version 1. Every member
-//! reports the newest version that it supports. A feature is stored only after the cluster has been
-//! raised to its version, and is sent only to nodes that support that version.
+//! A cluster version numbers what members can read and do; release 0.1.0 is version 1, and 0.2.0
+//! is version 2. Every member reports the newest version that it supports. A feature is stored only
+//! after the cluster has been raised to its version, and is sent only to nodes that support it.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::spec::{KafkaSecurity, NamePattern, TaskSpec};
 /// The version of release 0.1.0, which reports none.
 pub const OLDEST: u32 = 1;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 2;
+pub const NEWEST: u32 = 3;
 /// The gRPC metadata key under which a member reports [`NEWEST`] when it registers or joins.
 pub const METADATA_KEY: &str = "tidewire-supported-version";
 
@@ -57,6 +57,13 @@ impl Feature {
         Self { version: 2, name: "`newTopics`, `onBadRecord` or a regular expression in a copy" };
     /// The command that holds single topics, and the work orders of cutover and failback.
     pub const CUTOVER: Self = Self { version: 2, name: "pausing or cutting over topics" };
+    /// The command that revokes the identity of a removed member.
+    pub const REVOKE_MEMBERS: Self = Self { version: 3, name: "revoking members" };
+    /// Moving a shard away from a node that cannot reach its source or target.
+    pub const ISOLATION_FAILOVER: Self =
+        Self { version: 3, name: "failing over from an isolated node" };
+    /// The fault of that name in a drill.
+    pub const ISOLATE_DRILL: Self = Self { version: 3, name: "the `isolate-node` drill" };
 }
 
 impl fmt::Display for Feature {

@@ -80,11 +80,14 @@ fn breaking_changes(old: &FileDescriptorSet, new: &FileDescriptorSet) -> BTreeSe
 
 #[test]
 fn released_declarations_are_unchanged() {
-    let bytes = crate::fixture("0.1.0/descriptors.binpb", || current().encode_to_vec());
-    let released = FileDescriptorSet::decode(bytes.as_slice()).expect("decode");
-    assert_eq!(released.file.len(), 7);
-    let broken = breaking_changes(&released, &current());
-    assert!(broken.is_empty(), "removed or changed since 0.1.0: {broken:#?}");
+    for (release, files) in [("0.1.0", 7), ("0.2.0", 18)] {
+        let name = format!("{release}/descriptors.binpb");
+        let bytes = crate::fixture(&name, || current().encode_to_vec());
+        let released = FileDescriptorSet::decode(bytes.as_slice()).expect("decode");
+        assert_eq!(released.file.len(), files);
+        let broken = breaking_changes(&released, &current());
+        assert!(broken.is_empty(), "removed or changed since {release}: {broken:#?}");
+    }
 }
 
 type Edit = fn(&mut FileDescriptorProto);
