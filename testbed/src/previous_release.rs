@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// The commit of release 0.1.0.
-const COMMIT: &str = "4ec21bdd0deb1cde66c254b13d043403194eb4ac";
+/// The commit of release 0.2.0.
+const COMMIT: &str = "ca9f26ed983a117d262ff3e50f257e0dcb5325fe";
 const OVERRIDE: &str = "TIDEWIRE_PREVIOUS_BIN";
 
 /// Returns `TIDEWIRE_PREVIOUS_BIN` if set, and otherwise a cached build of the previous release.
