@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_cluster_tests::faults::{coordinator_outage, kill_leader, kill_owner};
 use tidewire_cluster_tests::{Fixture, kafka};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
 use tidewire_testbed::process::{Signal, signal};
 use tidewire_testbed::workload::{TABLES, create_tables};
 
@@ -59,11 +59,17 @@ fn assert_outage_is_logged_briefly(cluster: &Cluster, victim: &str, observer: &s
 }
 
 #[test]
-fn log_is_rate_limited_with_a_dead_follower_and_without_quorum() {
+fn log_stays_short_with_a_dead_follower_and_without_quorum() {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..Default::default() }).unwrap();
     let leader = cluster.leader().unwrap().name;
     let names = cluster.coordinators().iter().map(|member| &member.name);
     let followers: Vec<_> = names.filter(|name| **name != leader).collect();
     assert_outage_is_logged_briefly(&cluster, followers[0], &leader);
     assert_outage_is_logged_briefly(&cluster, &leader, followers[1]);
+    for Member { name, .. } in cluster.coordinators() {
+        let log = std::fs::read_to_string(cluster.folder().join(format!("data/{name}.log")));
+        let log = log.unwrap();
+        assert!(log.contains("the cluster has a leader"), "{log}");
+        assert!(!log.contains("openraft") && !log.contains("ERROR"), "{log}");
+    }
 }
