@@ -81,9 +81,7 @@ impl ClusterState {
             self.tokens.revoke_all();
         }
         let mut notices = Vec::new();
-        for task in self.tasks.values_mut() {
-            notices.extend(restore_task(task, restored, options));
-        }
+        self.update_tasks(|_| true, |task| notices.extend(restore_task(task, restored, options)));
         // Another task may have adopted these objects since.
         notices.extend(mem::take(&mut self.leftovers).into_values().map(|it| RestoreNotice {
             task: it.document.spec.name().clone(),

@@ -3,9 +3,10 @@
 //! It uses only ordered maps, so the same log serializes to the same bytes on every member. Node
 //! liveness is not replicated. The leader tracks it in [`crate::Observed`].
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rpds::{QueueSync, RedBlackTreeMapSync};
 use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
@@ -43,13 +44,18 @@ pub const MAX_REMOVED_TASKS: usize = 1_000;
 /// Maximum number of removed tasks whose cleanup is retried. On overflow the oldest is abandoned.
 pub const MAX_LEFTOVERS: usize = 1_000;
 
+/// An ordered map whose clones share unchanged entries. It is serialized like a `BTreeMap`.
+///
+/// The state is cloned for each batch of log entries, so that must not cost time per task.
+pub(crate) type SharedMap<K, V> = RedBlackTreeMapSync<K, V>;
+
 /// The complete replicated state. See [`crate::stored`] before changing a field at any depth.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) cluster_version: u32,
     pub(crate) nodes: BTreeMap<NodeName, Node>,
-    pub(crate) tasks: BTreeMap<TaskId, Task>,
+    pub(crate) tasks: SharedMap<TaskId, Task>,
     pub(crate) requests: Requests,
     pub(crate) removed: Ring<RemovedTask>,
     pub(crate) connections: BTreeMap<ConnectionName, Registered>,
@@ -57,7 +63,7 @@ pub struct ClusterState {
     pub(crate) audit: Ring<AuditEntry>,
     pub(crate) alerts: Alerts,
     pub(crate) secrets: BTreeMap<SecretName, Registered<Sealed>>,
-    pub(crate) clusters: BTreeMap<TaskId, ClusterIds>,
+    pub(crate) clusters: SharedMap<TaskId, ClusterIds>,
     pub(crate) activity: Activity,
     pub(crate) tokens: Tokens,
     pub(crate) drills: Drills,
@@ -107,6 +113,19 @@ impl ClusterState {
     #[must_use]
     pub fn task_named(&self, name: &TaskName) -> Option<&Task> {
         self.tasks.values().find(|task| task.spec.name() == name)
+    }
+
+    /// Changes the tasks that `select` accepts.
+    pub(crate) fn update_tasks(
+        &mut self,
+        select: impl Fn(&Task) -> bool,
+        mut change: impl FnMut(&mut Task),
+    ) {
+        for (id, _) in self.tasks.clone().iter().filter(|(_, task)| select(task)) {
+            if let Some(task) = self.tasks.get_mut(id) {
+                change(task);
+            }
+        }
     }
 
     /// Returns the shard with this ID.
@@ -573,8 +592,8 @@ pub struct AuditEntry {
 /// Recent request outcomes, evicted oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Requests {
-    order: VecDeque<RequestId>,
-    outcomes: BTreeMap<RequestId, Result<Outcome, Rejection>>,
+    order: QueueSync<RequestId>,
+    outcomes: SharedMap<RequestId, Result<Outcome, Rejection>>,
 }
 
 impl Requests {
@@ -583,20 +602,21 @@ impl Requests {
     }
 
     pub(crate) fn record(&mut self, id: RequestId, outcome: Result<Outcome, Rejection>) {
-        if self.outcomes.insert(id.clone(), outcome).is_some() {
-            return;
+        if !self.outcomes.contains_key(&id) {
+            self.order.enqueue_mut(id.clone());
         }
-        self.order.push_back(id);
-        while self.order.len() > MAX_REQUEST_OUTCOMES {
-            if let Some(oldest) = self.order.pop_front() {
-                self.outcomes.remove(&oldest);
-            }
+        self.outcomes.insert_mut(id, outcome);
+        while let Some(oldest) =
+            self.order.peek().filter(|_| self.order.len() > MAX_REQUEST_OUTCOMES)
+        {
+            self.outcomes.remove_mut(oldest);
+            self.order.dequeue_mut();
         }
     }
 
     pub(crate) fn is_consistent(&self) -> bool {
         self.order.len() <= MAX_REQUEST_OUTCOMES
-            && self.order.len() == self.outcomes.len()
+            && self.order.len() == self.outcomes.size()
             && self.order.iter().all(|id| self.outcomes.contains_key(id))
     }
 }

@@ -23,7 +23,7 @@ use crate::activity::Activity;
 use crate::drill::Drills;
 use crate::restore::Restored;
 use crate::ring::Ring;
-use crate::state::Requests;
+use crate::state::{Requests, SharedMap};
 use crate::token::Tokens;
 use crate::{
     Alerts, Assignment, AuditEntry, Checkpoint, ClusterState, Draft, Failure, Generation,
@@ -41,7 +41,7 @@ pub struct StateV6(StateV5, BTreeMap<SecretName, Registered<Sealed>>);
 
 /// Format 7: adds the Kafka cluster IDs of tasks. Written at cluster version 1.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct StateV7(StateV6, BTreeMap<TaskId, ClusterIds>);
+pub struct StateV7(StateV6, SharedMap<TaskId, ClusterIds>);
 
 impl From<StateV5> for ClusterState {
     fn from(StateV5(state): StateV5) -> Self {
@@ -75,7 +75,7 @@ struct ClusterStateV5 {
     cluster_version: u32,
     nodes: BTreeMap<NodeName, Node>,
     #[serde(with = "TasksV5")]
-    tasks: BTreeMap<TaskId, Task>,
+    tasks: SharedMap<TaskId, Task>,
     requests: Requests,
     removed: Ring<RemovedTask>,
     connections: BTreeMap<ConnectionName, Registered>,
@@ -85,7 +85,7 @@ struct ClusterStateV5 {
     #[serde(skip)]
     secrets: BTreeMap<SecretName, Registered<Sealed>>,
     #[serde(skip)]
-    clusters: BTreeMap<TaskId, ClusterIds>,
+    clusters: SharedMap<TaskId, ClusterIds>,
     #[serde(skip)]
     activity: Activity,
     #[serde(skip)]
@@ -139,12 +139,12 @@ struct ShardV5 {
 
 /// Defines a `#[serde(with)]` adapter for a map whose values are stored in a frozen layout.
 macro_rules! frozen_map {
-    ($name:ident: $key:ty => $live:ty as $layout:ty) => {
+    ($name:ident: $map:ident<$key:ty, $live:ty> as $layout:ty) => {
         enum $name {}
 
         impl $name {
             fn serialize<S: Serializer>(
-                map: &BTreeMap<$key, $live>,
+                map: &$map<$key, $live>,
                 serializer: S,
             ) -> Result<S::Ok, S::Error> {
                 type Layout = $layout;
@@ -155,7 +155,7 @@ macro_rules! frozen_map {
 
             fn deserialize<'de, D: Deserializer<'de>>(
                 deserializer: D,
-            ) -> Result<BTreeMap<$key, $live>, D::Error> {
+            ) -> Result<$map<$key, $live>, D::Error> {
                 type Layout = $layout;
                 #[derive(Deserialize)]
                 struct Value(#[serde(with = "Layout")] $live);
@@ -166,5 +166,5 @@ macro_rules! frozen_map {
     };
 }
 
-frozen_map!(TasksV5: TaskId => Task as TaskV5);
-frozen_map!(ShardsV5: u32 => Shard as ShardV5);
+frozen_map!(TasksV5: SharedMap<TaskId, Task> as TaskV5);
+frozen_map!(ShardsV5: BTreeMap<u32, Shard> as ShardV5);

@@ -175,14 +175,14 @@ fn facts(
         WorkKind::Precheck | WorkKind::CleanUp | WorkKind::Sweep => (task.spec(), task.revision()),
     };
     let spec = state.resolve(spec).ok()?;
-    Some(vault.for_node(state, &spec).map(|spec| StepFacts {
-        spec,
+    Some(vault.for_node(state, &spec).map(|for_node| StepFacts {
+        spec: for_node,
         started_before: task.started_before(),
         shards: task.all_shard_ordinals(),
         revision,
         context: match kind {
             WorkKind::Precheck | WorkKind::Revision => {
-                WorkContext::for_precheck(state, Some(id), task.name())
+                WorkContext::for_precheck(state, Some(id), &spec)
             }
             WorkKind::CleanUp | WorkKind::Sweep => WorkContext::for_cleanup(state, id),
         },

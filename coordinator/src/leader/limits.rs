@@ -9,7 +9,7 @@ use serde::Serialize;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task};
 use tidewire_proto::{alert, connection, task};
 use tidewire_shared::ByteSize;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::MutexGuard;
 
 use super::Leader;
 
@@ -40,26 +40,52 @@ impl SizeError {
     }
 }
 
+/// An upper bound of the total size, so that most requests need not measure every document.
+#[derive(Debug, Default)]
+pub(crate) struct UsedSpace {
+    /// The Raft term in which the total was last measured. Other leaders may have added to it since.
+    term: Option<u64>,
+    bytes_max: u64,
+}
+
+impl UsedSpace {
+    /// Checks a change and adds it to the bound. Calls `measure` only if the bound cannot decide.
+    fn reserve(
+        &mut self,
+        change: &SizeChange,
+        term: Option<u64>,
+        measure: impl FnOnce() -> u64,
+    ) -> Result<(), SizeError> {
+        if term.is_none() || term != self.term || change.check(self.bytes_max).is_err() {
+            *self = Self { term, bytes_max: measure() };
+        }
+        change.check(self.bytes_max)?;
+        // More than the difference in size, because redacted secrets are restored when applied.
+        self.bytes_max += change.stored_after;
+        Ok(())
+    }
+}
+
 impl Leader {
-    /// Checks a command against the size limits. Hold the permit until the command is applied, so that
+    /// Checks a command against the size limits. Hold the guard until the command is applied, so that
     /// concurrent requests cannot claim the same space.
     pub(crate) async fn reserve_space(
         &self,
         request_id: &RequestId,
         command: &CommandKind,
-    ) -> Result<Option<SemaphorePermit<'_>>, SizeError> {
+    ) -> Result<Option<MutexGuard<'_, UsedSpace>>, SizeError> {
         if SizeChange::of(&self.handle.state(), command).is_none() {
             return Ok(None);
         }
-        let permit = self.document_writes.acquire().await.ok();
-        let state = self.handle.state();
+        let mut used = self.used_space.lock().await;
+        let (term, state) = (self.handle.leader_term(), self.handle.state());
         // A repeated request gets its recorded outcome and stores nothing.
         if state.outcome_of(request_id).is_none()
             && let Some(change) = SizeChange::of(&state, command)
         {
-            change.check(total_bytes(&state))?;
+            used.reserve(&change, term, || total_bytes(&state))?;
         }
-        Ok(permit)
+        Ok(Some(used))
     }
 }
 
@@ -145,6 +171,20 @@ fn stored_bytes(document: &impl Serialize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn total_is_measured_only_in_a_new_term_or_near_the_limit() {
+        let mut used = UsedSpace::default();
+        let change = SizeChange { wire_bytes: 1, stored_before: 0, stored_after: 1 << 20 };
+        let mut reserve = |term, total_mib: Option<u64>| {
+            used.reserve(&change, Some(term), || total_mib.expect("no measurement") << 20)
+        };
+        assert_eq!(reserve(1, Some(0)), Ok(()));
+        assert!((1..32).all(|_| reserve(1, None).is_ok()));
+        assert_eq!(reserve(1, Some(32)), Err(SizeError::Total(33 << 20)));
+        assert_eq!(reserve(1, Some(5)), Ok(()), "deleted documents free their space");
+        assert_eq!(reserve(2, Some(32)), Err(SizeError::Total(33 << 20)));
+    }
 
     #[test]
     fn documents_stored_before_the_limits_may_change_but_not_grow() {

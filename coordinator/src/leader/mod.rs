@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_coordinator_core::{Timing, may_renew};
 use tidewire_shared::NodeName;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 pub(crate) use drill::DrillError;
 pub(crate) use limits::SizeError;
@@ -56,7 +56,7 @@ pub(crate) struct Leader {
     /// Triggers a reconcile round before the next tick.
     wakeup: Arc<Notify>,
     /// Serializes the requests that count against the size limits.
-    document_writes: Arc<Semaphore>,
+    used_space: Arc<tokio::sync::Mutex<limits::UsedSpace>>,
     /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
     /// Whether a drill may kill this process.
@@ -72,7 +72,7 @@ impl Leader {
             vault,
             term: Arc::default(),
             wakeup: Arc::default(),
-            document_writes: Arc::new(Semaphore::new(1)),
+            used_space: Arc::default(),
             caller: Arc::default(),
             allow_drills: false,
         }
@@ -117,9 +117,10 @@ impl Leader {
         self.term.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether this coordinator is the leader and has initialized its term.
+    /// Returns whether this coordinator leads, has a recent quorum and has initialized its term.
+    /// Without a quorum, another leader may already have changed the state.
     pub(crate) fn is_leader(&self) -> bool {
-        self.handle.leader_term().is_some() && self.lock().is_some()
+        self.quorum_term().is_some() && self.lock().is_some()
     }
 
     /// Returns the Raft term if this coordinator leads and a quorum has recently acknowledged it.

@@ -2,6 +2,7 @@
 //! and slots, and cleanups to avoid dropping objects that another task uses.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
@@ -16,9 +17,9 @@ use super::observation::wire_hint;
 /// The cluster context that accompanies a precheck or cleanup.
 #[derive(Debug, Default)]
 pub(super) struct WorkContext {
-    /// For a precheck: the other tasks.
+    /// For a precheck: the other tasks that may conflict with this one.
     pub(super) neighbours: Vec<Neighbour>,
-    /// For a precheck: the slots that other tasks hold.
+    /// For a precheck: the other tasks that hold this task's slot.
     pub(super) slot_owners: Vec<SlotOwner>,
     /// For a precheck: the location of this task's latest known position record.
     pub(super) position: Option<PositionHint>,
@@ -30,9 +31,17 @@ pub(super) struct WorkContext {
 
 impl WorkContext {
     /// Builds the context for a precheck. If the task has no ID yet, it is identified by name.
-    pub(super) fn for_precheck(state: &ClusterState, id: Option<&TaskId>, name: &TaskName) -> Self {
-        let neighbours = neighbours(state, id, name);
-        let slot_owners = slot_owners(state, id, name);
+    pub(super) fn for_precheck(
+        state: &ClusterState,
+        id: Option<&TaskId>,
+        spec: &Arc<TaskSpec>,
+    ) -> Self {
+        let neighbours =
+            state.resolve(spec).map(|it| neighbours(state, id, &it)).unwrap_or_default();
+        let slot_owners = match spec.as_postgres().map(|task| &task.source.slot) {
+            Some(Managed::Existing(slot)) => slot_owners(state, id, spec.name(), slot),
+            Some(Managed::Managed) | None => Vec::new(),
+        };
         let shards = id.and_then(|id| state.task(id)).into_iter().flat_map(Task::shards);
         let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
         let position = newest.map(|checkpoint| wire_hint(checkpoint.hint));
@@ -46,20 +55,50 @@ impl WorkContext {
     }
 }
 
-/// Returns all other tasks that may still write to a target.
-fn neighbours(state: &ClusterState, id: Option<&TaskId>, name: &TaskName) -> Vec<Neighbour> {
+/// Returns the other tasks that may write to the same topics as `spec`, or form a loop with it.
+fn neighbours(state: &ClusterState, id: Option<&TaskId>, spec: &TaskSpec) -> Vec<Neighbour> {
+    let ours = TopicSet::new(target_topics(spec));
     let mut neighbours = Vec::new();
-    for task in others(state, id, name) {
+    for task in others(state, id, spec.name()) {
         if matches!(task.desired(), Desired::Terminated | Desired::Deleted) {
             continue;
         }
         // If a referenced connection was deleted, the task's brokers are unknown.
-        if let Ok(spec) = state.resolve(task.spec()) {
+        let Ok(other) = state.resolve(task.spec()) else { continue };
+        let topics = target_topics(&other);
+        let may_loop = spec.as_copy().is_some() && other.as_copy().is_some();
+        if may_loop || topics.iter().any(|topic| ours.may_overlap(topic)) {
             let clusters = state.clusters_of(task.id()).cloned().map(Into::into);
-            neighbours.push(Neighbour { clusters, ..neighbour(&spec) });
+            neighbours.push(Neighbour { topics, clusters, ..neighbour(&other) });
         }
     }
     neighbours
+}
+
+/// Topic names and patterns. The node decides whether two patterns really select the same topic.
+struct TopicSet {
+    names: BTreeSet<String>,
+    patterns: Vec<NamePattern>,
+}
+
+impl TopicSet {
+    fn new(topics: Vec<String>) -> Self {
+        let (patterns, names): (BTreeSet<_>, _) = topics.into_iter().partition(|it| is_pattern(it));
+        // A pattern that does not parse could select any topic.
+        let parse =
+            |text| NamePattern::parse_topic(text).unwrap_or_else(|_| NamePattern::Glob("*".into()));
+        Self { names, patterns: patterns.iter().map(String::as_str).map(parse).collect() }
+    }
+
+    fn may_overlap(&self, topic: &str) -> bool {
+        is_pattern(topic)
+            || self.names.contains(topic)
+            || self.patterns.iter().any(|pattern| pattern.matches(topic))
+    }
+}
+
+fn is_pattern(topic: &str) -> bool {
+    topic.contains(['*', '?', '/'])
 }
 
 fn others<'s>(
@@ -74,9 +113,14 @@ fn others<'s>(
     })
 }
 
-/// Returns the slots that other tasks hold. A terminated task's slot is free for reuse. A deleted
+/// Returns the other tasks that hold `slot`. A terminated task's slot is free for reuse. A deleted
 /// task's managed slot is not: it is dropped as soon as its server is reachable.
-fn slot_owners(state: &ClusterState, id: Option<&TaskId>, name: &TaskName) -> Vec<SlotOwner> {
+fn slot_owners(
+    state: &ClusterState,
+    id: Option<&TaskId>,
+    name: &TaskName,
+    slot: &str,
+) -> Vec<SlotOwner> {
     let held = others(state, id, name).filter_map(|task| {
         let deleted = task.desired() == Desired::Deleted;
         let spec = task.spec().as_postgres()?;
@@ -94,7 +138,7 @@ fn slot_owners(state: &ClusterState, id: Option<&TaskId>, name: &TaskName) -> Ve
         let managed = spec.source.slot == Managed::Managed;
         managed.then(|| SlotOwner { slot: managed_slot_name(id), task, deleted: true })
     });
-    held.chain(left).collect()
+    held.chain(left).filter(|owner| owner.slot == slot).collect()
 }
 
 /// Maps each existing slot and publication that another task references to that task's name.
@@ -117,21 +161,21 @@ fn managed_slot_name(id: &TaskId) -> String {
 }
 
 fn neighbour(spec: &TaskSpec) -> Neighbour {
-    let neighbour = Neighbour {
+    let copy = spec.as_copy();
+    Neighbour {
         task: spec.name().to_string(),
         brokers: spec.target().brokers.clone(),
+        source_brokers: copy.map(|task| task.source.brokers.clone()).unwrap_or_default(),
+        rules: copy.iter().flat_map(|task| &task.topics).cloned().map(Into::into).collect(),
         ..Neighbour::default()
-    };
+    }
+}
+
+/// Returns the names and patterns of a task's topics at the target.
+fn target_topics(spec: &TaskSpec) -> Vec<String> {
     match spec {
-        TaskSpec::PostgresToKafka(task) => {
-            Neighbour { topics: topics(task).into_iter().collect(), ..neighbour }
-        }
-        TaskSpec::KafkaToKafka(task) => Neighbour {
-            topics: task.topics.iter().flat_map(copy_topics).collect(),
-            source_brokers: task.source.brokers.clone(),
-            rules: task.topics.iter().cloned().map(Into::into).collect(),
-            ..neighbour
-        },
+        TaskSpec::PostgresToKafka(task) => topics(task).into_iter().collect(),
+        TaskSpec::KafkaToKafka(task) => task.topics.iter().flat_map(copy_topics).collect(),
     }
 }
 
@@ -206,9 +250,38 @@ fn sanitize(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_coordinator_core::{Command, CommandKind, apply};
+    use tidewire_document::Document;
     use tidewire_shared::spec::TableName;
 
     use super::*;
+
+    #[test]
+    fn precheck_gets_only_the_tasks_that_may_conflict() {
+        let spec = |name: &str, tables: &str, topic: &str| {
+            let yaml = format!(
+                "{{apiVersion: tidewire/v1, kind: postgres_to_kafka, name: {name}, \
+                 source: {{hosts: [db], database: shop, user: app}}, target: {{brokers: [kafka]}}, \
+                 objects: [{{tables: ['{tables}'], topic: '{topic}'}}]}}"
+            );
+            Arc::new(Document::parse(&yaml).unwrap().spec)
+        };
+        let mut state = ClusterState::default();
+        let mut commit = |kind| apply(&mut state, &Command::internal(0, kind)).unwrap();
+        commit(CommandKind::Bootstrap { cluster: "c1".parse().unwrap() });
+        for (name, tables) in [("a", "public.a"), ("b", "sales.b"), ("c", "archive.*")] {
+            let spec = spec(name, tables, "{schema}.{table}");
+            commit(CommandKind::CreateTask { task: name.parse().unwrap(), spec });
+        }
+        for (tables, expected) in
+            [("public.z", &["c"][..]), ("public.a", &["a", "c"]), ("sales.*", &["b", "c"])]
+        {
+            let context =
+                WorkContext::for_precheck(&state, None, &spec("new", tables, "{schema}.{table}"));
+            assert!(context.neighbours.iter().map(|it| &it.task).eq(expected), "{context:?}");
+            assert_eq!(context.slot_owners, []);
+        }
+    }
 
     #[test]
     fn copy_topics_follow_the_rename_template() {

@@ -135,14 +135,14 @@ fn delivered_lsn(report: &ShardReport) -> u64 {
     report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
 }
 
-/// Returns the topics that other tasks write to in the task's target cluster.
+/// Returns the topics of other tasks that may write to the same topics in the target cluster.
 fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
     let may_share_cluster = |other: &Neighbour| {
         let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
         own.zip(other).is_none_or(|(own, other)| own == other)
     };
-    let others = WorkContext::for_precheck(state, Some(task.id()), task.name()).neighbours;
+    let others = WorkContext::for_precheck(state, Some(task.id()), task.spec()).neighbours;
     others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
 }
 

@@ -248,8 +248,8 @@ impl Leader {
     fn has_other_copy_tasks(&self, id: &TaskId) -> bool {
         let state = self.handle.state();
         let is_copy = |task: &&Task| matches!(task.spec().as_ref(), TaskSpec::KafkaToKafka(_));
-        let copies: Vec<_> = state.tasks().filter(is_copy).map(Task::id).collect();
-        copies.len() > 1 && copies.contains(&id)
+        state.task(id).as_ref().is_some_and(is_copy)
+            && state.tasks().filter(is_copy).nth(1).is_some()
     }
 
     /// Handles the result of a repeated cleanup, and returns the remaining objects if they have
@@ -365,9 +365,10 @@ impl Leader {
         spec: &TaskSpec,
         task: Option<(&TaskId, bool)>,
     ) -> Result<(PrecheckReport, Option<ClusterIds>), WorkError> {
-        let resolved = self.resolve_spec(&Arc::new(spec.clone()))?;
+        let spec = Arc::new(spec.clone());
+        let resolved = self.resolve_spec(&spec)?;
         let context =
-            WorkContext::for_precheck(&self.handle.state(), task.map(|(id, _)| id), spec.name());
+            WorkContext::for_precheck(&self.handle.state(), task.map(|(id, _)| id), &spec);
         let precheck = Precheck {
             spec: Some(resolved),
             task_id: task.map_or_else(String::new, |(id, _)| id.to_string()),

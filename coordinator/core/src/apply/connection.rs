@@ -42,7 +42,7 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
         .filter(|task| connection_names(&task.spec).contains(&Some(&name)))
         .map(Task::id);
     for task in affected.cloned().collect::<Vec<_>>() {
-        state.clusters.remove(&task);
+        state.clusters.remove_mut(&task);
     }
     Ok(Outcome::Done)
 }

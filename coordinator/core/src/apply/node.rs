@@ -72,10 +72,14 @@ pub(super) fn resume(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
 /// Cancels pending moves to a node that no longer accepts shards. They could never complete, and
 /// any pending move blocks rebalancing.
 fn cancel_moves_to(state: &mut ClusterState, name: &NodeName) {
-    let shards = state.tasks.values_mut().flat_map(|task| task.shards.values_mut());
-    for shard in shards.filter(|shard| shard.wanted_on.as_ref() == Some(name)) {
-        shard.wanted_on = None;
-    }
+    state.update_tasks(
+        |task| task.shards.values().any(|shard| shard.move_target() == Some(name)),
+        |task| {
+            for shard in task.shards.values_mut() {
+                shard.wanted_on.take_if(|node| node == name);
+            }
+        },
+    );
 }
 
 fn set_flag(flag: &mut bool, value: bool) -> ApplyResult {

@@ -75,7 +75,7 @@ pub(super) fn create(
         predecessors: Vec::new(),
         retired: BTreeMap::new(),
     };
-    state.tasks.insert(id.clone(), task);
+    state.tasks.insert_mut(id.clone(), task);
     Ok(Outcome::Created(id.clone()))
 }
 
@@ -309,9 +309,10 @@ pub(super) fn remove(
     let removed =
         RemovedTask { id: id.clone(), name: task.name().clone(), left: left.to_vec(), at_ms };
     state.removed.push(removed, MAX_REMOVED_TASKS);
-    state.clusters.remove(id);
+    state.clusters.remove_mut(id);
     state.activity.retain_tasks(|task| task != id);
-    if let Some(task) = state.tasks.remove(id) {
+    if let Some(task) = state.tasks.get(id).cloned() {
+        state.tasks.remove_mut(id);
         state.snapshot_requests.remove(task.name());
         state.topic_holds.remove(task.name());
         leftovers::insert(state, &task, left, at_ms);
@@ -328,6 +329,6 @@ pub(super) fn record_clusters(
     if !state.tasks.contains_key(id) {
         return Err(Rejection::no_task(id));
     }
-    state.clusters.insert(id.clone(), clusters.clone());
+    state.clusters.insert_mut(id.clone(), clusters.clone());
     Ok(Outcome::Done)
 }

@@ -1,12 +1,15 @@
 //! Batches the checkpoints reported by all nodes into one Raft log entry.
 //!
-//! A batch is proposed every ten seconds, or earlier when a shard reports its first position or
-//! loses its owner; a later leader estimates the delay from the checkpoint's time. With
-//! at_least_once tasks the interval is one second, because their positions are stored only here and
-//! must be durable before they are confirmed to the source.
+//! A batch of all shards is proposed every ten seconds. With at_least_once tasks the interval is
+//! one second, because their positions are stored only here and must be durable before they are
+//! confirmed to the source.
 //!
-//! A batch also precedes any command that ends an epoch, after which the state machine would reject
-//! the owner's last position. An at_least_once shard would then repeat records.
+//! Between those, a batch holds only the shards that cannot wait:
+//!
+//! * A shard reports its first position or loses its owner. A later leader estimates the delay
+//!   from the checkpoint's time.
+//! * A command is about to end a shard's epoch, after which the state machine would reject the
+//!   owner's last position. An at_least_once shard would then repeat records.
 
 use tidewire_shared::ShardId;
 use tidewire_shared::spec::Delivery;
@@ -17,22 +20,27 @@ use crate::command::{Checkpoint, CheckpointReport, CommandKind};
 use crate::state::Shard;
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
-    let (mut early, mut period_ms) = (false, plan.observed.timing().checkpoint_ms);
-    let mut reports = Vec::new();
+    let (timing, stopping) = (plan.observed.timing(), plan.stopping_shards());
+    let mut period_ms = timing.checkpoint_ms;
+    let (mut reports, mut can_wait) = (Vec::new(), Vec::new());
     for (id, task, shard) in plan.state.shards() {
         let Some(report) = report_of(plan, &id, shard) else { continue };
         if task.spec().delivery() == Delivery::AtLeastOnce {
-            period_ms = plan.observed.timing().at_least_once_checkpoint_ms;
+            period_ms = timing.at_least_once_checkpoint_ms;
         }
-        early |= shard.checkpoint().is_none()
+        let is_urgent = stopping.contains(&id)
+            || shard.checkpoint().is_none()
             || shard.assignment().is_some_and(|owner| plan.is_lost(task, owner));
-        reports.push(report);
+        if is_urgent { &mut reports } else { &mut can_wait }.push(report);
     }
-    let since_ms = plan.now.mono_ms.saturating_sub(plan.observed.checkpointed_ms);
-    let stopping = plan.stopping_shards();
+    // The first batch of each interval is complete, so urgent ones do not postpone the other shards.
+    let interval_of = |ms: u64| ms / period_ms.max(1);
+    if interval_of(plan.now.mono_ms) > interval_of(plan.observed.checkpointed_ms) {
+        reports.append(&mut can_wait);
+    }
     if reports.iter().any(|report| stopping.contains(&report.shard)) {
         plan.propose_first(CommandKind::Checkpoints { reports });
-    } else if (early || since_ms >= period_ms) && !reports.is_empty() {
+    } else if !reports.is_empty() {
         plan.propose(CommandKind::Checkpoints { reports });
     }
 }

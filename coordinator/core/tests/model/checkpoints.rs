@@ -1,5 +1,7 @@
-//! Tests that an owner's last position is stored before its epoch ends. An at_least_once shard
-//! resumes from that position, so an older one repeats records.
+//! Tests when positions are stored. An owner's last one must be stored before its epoch ends: an
+//! at_least_once shard resumes from it, so an older one repeats records.
+
+use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{CommandKind, Shard, TaskAction};
 use tidewire_shared::ShardId;
@@ -70,4 +72,25 @@ fn failover_stores_the_last_reported_position() {
         wait_for_heartbeat(cluster, id);
         cluster.kill(&sample::node(0));
     });
+}
+
+#[test]
+fn first_positions_are_stored_without_those_of_all_other_shards() {
+    let mut cluster = running(sample::spec("task-0"));
+    let first = ShardId { task: cluster.task(0), index: 0 };
+    let began_ms = cluster.now.mono_ms;
+    let mut stored = BTreeSet::new();
+    for number in 1..40 {
+        cluster.create(number);
+        let id = ShardId { task: cluster.task(number), index: 0 };
+        let task = id.task.clone();
+        cluster.propose(CommandKind::SetDesired { task, action: TaskAction::Start });
+        cluster.until("the first checkpoint", |it| shard(it, &id).checkpoint().is_some());
+        stored.insert(shard(&cluster, &first).checkpoint().map(|it| it.at_ms));
+        let task = id.task.clone();
+        cluster.propose(CommandKind::SetDesired { task, action: TaskAction::Pause });
+    }
+    let intervals = (cluster.now.mono_ms - began_ms) / cluster.observed.timing().checkpoint_ms;
+    assert!(intervals >= 2, "the test is too short");
+    assert!((intervals..=intervals + 2).contains(&(stored.len() as u64)), "{stored:?}");
 }

@@ -431,3 +431,13 @@ fn leaving_node_is_dismissed_with_a_shard_that_it_lost_before_reporting_it() {
     assert!(!cluster.processes.contains_key(&first));
     assert_eq!((cluster.phase(), cluster.epoch()), (Phase::Synchronizing, epoch));
 }
+
+#[test]
+fn clone_of_the_state_shares_the_tasks_that_do_not_change() {
+    let mut cluster = Cluster::new();
+    cluster.create(0);
+    let before = cluster.state.clone();
+    cluster.create(1);
+    let [old, new] = [&before, &cluster.state].map(|it| it.task(&cluster.task(0)).expect("a task"));
+    assert!(std::ptr::eq(old, new));
+}
