@@ -4,6 +4,8 @@
 //! threads that send heartbeats. Commits are two-phase, which makes redb report a corrupt page
 //! instead of silently reverting to an older commit.
 
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -22,6 +24,8 @@ use super::disk_health::DiskHealth;
 const JOBS_MAX: usize = 16;
 /// How long to wait for a previous process to release the file lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Size of redb's page cache, 1 GiB by default. Only recent log entries are read more than once.
+const CACHE_BYTES: usize = 4 << 20;
 
 type Job = Box<dyn FnOnce(&Database) + Send>;
 
@@ -157,13 +161,31 @@ fn open_verified(path: &Path) -> Result<Database, Fault> {
 fn open_when_free(path: &Path) -> Result<Database, DatabaseError> {
     let start = Instant::now();
     loop {
-        match Database::create(path) {
+        match Database::builder().set_cache_size(CACHE_BYTES).create_file(open_private(path)?) {
             Err(DatabaseError::DatabaseAlreadyOpen) if start.elapsed() < LOCK_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             result => return result,
         }
     }
+}
+
+/// Opens or creates a file that only its owner can access, because documents can hold passwords.
+fn open_private(path: &Path) -> std::io::Result<File> {
+    const MODE: u32 = 0o600;
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(MODE)
+        .open(path)?;
+    // Earlier releases created the file under the umask.
+    if let Err(error) = file.set_permissions(Permissions::from_mode(MODE)) {
+        let file = path.display();
+        tracing::warn!(%file, %error, "cannot make the file private; make this user its owner");
+    }
+    Ok(file)
 }
 
 /// Returns the error for a file that is corrupt or was written by an incompatible release.

@@ -7,7 +7,7 @@ mod slow_link;
 mod upgrade;
 mod variants;
 
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -19,6 +19,7 @@ use tidewire_tls::Dialer;
 
 use super::codec;
 use super::log_store::LogStore;
+use super::restore::DATA_FILES;
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::start::Stores;
 use super::state_machine::StateMachine;
@@ -164,6 +165,22 @@ async fn a_truncated_file_is_refused() {
     }
     std::fs::remove_file(&path).expect("remove");
     assert!(Stores::open(directory.path()).is_err(), "a lost log is refused");
+}
+
+#[test]
+fn new_and_existing_files_are_private() {
+    let parent = TempDir::new().expect("directory");
+    let directory = parent.path().join("data");
+    let files = DATA_FILES.map(|name| directory.join(name));
+    let mode = |path: &Path| path.metadata().expect("metadata").permissions().mode() & 0o777;
+    for _ in ["new", "readable by everyone"] {
+        drop(Stores::open(&directory).expect("open"));
+        for file in &files {
+            assert_eq!(mode(file), 0o600, "{}", file.display());
+            std::fs::set_permissions(file, PermissionsExt::from_mode(0o644)).expect("chmod");
+        }
+    }
+    assert_eq!(mode(&directory), 0o700);
 }
 
 #[tokio::test]
