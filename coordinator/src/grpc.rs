@@ -108,7 +108,7 @@ fn services(config: &Config, context: &ApiContext) -> Routes {
             api::admin::Service(context()),
             ADMIN_REQUEST_BYTES_MAX
         ))
-        .add_service(checked!(CallerServiceServer, api::caller::Service))
+        .add_service(checked!(CallerServiceServer, api::caller::Service(context())))
         .add_service(checked!(DrillServiceServer, api::drill::Service(context())))
         .add_service(checked!(
             EnrollmentServiceServer,

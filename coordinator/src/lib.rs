@@ -21,6 +21,7 @@ mod leader;
 mod metrics;
 mod raft;
 mod random_id;
+mod readiness;
 pub mod restore;
 mod server;
 mod vault;

@@ -12,8 +12,9 @@ use tokio::sync::watch;
 use crate::api::StartupState;
 use crate::clock;
 use crate::config::Config;
-use crate::leader::{Leader, Term};
+use crate::leader::Term;
 use crate::raft::Handle;
+use crate::readiness::readiness;
 
 /// Starts the HTTP listener if one is configured.
 pub(crate) async fn listen(
@@ -30,44 +31,14 @@ pub(crate) async fn listen(
 
 struct CoordinatorStatus(watch::Receiver<StartupState>);
 
-impl CoordinatorStatus {
-    fn member(&self) -> Result<Leader, &'static str> {
-        match self.0.borrow().clone() {
-            StartupState::Member(member) => Ok(*member),
-            StartupState::Opening => Err("loading the data directory"),
-            StartupState::Unjoined(_) => Err("waiting to create or join a cluster"),
-        }
-    }
-}
-
 impl Source for CoordinatorStatus {
     fn readiness(&self) -> Result<String, String> {
-        let member = self.member()?;
-        if let Some(fault) = member.handle().disk_fault() {
-            return Err(fault.to_string());
-        }
-        let group = member.handle().status();
-        let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
-        match (this.map(|it| it.role), group.leader) {
-            (Some("leader"), _) if member.quorum_term().is_some() => Ok("leader".to_owned()),
-            (Some("follower"), Some(leader)) if member.handle().is_replicated_to() => {
-                Ok(format!("follower of {leader}"))
-            }
-            (Some("follower"), Some(leader)) => {
-                Err(format!("no leader: {leader} has not contacted this follower recently"))
-            }
-            (Some("leader"), _) => {
-                Err("no quorum has acknowledged this leader recently".to_owned())
-            }
-            (Some("follower"), None) => {
-                Err("no leader: an election is running, or there is no quorum".to_owned())
-            }
-            _ => Err("not a voting member of the cluster".to_owned()),
-        }
+        let state = self.0.borrow().clone();
+        readiness(&state)
     }
 
     fn collect(&self, scrape: &mut Scrape) {
-        let Ok(member) = self.member() else { return };
+        let StartupState::Member(member) = self.0.borrow().clone() else { return };
         let leads = member.quorum_term().is_some();
         scrape.add(coordinator::RAFT_IS_LEADER, [], leads);
         collect_raft(scrape, member.handle());

@@ -7,24 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tidewire_proto::admin::v1::admin_service_server::AdminServiceServer;
-use tidewire_proto::node::v1::node_service_server::NodeServiceServer;
-use tidewire_proto::raft::v1::raft_service_server::RaftServiceServer;
 use tidewire_shared::{Fault, FaultKind, version};
 use tidewire_tls::{Dialer, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tonic_health::server::HealthReporter;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::{ApiContext, StartupState, admin, node, raft};
+use crate::api::{ApiContext, StartupState};
 use crate::auth::import_initial_token;
 use crate::config::Config;
 use crate::formation;
 use crate::grpc;
 use crate::leader::Leader;
 use crate::raft::start::Stores;
+use crate::readiness::report_health;
 use crate::vault::Vault;
 
 /// Time allowed for in-flight calls to finish at shutdown.
@@ -57,9 +55,11 @@ async fn serve(config: Config, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault>
     let stop = CancellationToken::new();
     let (mut server, health) =
         grpc::serve(listener, &config, &dialer, ApiContext::new(watcher), stop.clone())?;
+    let _health =
+        AbortOnDropHandle::new(tokio::spawn(report_health(startup_state.subscribe(), health)));
     let outcome = tokio::select! {
         () = hand_over_after(shutdown, &startup_state) => Ok(()),
-        result = run_member(&config, &dialer, &address, vault, &startup_state, health) => result,
+        result = run_member(&config, &dialer, &address, vault, &startup_state) => result,
         result = &mut server => Err(server_stopped(result)),
     };
     let last = startup_state.borrow().clone();
@@ -126,7 +126,6 @@ async fn run_member(
     address: &str,
     vault: Vault,
     startup_state: &watch::Sender<StartupState>,
-    health: HealthReporter,
 ) -> Result<(), Fault> {
     let directory = config.data_dir.clone();
     let opened = tokio::task::spawn_blocking(move || Stores::open(&directory)).await;
@@ -164,30 +163,12 @@ async fn run_member(
     tasks.spawn(leader.clone().replicate_activity());
     tasks.spawn(leader.clone().run_drills());
     tasks.spawn(leader.clone().watch_alerts());
-    tasks.spawn(leader.clone().deliver_alerts());
-    tasks.spawn(report_health(leader, health));
+    tasks.spawn(leader.deliver_alerts());
     let seeds: Vec<&String> = config.join.iter().chain(config.peers.values()).collect();
     Err(tokio::select! {
         fault = handle.failed() => fault,
         fault = handle.stay_registered(address, &seeds) => fault,
     })
-}
-
-/// Marks `NodeService` as serving only on the leader, so that nodes and load balancers can find it.
-async fn report_health(leader: Leader, health: HealthReporter) {
-    health.set_serving::<AdminServiceServer<admin::Service>>().await;
-    health.set_serving::<RaftServiceServer<raft::Service>>().await;
-    let mut changes = leader.handle().watch_raft();
-    loop {
-        if leader.is_leader() {
-            health.set_serving::<NodeServiceServer<node::Service>>().await;
-        } else {
-            health.set_not_serving::<NodeServiceServer<node::Service>>().await;
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 fn server_stopped(

@@ -1,6 +1,9 @@
 //! `tidewire token` and the exit codes of refused commands, on a secure cluster.
 
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::process::{Signal, signal};
+
+use crate::cluster_identity::wait_for;
 
 #[test]
 fn token_grants_its_role_until_it_is_revoked() {
@@ -26,4 +29,34 @@ fn token_grants_its_role_until_it_is_revoked() {
     run(&format!("--token {token} cluster status"), 7, "revoked");
     run("token revoke ann", 3, "no such token");
     run("token revoke initial-admin", 4, "last admin token");
+}
+
+#[test]
+fn restarted_leader_does_not_accept_a_revoked_token() {
+    let options = ClusterOptions { nodes: 1, secure: true, ..Default::default() };
+    let mut cluster = Cluster::start(options).unwrap();
+    let revoked = cluster.cli_ok(&["token", "create", "old", "--role", "admin"]).unwrap();
+    let leader = cluster.leader().unwrap();
+    let followers = cluster.coordinators().iter().filter(|it| it.name != leader.name);
+    let followers: Vec<_> = followers.map(|it| it.pid).collect();
+    let address = cluster.flag(&leader.name, "--listen").unwrap();
+    cluster.cli_ok(&["token", "revoke", "old"]).unwrap();
+    signal(leader.pid, Signal::KILL).unwrap();
+    followers.iter().for_each(|pid| signal(*pid, Signal::STOP).unwrap());
+    cluster.restart(&leader.name).unwrap();
+
+    let create = |endpoint: &str, timeout: &str| {
+        let line = format!(
+            "--token {revoked} --endpoint {endpoint} --timeout {timeout} token create new --role admin"
+        );
+        cluster.cli(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
+    };
+    wait_for("the restarted leader reports that it has no quorum", || {
+        create(&address, "3s").stderr.contains("1 of 3 coordinators answer")
+    });
+    followers.iter().for_each(|pid| signal(*pid, Signal::CONT).unwrap());
+    let refused = create(&cluster.endpoints.join(","), "1m");
+    assert!(refused.code == 7 && refused.stderr.contains("revoked"), "{refused:?}");
+    let tokens = cluster.json(&["token", "list"]).unwrap();
+    assert_eq!(tokens.as_array().unwrap().len(), 1, "{tokens}");
 }

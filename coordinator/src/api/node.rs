@@ -118,7 +118,11 @@ fn require_leader(leader: Leader) -> Result<Leader, Status> {
     if leader.is_leader() {
         return Ok(leader);
     }
-    let leader_address = leader.handle().leader().map(|member| member.address);
+    let leader_address = leader
+        .handle()
+        .leader()
+        .filter(|it| it.name != leader.handle().identity().name)
+        .map(|it| it.address);
     Err(error::not_leader(leader_address.as_deref()))
 }
 

@@ -1,4 +1,4 @@
-//! `PeerService`: announcements and leadership transfer between coordinators.
+//! `PeerService`: announcements, leadership transfer and pre-votes between coordinators.
 
 use tidewire_proto::peer::v1 as pb;
 use tidewire_proto::peer::v1::peer_service_server::PeerService;
@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status};
 
 use super::ApiContext;
 use super::membership::change_failed;
-use crate::raft::ChangeError;
+use crate::raft::{ChangeError, Handle};
 
 /// The `PeerService` implementation. It must be served behind the cluster ID check.
 #[derive(Debug)]
@@ -33,12 +33,27 @@ impl PeerService for Service {
         request: Request<pb::EndTermRequest>,
     ) -> Result<Response<pb::EndTermResponse>, Status> {
         let pb::EndTermRequest { member_id, term, campaign } = request.into_inner();
-        let leader = self.0.leader()?;
-        if member_id != leader.handle().identity().id {
-            return Err(Status::failed_precondition("the address belongs to another member"));
-        }
-        let ended = leader.handle().end_term(term, campaign).await;
+        let ended = self.recipient(member_id)?.end_term(term, campaign).await;
         ended.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::EndTermResponse {}))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<pb::PreVoteRequest>,
+    ) -> Result<Response<pb::PreVoteResponse>, Status> {
+        let granted = !self.recipient(request.get_ref().member_id)?.has_live_leader();
+        Ok(Response::new(pb::PreVoteResponse { granted }))
+    }
+}
+
+impl Service {
+    /// Returns this coordinator if it is the member that a request addresses.
+    fn recipient(&self, member_id: u64) -> Result<Handle, Status> {
+        let handle = self.0.leader()?.handle().clone();
+        if member_id != handle.identity().id {
+            return Err(Status::failed_precondition("the address belongs to another member"));
+        }
+        Ok(handle)
     }
 }

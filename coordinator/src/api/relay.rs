@@ -7,6 +7,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
+use super::context::read;
 use super::{ApiContext, error};
 use crate::auth::Caller;
 use crate::leader::Leader;
@@ -25,6 +26,8 @@ pub(crate) enum Access {
 /// Calls `handle` if this coordinator is the leader, and otherwise `forward` with a channel to
 /// the leader. The forwarded request keeps its metadata, including the caller's token.
 ///
+/// When `handle` runs, the local state includes every write acknowledged before the call.
+///
 /// # Errors
 /// Fails on a follower if no leader is known or the call has already been forwarded.
 pub(crate) async fn at_leader<In, Out, Handled, Forwarded>(
@@ -42,9 +45,10 @@ where
     let raft = local.handle();
     if local.is_leader() {
         let caller = Caller::of(&request);
-        // The token was verified before the body arrived, possibly while this was a follower.
+        // The token was verified against the local state, which may have been out of date.
+        let state = read(&local).await?;
         if let Caller::Bearer(bearer) = &caller {
-            bearer.check(&raft.state())?;
+            bearer.check(&state)?;
         }
         let has_tls = raft.dialer().mode().is_some();
         let leader = local.on_behalf_of(&caller.audit_name(request.metadata(), has_tls));

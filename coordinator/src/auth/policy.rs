@@ -49,7 +49,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 
     (NODE, "tidewire.node.v1.NodeService", &["Session", "Work", "ConfirmOwnership"]),
 
-    (COORDINATOR, "tidewire.peer.v1.PeerService", &["Announce", "EndTerm"]),
+    (COORDINATOR, "tidewire.peer.v1.PeerService", &["Announce", "EndTerm", "PreVote"]),
     (COORDINATOR, "tidewire.raft.v1.RaftService", &["AppendEntries", "Vote", "InstallSnapshot", "Join"]),
     (COORDINATOR, "tidewire.recovery.v1.SealKeyService", &["ListSealKeys"]),
     (COORDINATOR, "tidewire.token.v1.TokenLookupService", &["LookupToken"]),

@@ -1,7 +1,8 @@
 //! Verifies bearer tokens against the replicated state.
 //!
-//! A token in the local state is accepted at once, even without a quorum. Any other token may be
-//! too new to have been replicated, so only the leader can declare it invalid.
+//! A token in the local state is admitted at once, so that a lost quorum can be diagnosed. The
+//! leader checks it again, against a current state, before it handles a call. Any other token may
+//! be too new to have been replicated, so only the leader can declare it invalid.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,7 @@
 mod reachability;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -57,7 +58,8 @@ pub(crate) struct MemberStatus {
     /// `leader`, `follower` or `learner`.
     pub(crate) role: &'static str,
     pub(crate) healthy: bool,
-    /// Entries behind the leader.
+    /// Entries behind the leader. If the member has acknowledged none to this leader, only the
+    /// entries of the current term are known to be missing.
     pub(crate) lag: u64,
     /// The newest cluster version that the member supports, if it answered a probe.
     pub(crate) supported_version: Option<u32>,
@@ -81,6 +83,8 @@ pub(crate) struct Handle {
     pub(super) raft: Raft,
     pub(super) identity: Arc<Identity>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
+    /// The index of the first entry in the term of the last applied entry.
+    pub(super) term_start: Arc<AtomicU64>,
     pub(super) contacts: PeerContacts,
     /// When this process last accepted an `AppendEntries` request, on the monotonic clock.
     pub(super) followed_ms: watch::Sender<Option<u64>>,
@@ -99,6 +103,8 @@ pub(crate) struct Handle {
     pub(super) health_timeout: Duration,
 }
 
+/// Pause between attempts to have a quorum confirm the leadership.
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long shutdown waits for the database files to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -137,7 +143,19 @@ impl Handle {
 
     /// Returns a state that includes every write acknowledged before this call.
     pub(crate) async fn read_linearizable(&self) -> Result<Arc<ClusterState>, ReadError> {
-        let read = self.raft.ensure_linearizable();
+        let read = async {
+            loop {
+                match self.raft.ensure_linearizable().await {
+                    // openraft waits for only one heartbeat interval, which a busy follower misses.
+                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))
+                        if self.has_live_leader() =>
+                    {
+                        tokio::time::sleep(READ_RETRY_INTERVAL).await;
+                    }
+                    result => return result,
+                }
+            }
+        };
         match tokio::time::timeout(self.propose_timeout, read).await {
             Ok(Ok(_)) => Ok(self.state()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)))) => {
@@ -217,9 +235,10 @@ impl Handle {
         configs.iter().map(majority).min().flatten()
     }
 
-    /// The leader, if one is known.
+    /// The leader, if it is live. Raft names the last leader until an election starts.
     pub(crate) fn leader(&self) -> Option<Member> {
-        leader_of(&self.raft.metrics().borrow()).map(|(_, member)| member)
+        let leader = leader_of(&self.raft.metrics().borrow());
+        leader.filter(|_| self.has_live_leader()).map(|(_, member)| member)
     }
 
     /// The group as this coordinator sees it. Health and lag are known to the leader only.
@@ -232,9 +251,10 @@ impl Handle {
         let leader = leader_of(&metrics);
         let leader_id = leader.as_ref().map(|(id, _)| *id);
         let last = metrics.last_log_index.unwrap_or(0);
+        let before_term = self.term_start.load(Ordering::Relaxed).saturating_sub(1);
         let matched = |id: &MemberId| {
             let replication = metrics.replication.as_ref()?;
-            Some(replication.get(id)?.as_ref().map_or(0, |log_id| log_id.index))
+            Some(replication.get(id)?.as_ref().map_or(before_term, |log_id| log_id.index))
         };
         let members = metrics.membership_config.nodes().map(|(id, member)| MemberStatus {
             id: *id,

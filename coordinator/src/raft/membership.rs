@@ -110,7 +110,7 @@ impl Handle {
     }
 
     /// Returns the newest membership in the local log, which may be uncommitted.
-    fn membership(&self) -> Membership {
+    pub(super) fn membership(&self) -> Membership {
         self.raft.metrics().borrow().membership_config.membership().clone()
     }
 

@@ -14,6 +14,7 @@
 pub(crate) mod codec;
 mod disk;
 mod disk_health;
+mod election;
 pub(crate) mod handle;
 mod identity;
 mod log_store;

@@ -1,5 +1,7 @@
 //! Opens the log and snapshot stores and starts openraft.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use super::membership::check_not_running;
 use super::network::{Network, PeerContacts};
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::state_machine::StateMachine;
-use super::types::{Member, MemberId, Raft};
+use super::types::{Member, MemberId, Raft, StorageError, Vote};
 use crate::config::TimingConfig;
 
 /// The member ID of the coordinator that creates a cluster. Later IDs are log indexes, which follow
@@ -47,7 +49,7 @@ impl Stores {
     /// # Errors
     /// Fails if data is corrupt or missing. The remedy explains how to rejoin.
     pub(crate) fn open(directory: &Path) -> Result<Self, Fault> {
-        std::fs::create_dir_all(directory).map_err(|error| {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(|error| {
             Fault::new(FaultKind::Configuration, directory.display().to_string(), error)
                 .remedy("choose a data directory that this user can create and write to")
         })?;
@@ -106,13 +108,15 @@ impl Stores {
         let files = vec![self.log.disk().downgrade(), self.snapshots.disk().downgrade()];
         let mut log = self.log.backed_by(&self.snapshots).await?;
         let (mut machine, state) = StateMachine::new(self.snapshots, self.newest);
-        // Check before Raft starts: a former leader resumes leading immediately.
+        // Check before Raft starts: a sole voter elects itself immediately.
         let stored = StorageHelper::new(&mut log, &mut machine).get_membership().await;
         if let Some(registered) = stored.map_err(stopped)?.effective().membership().get_node(&id)
             && registered.address != address
         {
             check_not_running(dialer, &identity, &registered.address).await?;
         }
+        give_up_leadership(&mut log, id).await.map_err(stopped)?;
+        let term_start = machine.term_start();
         let pristine = log.get_log_state().await.map_err(stopped)?.last_log_id.is_none();
         let raft = Raft::new(id, Arc::new(settings(timing)?), network, log, machine)
             .await
@@ -121,10 +125,11 @@ impl Stores {
             let members = std::collections::BTreeMap::from([(id, me)]);
             raft.initialize(members).await.map_err(stopped)?;
         }
-        Ok(Handle {
+        let handle = Handle {
             raft,
             identity: Arc::new(identity),
             state,
+            term_start,
             contacts,
             followed_ms: tokio::sync::watch::Sender::default(),
             dialer: dialer.clone(),
@@ -135,7 +140,22 @@ impl Stores {
             files,
             propose_timeout: timing.propose_timeout.duration(),
             health_timeout: timing.election_max.duration(),
-        })
+        };
+        tokio::spawn(handle.clone().control_elections(timing.raft_heartbeat.duration()));
+        Ok(handle)
+    }
+}
+
+/// Makes a former leader win a new election before it leads again.
+///
+/// openraft would resume the stored term at once, with only the entries up to the stored commit
+/// index applied. That index can be older than what the cluster has acknowledged.
+async fn give_up_leadership(log: &mut LogStore, id: MemberId) -> Result<(), StorageError> {
+    match log.read_vote().await? {
+        Some(vote) if vote.is_committed() && vote.leader_id().voted_for() == Some(id) => {
+            log.save_vote(&Vote::new(vote.leader_id().get_term(), id)).await
+        }
+        _ => Ok(()),
     }
 }
 
@@ -149,6 +169,8 @@ fn settings(timing: &TimingConfig) -> Result<openraft::Config, Fault> {
         snapshot_max_chunk_size: CHUNK_BYTES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
         max_in_snapshot_log_to_keep: ENTRIES_KEPT,
+        // `Handle::control_elections` enables them when they are needed.
+        enable_elect: false,
         ..openraft::Config::default()
     };
     settings.validate().map_err(|error| Fault::new(FaultKind::Configuration, "timing", error))

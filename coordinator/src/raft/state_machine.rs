@@ -6,6 +6,7 @@
 
 use std::io::Cursor;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -27,6 +28,7 @@ pub(crate) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
+    term_start: Arc<AtomicU64>,
     store: SnapshotStore,
 }
 
@@ -42,13 +44,23 @@ impl StateMachine {
         };
         let (published, watcher) = watch::channel(Arc::clone(&state));
         let (applied, membership) = (meta.last_log_id, meta.last_membership);
-        (Self { state, applied, membership, published, store }, watcher)
+        (Self { state, applied, membership, published, term_start: Arc::default(), store }, watcher)
+    }
+
+    /// Returns a view of the index at which the term of the last applied entry began.
+    pub(super) fn term_start(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.term_start)
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Applied {
         self.applied = Some(entry.log_id);
         match entry.payload {
-            EntryPayload::Blank | EntryPayload::Normal(Proposal::TakeMemberId) => Applied::Nothing,
+            // A leader begins its term with a blank entry.
+            EntryPayload::Blank => {
+                self.term_start.store(entry.log_id.index, Ordering::Relaxed);
+                Applied::Nothing
+            }
+            EntryPayload::Normal(Proposal::TakeMemberId) => Applied::Nothing,
             EntryPayload::Membership(members) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), members);
                 Applied::Nothing
@@ -100,6 +112,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
         let stored = StoredSnapshot { meta: meta.clone(), bytes };
         self.store.save(stored).await.map_err(|error| write_error(meta, error))?;
+        tracing::info!(
+            index = meta.last_log_id.map(|it| it.index),
+            "installed the leader's snapshot"
+        );
         self.state = Arc::new(state);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -8,6 +8,7 @@ mod connections;
 mod documents;
 mod formation;
 mod group;
+mod leadership;
 mod lifecycle;
 mod membership;
 mod node_client;

@@ -212,3 +212,26 @@ async fn new_key_is_used_only_once_every_coordinator_has_it() {
     write(&files[2..], &format!("{new}{old}"));
     assert!(group.restore("backup", "c3", DEFAULTS).await.unwrap().unreadable_secrets.is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_of_a_member_that_is_down_counts_only_entries_that_it_can_miss() {
+    let mut group = Group::start(1);
+    group.settled(1).await;
+    group.back_up("c1", "").await.unwrap();
+    group.lose("c1", "old");
+    group.restore("backup", "c1", DEFAULTS).await.unwrap();
+    group.start_one("c1");
+    group.settled(1).await;
+    for (name, size) in [("c2", 2), ("c3", 3)] {
+        group.run(group.join_config(name, "c1"));
+        group.settled(size).await;
+    }
+    group.kill("c3");
+    group.kill("c1");
+    group.start_one("c1");
+    let leader = group.settled(2).await;
+    let status = group.status(&leader).await.unwrap();
+    let down = status.members.iter().find(|member| member.id == "c3").unwrap();
+    assert!(status.committed_index > 1 << 40, "a restored log starts at a timestamp");
+    assert!(!down.healthy && (1..100).contains(&down.lag), "{down:?}");
+}

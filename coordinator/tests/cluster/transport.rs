@@ -1,4 +1,4 @@
-//! The listener's TLS modes and its limits on connections, messages and headers, and readiness.
+//! The listener's TLS modes and its limits on connections, messages and headers.
 
 use std::num::NonZeroUsize;
 
@@ -8,14 +8,13 @@ use tidewire_proto::convert::detail_of;
 use tidewire_proto::raft::v1::Envelope;
 use tidewire_proto::transport::raft_client;
 use tidewire_tls::{Dialer, Role, handshake_fault};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::group::{Group, WAIT_TIMEOUT, eventually, free_address};
+use crate::group::{Group, WAIT_TIMEOUT, eventually};
 
 async fn check(channel: &Channel) -> Result<(), Status> {
     HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await.map(drop)
@@ -98,31 +97,4 @@ async fn oversized_messages_and_headers_are_refused() {
         request.metadata_mut().insert("padding", "a".repeat(kib << 10).parse().unwrap());
         assert_eq!(health.check(request).await.is_ok(), accepted);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restarted_follower_is_not_ready_until_a_leader_contacts_it() {
-    let mut group = Group::start(2);
-    let (leader, follower) =
-        if group.settled(2).await == "c1" { ("c1", "c2") } else { ("c2", "c1") };
-    group.kill(follower);
-    group.kill(leader);
-    let address = free_address();
-    group.run(Config { http_listen: Some(address.clone()), ..group.config(follower) });
-    let readiness = async || {
-        let (mut stream, mut response) = (TcpStream::connect(&address).await.ok()?, String::new());
-        stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: test\r\n\r\n").await.ok()?;
-        stream.read_to_string(&mut response).await.ok().map(|_| response)
-    };
-    eventually("it reports that there is no leader", async || {
-        let response = readiness().await?;
-        assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
-        response.contains("no leader").then_some(())
-    })
-    .await;
-    group.start_one(leader);
-    eventually("it is ready", async || {
-        readiness().await.filter(|it| it.starts_with("HTTP/1.1 200"))
-    })
-    .await;
 }

@@ -31,10 +31,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Grace period before children are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a drill's victim stays down, so that the failover happens before it returns.
-const NODE_RESTART_INTERVAL: Duration = Duration::from_secs(2);
-/// Longer than an election, because a leader that returns earlier resumes its term.
-const COORDINATOR_RESTART_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a drill's victim stays down, so that a node's failover happens before it returns.
+const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The line that `--json` prints when the cluster is ready.
 #[derive(Serialize)]
@@ -118,12 +116,7 @@ fn handle_exits(plan: &mut Plan, children: &mut [Child]) -> Result<(), Failure> 
     for (member, child) in plan.members().zip(children) {
         if let Some(status) = child.take_exit_status() {
             if status.code() == Some(KILLED_EXIT_STATUS) {
-                let delay = if child.is_node {
-                    NODE_RESTART_INTERVAL
-                } else {
-                    COORDINATOR_RESTART_INTERVAL
-                };
-                child.restart_at = Some(Instant::now() + delay);
+                child.restart_at = Some(Instant::now() + RESTART_INTERVAL);
             } else {
                 note(&format!("{} exited: {status}; see {}", child.name, child.log.display()));
             }

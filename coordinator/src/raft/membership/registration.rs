@@ -1,8 +1,7 @@
 //! Lets a coordinator register a new address, or learn that it was removed.
 //!
 //! In both cases the leader's messages no longer reach it, so it announces itself to the leader.
-//! Until then a removed coordinator may campaign, but to no effect: its log is missing its removal,
-//! and openraft rejects such a candidate without adopting its term.
+//! Until then a removed coordinator cannot win an election, because its log is missing its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

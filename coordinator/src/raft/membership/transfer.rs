@@ -123,7 +123,7 @@ impl Change<'_> {
         handle.send_end_term(successor, term, true).await;
         let elected = |it: &Metrics| it.current_term > term && it.current_leader.is_some();
         handle.in_time(handle.raft.wait(None).metrics(elected, "election")).await?;
-        handle.leader().map(|leader| leader.name).ok_or(ChangeError::NotLeader(None))
+        handle.status().leader.ok_or(ChangeError::NotLeader(None))
     }
 }
 

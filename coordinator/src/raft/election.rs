@@ -1,0 +1,89 @@
+//! Pre-vote, which openraft 0.9 does not provide.
+//!
+//! A candidate raises its term, and a higher term deposes the leader. A coordinator that is cut off
+//! must therefore not campaign. openraft's election timer is enabled only while a majority of the
+//! voters report that they have no leader.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::peer::v1::PreVoteRequest;
+use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
+use tonic::Code;
+
+use super::handle::Handle;
+use super::types::{Member, MemberId};
+use crate::clock;
+
+impl Handle {
+    /// Enables and disables elections until Raft stops. `interval` is the time between checks.
+    pub(super) async fn control_elections(self, interval: Duration) {
+        let metrics = self.raft.metrics();
+        let mut last_leader = None;
+        while metrics.has_changed().is_ok() && metrics.borrow().running_state.is_ok() {
+            let leader = self.leader().map(|it| it.name);
+            if leader != last_leader {
+                match &leader {
+                    Some(leader) => tracing::info!(leader, "the cluster has a leader"),
+                    None => tracing::warn!("lost contact with the leader or its quorum"),
+                }
+            }
+            let may_campaign = leader.is_none() && self.wins_pre_vote(interval).await;
+            self.raft.runtime_config().elect(may_campaign);
+            last_leader = leader;
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    /// Whether this coordinator has recently heard from a leader, or leads a quorum itself.
+    pub(crate) fn has_live_leader(&self) -> bool {
+        let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
+        self.is_replicated_to()
+            || self.quorum_acked_ms().is_some_and(|at_ms| age(at_ms) < self.health_timeout)
+    }
+
+    /// Whether a majority agrees to an election within one election timeout.
+    async fn wins_pre_vote(&self, interval: Duration) -> bool {
+        let (me, membership) = (self.identity.id, self.membership());
+        let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
+        if !voters.contains(&me) {
+            return false;
+        }
+        let others = membership.nodes().filter(|(id, _)| **id != me && voters.contains(id));
+        let mut grants: FuturesUnordered<_> =
+            others.map(|(id, member)| self.wait_for_grant(*id, member, interval)).collect();
+        let mut granted = BTreeSet::from([me]);
+        let collect = async {
+            while !membership.get_joint_config().iter().all(|it| is_majority(&granted, it)) {
+                granted.insert(grants.next().await?);
+            }
+            Some(())
+        };
+        matches!(tokio::time::timeout(self.health_timeout, collect).await, Ok(Some(())))
+    }
+
+    /// Asks a voter until it agrees, and returns its ID.
+    async fn wait_for_grant(&self, id: MemberId, voter: &Member, interval: Duration) -> MemberId {
+        while !self.request_pre_vote(id, voter).await {
+            tokio::time::sleep(interval).await;
+        }
+        id
+    }
+
+    async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
+        let Ok(channel) = self.dialer.channel(&voter.address) else { return false };
+        let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });
+        match PeerServiceClient::new(channel).pre_vote(request).await {
+            Ok(response) => response.get_ref().granted,
+            // Releases before 0.3.0 cannot answer, and their vote may be needed.
+            Err(status) => status.code() == Code::Unimplemented,
+        }
+    }
+}
+
+fn is_majority(granted: &BTreeSet<MemberId>, voters: &BTreeSet<MemberId>) -> bool {
+    granted.intersection(voters).count() * 2 > voters.len()
+}

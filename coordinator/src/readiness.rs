@@ -1,0 +1,68 @@
+//! Decides whether a coordinator is ready, for both `/readyz` and the gRPC health service.
+
+use std::time::Duration;
+
+use tidewire_proto::admin::v1::admin_service_server::SERVICE_NAME as ADMIN_SERVICE;
+use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
+use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
+use tokio::sync::watch;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+
+use crate::api::StartupState;
+
+/// Readiness expires with time, so it is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The name under which clients check the server as a whole.
+const SERVER: &str = "";
+
+/// Returns the coordinator's role if it is ready, and otherwise the reason.
+pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
+    let member = match state {
+        StartupState::Member(member) => member,
+        StartupState::Opening => return Err("loading the data directory".to_owned()),
+        StartupState::Unjoined(_) => return Err("waiting to create or join a cluster".to_owned()),
+    };
+    if let Some(fault) = member.handle().disk_fault() {
+        return Err(fault.to_string());
+    }
+    let group = member.handle().status();
+    let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
+    match (this.map(|it| it.role), group.leader) {
+        (Some("leader"), _) if member.is_leader() => Ok("leader".to_owned()),
+        (Some("follower"), Some(leader)) if member.handle().is_replicated_to() => {
+            Ok(format!("follower of {leader}"))
+        }
+        (Some("follower"), Some(leader)) => {
+            Err(format!("no leader: {leader} has not contacted this follower recently"))
+        }
+        (Some("leader"), _) => Err("no quorum has acknowledged this leader recently".to_owned()),
+        (Some("follower"), None) => {
+            Err("no leader: an election is running, or there is no quorum".to_owned())
+        }
+        _ => Err("not a voting member of the cluster".to_owned()),
+    }
+}
+
+/// Keeps the gRPC health service up to date until dropped. `NodeService` is serving only on the
+/// leader, so that load balancers can find it.
+pub(crate) async fn report_health(state: watch::Receiver<StartupState>, health: HealthReporter) {
+    let mut reported = None;
+    loop {
+        let current = state.borrow().clone();
+        let is_ready = readiness(&current).is_ok();
+        let leads = is_ready && matches!(current, StartupState::Member(it) if it.is_leader());
+        // Every update sends a message to the clients that watch a service.
+        if reported.replace((is_ready, leads)) != Some((is_ready, leads)) {
+            for service in [SERVER, ADMIN_SERVICE, RAFT_SERVICE] {
+                health.set_service_status(service, status(is_ready)).await;
+            }
+            health.set_service_status(NODE_SERVICE, status(leads)).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn status(is_serving: bool) -> ServingStatus {
+    if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
+}
