@@ -39,15 +39,16 @@ fn rolling_upgrade_and_rollback_preserve_exactly_once() -> Result<()> {
     let mut fixture = Fixture::with_options(options, source, |yaml| yaml)?;
     kafka().create_topic(COPY_SOURCE, 3, &[])?;
     let load = CopyLoad::start(kafka(), COPY_SOURCE, 3, 100)?;
-    fixture.cluster.apply_and_start(&copy_document(COPY, COPY_TARGET, ""))?;
+    fixture.cluster.apply_and_start(&copy_document(COPY, COPY_TARGET))?;
 
     fixture.prove_under_load(|fixture| {
         let mut upgrade = Upgrade { cluster: &mut fixture.cluster, old, new };
         upgrade.upgrade_and_roll_back_a_node()?;
         upgrade.lead_with_the_new_release_and_roll_back()?;
-        upgrade.upgrade_coordinators_and_finalize()?;
+        upgrade.upgrade_all_members()?;
+        upgrade.finalize_with_an_old_node()?;
         upgrade.check_that_rollback_is_refused()?;
-        upgrade.upgrade_nodes()?;
+        upgrade.upgrade("node-2")?;
         upgrade.operate_with_the_old_cli()
     })?;
 
@@ -60,10 +61,10 @@ fn rolling_upgrade_and_rollback_preserve_exactly_once() -> Result<()> {
     Ok(())
 }
 
-fn copy_document(name: &str, topic: &str, target_keys: &str) -> String {
+fn copy_document(name: &str, topic: &str) -> String {
     let brokers = &kafka().bootstrap();
     let lines = &format!("shards: 2\ntopics: [{{match: [{COPY_SOURCE}], rename: {topic}}}]");
-    CopyDocument { name, source: brokers, target: brokers, lines }.yaml_with("", target_keys)
+    CopyDocument { name, source: brokers, target: brokers, lines }.yaml()
 }
 
 /// Polls until `holds` returns true. Errors are expected while members restart.
@@ -93,41 +94,55 @@ impl Upgrade<'_> {
     /// The old node resumes from positions that the new one wrote under an old leader.
     fn upgrade_and_roll_back_a_node(&mut self) -> Result<()> {
         self.upgrade("node-1")?;
-        self.roll_back("node-2")?;
-        ensure!(self.cluster.owner(TASK)?.name == "node-1");
+        self.run_only_on("node-1", "node-2")?;
         self.roll_back("node-1")
     }
 
     fn lead_with_the_new_release_and_roll_back(&mut self) -> Result<()> {
         self.upgrade("c1")?;
         self.upgrade("c2")?;
-        self.restart_leaders_until(|leader| leader != "c3")?;
-        ensure!(self.version_and_pending()? == json!([1, true]));
-        ensure_refused(&self.new_cli(FINALIZE)?, "coordinator c3 supports only version 1")?;
-        ensure_refused(&self.apply_gated()?, "requires cluster version 2")?;
-        let applied = self.apply(&copy_document("written-by-new", "upgrade-unused", ""))?;
-        ensure!(applied.code == 0, "{applied:?}");
+        self.make_leader("c1")?;
+        ensure!(self.version_and_pending()? == json!([2, true]));
+        ensure_refused(&self.new_cli(FINALIZE)?, "coordinator c3 supports only version 2")?;
+        let file = self.cluster.document("new", &copy_document("written-by-new", "unused"))?;
+        self.new_json(&["task", "apply", "-f", &file.to_string_lossy()])?;
 
-        let writer = self.cluster.leader()?.name;
-        self.roll_back(&writer)?;
-        self.restart_leaders_until(|leader| leader == writer || leader == "c3")?;
+        self.roll_back("c1")?;
+        self.make_leader("c1")?;
         ensure!(self.cluster.task("written-by-new")?["phase"] == "NotStarted");
-        self.upgrade(&writer)
+        self.hold_an_election_across_releases()?;
+        self.upgrade("c1")
     }
 
-    fn upgrade_coordinators_and_finalize(&mut self) -> Result<()> {
-        self.upgrade("c3")?;
+    /// Leaves c2, which asks for pre-votes, and c3, which does not know them, to elect a leader.
+    fn hold_an_election_across_releases(&mut self) -> Result<()> {
+        process::signal(self.cluster.member("c1")?.pid, Signal::KILL)?;
+        until("a leader is elected", || Ok(self.cluster.leader()?.name != "c1"))?;
+        self.cluster.restart("c1")?;
+        self.settle()
+    }
+
+    fn upgrade_all_members(&mut self) -> Result<()> {
+        for name in ["c3", "node-1", "node-2"] {
+            self.upgrade(name)?;
+        }
+        let drill = ["drill", "run", "--yes", "--fault", "isolate-node", "--task", TASK];
+        ensure_refused(&self.new_cli(&drill)?, "requires cluster version 3")
+    }
+
+    fn finalize_with_an_old_node(&mut self) -> Result<()> {
+        self.roll_back("node-2")?;
         self.stop("c3")?;
         until("a leader is elected", || Ok(self.cluster.leader()?.name != "c3"))?;
         ensure_refused(&self.new_cli(FINALIZE)?, "the version of coordinator c3 is unknown")?;
         self.cluster.restart("c3")?;
         self.settle()?;
-        ensure!(self.version_and_pending()? == json!([1, true]));
+        ensure!(self.version_and_pending()? == json!([2, true]));
         for raised in [true, false] {
-            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 2, "raised": raised}));
+            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 3, "raised": raised}));
         }
-        ensure!(self.version_and_pending()? == json!([2, false]));
-        self.settle()
+        ensure!(self.version_and_pending()? == json!([3, false]));
+        self.run_only_on("node-2", "node-1")
     }
 
     fn check_that_rollback_is_refused(&mut self) -> Result<()> {
@@ -135,36 +150,22 @@ impl Upgrade<'_> {
         self.cluster.restart_with("c3", &self.old)?;
         self.wait_for_exit("c3")?;
         let log = process::tail(&self.cluster.folder().join("c3.restarted.log"), 2_000);
-        ensure!(log.contains("written in format 8"), "{log}");
+        ensure!(log.contains("written in format 9"), "{log}");
         self.cluster.restart_with("c3", &self.new)?;
         self.settle()
     }
 
-    fn upgrade_nodes(&mut self) -> Result<()> {
-        let applied = self.apply_gated()?;
-        ensure!(applied.code == 0, "{applied:?}");
-        let precheck = self.new_cli(&["task", "precheck", "gated"])?;
-        ensure_refused(&precheck, "no connected node supports skipHostnameVerification")?;
-        // Whether or not the command waits for the precheck, the task stays started.
-        self.new_cli(&["task", "start", "gated", "--timeout", "3s"])?;
-        let task = self.cluster.task("gated")?;
-        ensure!(task["error"].to_string().contains("waiting for a node that supports"), "{task}");
-        self.upgrade("node-1")?;
-        // The precheck fails because the CA file does not exist.
-        until("the precheck has run", || {
-            Ok(self.cluster.task("gated")?["phase"] == "PrecheckFailed")
-        })?;
-        self.upgrade("node-2")
-    }
-
     fn operate_with_the_old_cli(&self) -> Result<()> {
-        self.cluster.apply_and_start(&copy_document("written-by-old", "upgrade-late", ""))?;
+        self.cluster.apply_and_start(&copy_document("written-by-old", "upgrade-late"))?;
         for command in [
             &["task", "pause", TASK, "--wait"][..],
             &["task", "resume", TASK, "--wait"],
             &["task", "history", TASK],
             &["task", "delete", "written-by-old"],
             &["task", "list"],
+            &["task", "tail", TASK],
+            &["audit"],
+            &["cluster", "members"],
             &["nodes", "list"],
         ] {
             self.cluster.cli_ok(command)?;
@@ -196,17 +197,18 @@ impl Upgrade<'_> {
         until("the process exits", || Ok(!process::alive(self.cluster.member(name)?.pid)))
     }
 
-    fn restart_leaders_until(&mut self, wanted: impl Fn(&str) -> bool) -> Result<()> {
-        loop {
-            let leader = self.cluster.leader()?.name;
-            if wanted(&leader) {
-                return Ok(());
-            }
-            self.stop(&leader)?;
-            until("a leader is elected", || Ok(self.cluster.leader()?.name != leader))?;
-            self.cluster.restart(&leader)?;
-            self.settle()?;
-        }
+    fn make_leader(&self, name: &str) -> Result<()> {
+        self.cluster.cli_ok(&["cluster", "transfer-leader", name])?;
+        self.settle()
+    }
+
+    /// Stops the `other` node until `node` delivers the records of both tasks.
+    fn run_only_on(&mut self, node: &str, other: &str) -> Result<()> {
+        self.stop(other)?;
+        until("the task has moved", || Ok(self.cluster.owner(TASK)?.name == node))?;
+        self.wait_for_records()?;
+        self.cluster.restart(other)?;
+        self.settle()
     }
 
     /// Waits until all members are back and both tasks deliver new records.
@@ -218,6 +220,10 @@ impl Upgrade<'_> {
             Ok(all("members").all(|it| it["healthy"] == true && it["lag"] == 0)
                 && self.cluster.nodes().iter().map(|node| node.pid).all(is_ready))
         })?;
+        self.wait_for_records()
+    }
+
+    fn wait_for_records(&self) -> Result<()> {
         for (task, topic) in [(TASK, CDC_TOPIC), (COPY, COPY_TARGET)] {
             until("the task runs", || Ok(self.cluster.task(task)?["phase"] == "Synchronizing"))?;
             let delivered = || anyhow::Ok(kafka().end_offsets(topic)?.stable.values().sum::<u64>());
@@ -242,18 +248,5 @@ impl Upgrade<'_> {
     fn version_and_pending(&self) -> Result<Value> {
         let status = self.new_json(&["cluster", "status"])?;
         Ok(json!([status["clusterVersion"], status["finalizationPending"]]))
-    }
-
-    fn apply(&self, yaml: &str) -> Result<CliOutput> {
-        let file = self.cluster.document("applied", yaml)?;
-        self.new_cli(&["task", "apply", "-f", &file.to_string_lossy()])
-    }
-
-    fn apply_gated(&self) -> Result<CliOutput> {
-        let ca = self.cluster.folder().join("missing.pem");
-        let keys = format!(
-            "security: {{protocol: ssl, ca: {{file: {ca:?}}}, skipHostnameVerification: true}}"
-        );
-        self.apply(&copy_document("gated", "upgrade-gated", &keys))
     }
 }
