@@ -115,15 +115,13 @@ impl NodeService for Service {
 
 /// Redirects the caller unless this coordinator is the leader. Only the leader serves sessions.
 fn require_leader(leader: Leader) -> Result<Leader, Status> {
-    if leader.is_leader() {
-        return Ok(leader);
-    }
-    let leader_address = leader
-        .handle()
-        .leader()
-        .filter(|it| it.name != leader.handle().identity().name)
-        .map(|it| it.address);
-    Err(error::not_leader(leader_address.as_deref()))
+    if leader.is_leader() { Ok(leader) } else { Err(redirect(&leader)) }
+}
+
+/// Names the leader, unless that is this coordinator, which is then not ready.
+fn redirect(local: &Leader) -> Status {
+    let leader = local.handle().leader().filter(|it| it.name != local.handle().identity().name);
+    error::not_leader(leader.as_ref().map(|it| it.address.as_str()))
 }
 
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
@@ -148,10 +146,7 @@ fn registration(register: Register) -> Result<NodeRegistration, ConvertError> {
 
 fn open_failed(leader: &Leader, error: OpenError) -> Status {
     match error {
-        OpenError::NotLeader => {
-            let leader_address = leader.handle().leader().map(|member| member.address);
-            error::not_leader(leader_address.as_deref())
-        }
+        OpenError::NotLeader => redirect(leader),
         OpenError::Refused(rejection) if rejection.code == RejectionCode::AlreadyExists => {
             error::already_exists(
                 &rejection.object,

@@ -12,7 +12,8 @@ use futures::stream::FuturesUnordered;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::peer::v1::PreVoteRequest;
 use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
-use tonic::Code;
+use tokio::time::timeout;
+use tonic::{Code, Status};
 
 use super::handle::Handle;
 use super::types::{Member, MemberId};
@@ -62,7 +63,7 @@ impl Handle {
             }
             Some(())
         };
-        matches!(tokio::time::timeout(self.health_timeout, collect).await, Ok(Some(())))
+        matches!(timeout(self.health_timeout, collect).await, Ok(Some(())))
     }
 
     /// Asks a voter until it agrees, and returns its ID.
@@ -76,10 +77,20 @@ impl Handle {
     async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
         let Ok(channel) = self.dialer.channel(&voter.address) else { return false };
         let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });
-        match PeerServiceClient::new(channel).pre_vote(request).await {
-            Ok(response) => response.get_ref().granted,
+        let mut client = PeerServiceClient::new(channel);
+        // Shorter than the whole pre-vote, so that a silent voter is reported.
+        let response = timeout(self.health_timeout * 3 / 4, client.pre_vote(request)).await;
+        match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out"))) {
+            Ok(response) => {
+                self.contacts.record_response(member_id, voter);
+                response.get_ref().granted
+            }
             // Releases before 0.3.0 cannot answer, and their vote may be needed.
-            Err(status) => status.code() == Code::Unimplemented,
+            Err(status) if status.code() == Code::Unimplemented => true,
+            Err(status) => {
+                self.contacts.record_failure(member_id, voter, status.message());
+                false
+            }
         }
     }
 }

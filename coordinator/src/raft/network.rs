@@ -72,6 +72,25 @@ impl PeerContacts {
         contacts.get(&peer).copied().unwrap_or_default()
     }
 
+    /// Records a response, and logs the end of a reported outage.
+    pub(super) fn record_response(&self, peer: MemberId, Member { name, address }: &Member) {
+        let recovered = self.update(peer, |it| {
+            it.responded_ms = Some(clock::mono_ms());
+            it.outage.end()
+        });
+        if recovered {
+            tracing::info!(%address, "coordinator {name} is reachable again");
+        }
+    }
+
+    /// Records a failed request, and logs the outage if a report is due.
+    pub(super) fn record_failure(&self, peer: MemberId, member: &Member, error: &str) {
+        if let Some(failed_requests) = self.update(peer, |it| it.outage.fail(clock::mono_ms())) {
+            let Member { name, address } = member;
+            tracing::warn!(%address, failed_requests, error, "coordinator {name} is unreachable");
+        }
+    }
+
     /// Returns the time since the peer's last response, or `None` if it has never responded.
     pub(crate) fn age(&self, peer: MemberId) -> Option<Duration> {
         let responded_ms = self.get(peer).responded_ms?;
@@ -176,7 +195,7 @@ impl Connection {
         };
         match tokio::time::timeout(timeout, request).await {
             Ok(Ok(response)) => {
-                self.record_response();
+                self.network.contacts.record_response(self.target, &self.member);
                 codec::decode(&response.get_ref().body).map_err(|it| NetworkError::new(&it).into())
             }
             Ok(Err(status)) => {
@@ -205,27 +224,11 @@ impl Connection {
         Ok(raft_client(channel))
     }
 
-    fn record_response(&self) {
-        let recovered = self.network.contacts.update(self.target, |it| {
-            it.responded_ms = Some(clock::mono_ms());
-            it.outage.end()
-        });
-        if recovered {
-            let Member { name, address } = &self.member;
-            tracing::info!(%address, "coordinator {name} is reachable again");
-        }
-    }
-
     fn record_failure(&self, error: &str) {
         // Reconnect, because a dead connection would block all traffic to the peer.
         let mut cached = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
         cached.take_if(|(_, created)| created.elapsed() >= REDIAL_INTERVAL);
         drop(cached);
-        let report =
-            self.network.contacts.update(self.target, |it| it.outage.fail(clock::mono_ms()));
-        if let Some(failed_requests) = report {
-            let Member { name, address } = &self.member;
-            tracing::warn!(%address, failed_requests, error, "coordinator {name} is unreachable");
-        }
+        self.network.contacts.record_failure(self.target, &self.member, error);
     }
 }
