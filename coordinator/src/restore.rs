@@ -21,6 +21,9 @@ use crate::raft::restore::{DATA_FILES, read_state, write_sole_voter};
 use crate::vault::{SealKey, unreadable_secrets};
 use crate::{backup, clock, generate_token, hash_token};
 
+/// The source that stands for a backup on standard input.
+pub const STDIN: &str = "-";
+
 /// The coordinator that starts the restored cluster: the keys of its [`crate::Config`] that matter here.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -71,10 +74,12 @@ pub async fn restore(
     let keys = target.secret_key_file.as_deref().map(SealKey::read_all).transpose();
     let keys =
         keys.map_err(|it| it.remedy("pass the lost cluster's key file"))?.unwrap_or_default();
-    let mut state = if source.is_dir() {
+    let mut state = if source == Path::new(STDIN) {
+        read_backup(Path::new("stdin"), io::stdin(), &keys)?
+    } else if source.is_dir() {
         read_directory(source, staging_in(directory)?.path()).await?
     } else {
-        read_backup(source, &keys)?
+        read_backup(source, open_backup(source)?, &keys)?
     };
     let cluster = state.cluster_id().cloned().ok_or_else(|| {
         fault(source, "holds no cluster state").remedy("use another coordinator's data directory")
@@ -106,10 +111,22 @@ pub async fn restore(
     })
 }
 
-fn read_backup(path: &Path, keys: &[SealKey]) -> Result<ClusterState, Fault> {
+fn open_backup(path: &Path) -> Result<File, Fault> {
+    File::open(path).map_err(|error| match error.kind() {
+        // Restoring as the file's owner would create data that the coordinator cannot open.
+        io::ErrorKind::PermissionDenied => fault(path, error).remedy(format!(
+            "let the shell of a user who can read it open it, and keep running the command as the \
+             coordinator's user: `tidewire cluster restore - < {}`",
+            path.display()
+        )),
+        _ => unreadable(path, error),
+    })
+}
+
+fn read_backup(path: &Path, file: impl Read, keys: &[SealKey]) -> Result<ClusterState, Fault> {
     let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MESSAGE_BYTES_MAX as u64).read_to_end(&mut bytes))
+    file.take(MESSAGE_BYTES_MAX as u64)
+        .read_to_end(&mut bytes)
         .map_err(|error| unreadable(path, error))?;
     backup::decode(&bytes, keys).map_err(|error| fault(path, &error).remedy(error.remedy()))
 }

@@ -35,7 +35,8 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup file, or the data directory of a stopped coordinator. It is not modified.
+    /// A backup file, `-` for one on stdin, or the data directory of a stopped coordinator. It is
+    /// not modified.
     pub(crate) source: PathBuf,
     /// The coordinator's configuration file, for its name, data directory and key file.
     #[arg(long, value_name = "FILE")]

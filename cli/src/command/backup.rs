@@ -1,13 +1,13 @@
 //! Implements `tidewire cluster backup` and `tidewire cluster restore`.
 
 use std::fs::File;
-use std::io::{IsTerminal, Read, Write, stdout};
+use std::io::{IsTerminal, Read, Write, stdin, stdout};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidewire_client::{Client, Failure, Recovery};
-use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget};
+use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget, STDIN};
 use tidewire_coordinator::{BACKUP_MAGIC, create_key_file};
 use tidewire_proto::recovery::v1::BackupRequest;
 
@@ -98,6 +98,11 @@ impl CertificateSettings {
 }
 
 async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
+    if args.source == Path::new(STDIN) && stdin().is_terminal() {
+        return Err(
+            Failure::invalid("stdin", "is a terminal").remedy("redirect it, or name a file")
+        );
+    }
     let target: RestoreTarget = settings("coordinator", args.config.as_deref(), &args.target)?;
     let certificate: CertificateSettings =
         settings("coordinator", args.config.as_deref(), &args.target)?;
@@ -120,6 +125,13 @@ async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
         target.name
     );
     progress(format, &next);
+    if report.admin_token.is_some() {
+        progress(
+            format,
+            "CLI profiles still hold revoked tokens; enter the new one with \
+             `tidewire profile set NAME --token-file -`",
+        );
+    }
     Ok(())
 }
 

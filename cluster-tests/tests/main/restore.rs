@@ -7,10 +7,12 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tidewire_cluster_tests::copy::COPY;
+use tidewire_cluster_tests::deployment::{guide_block, install_binary, retry};
 use tidewire_cluster_tests::fault_target::SETTLE_TIMEOUT;
 use tidewire_cluster_tests::{Fixture, TASK, kafka};
 use tidewire_testbed::cluster::{self, Cluster, ClusterOptions};
 use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::network::Network;
 use tidewire_testbed::oracle::CopyProof;
 use tidewire_testbed::previous_release;
 use tidewire_testbed::process::{self, Signal};
@@ -153,6 +155,63 @@ fn directory_of_the_previous_release_restores_and_is_superseded() -> Result<()> 
     until("the old coordinator leads", || Ok(cluster.task("rprevious")?["phase"] == "Paused"))?;
     cluster.cli(&["task", "resume", "rprevious"])?;
     wait_for_failure(cluster, "rprevious", "has taken over")
+}
+
+#[test]
+fn backup_is_restored_from_stdin() -> Result<()> {
+    let cluster = empty_cluster();
+    let (backup, dir) = (back_up(&cluster)?, cluster.folder().join("restored"));
+    let mut restore = cluster.command();
+    restore.args(["cluster", "restore", "-", "--name=c1", "-o=json", "--data-dir"]).arg(dir);
+    restore.arg("--secret-key-file").arg(cluster.flag("c1", "--secret-key-file")?);
+    let empty = process::run(&mut restore).unwrap_err().to_string();
+    ensure!(empty.contains("stdin") && empty.contains("not a Tidewire backup"), "{empty}");
+
+    let output = restore.stdin(fs::File::open(backup)?).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    ensure!(report["clusterId"] == cluster.json(&["cluster", "status"])?["clusterId"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn commands_of_the_guide_restore_a_backup_taken_as_root() -> Result<()> {
+    const CONFIG: &str = "--config=/etc/tidewire/coordinator/coordinator.yaml";
+    let block = |heading| guide_block("backup.md", heading);
+    let network = Network::new(&["c1.example"])?;
+    install_binary(&network)?;
+    let host = &network["c1.example"];
+    let postinst = include_str!("../../../docker/debian/postinst");
+    host.shell(&format!(
+        "set -- configure\n{postinst}
+         tidewire cluster init --dir cluster --coordinators c1=c1.example:7400
+         tidewire profile set production --from cluster/admin/profile.yaml
+         cp -rT cluster/c1 /etc/tidewire/coordinator
+         chown -R tidewire: /etc/tidewire/coordinator"
+    ))?;
+    let start = || {
+        let user = ["--reuid=tidewire", "--regid=tidewire", "--init-groups"];
+        host.spawn(host.command("setpriv").args(user).args(["tidewire", "coordinator", CONFIG]))
+    };
+    let coordinator = start()?;
+    retry(|| host.shell("echo value | tidewire secret set backed-up"))?;
+    host.shell(&block("Take a backup")?)?;
+    drop(coordinator);
+    host.shell("mv /var/lib/tidewire/c1 /var/lib/tidewire/c1.old")?;
+
+    let by_name = "runuser -u tidewire -- tidewire cluster restore /var/backups/tidewire.backup";
+    let denied = host.shell(&format!("{by_name} {CONFIG}")).unwrap_err();
+    ensure!(format!("{denied:#}").contains("restore - < /var/backups/"), "{denied:#}");
+    let report = host.shell(&block("2. Restore one coordinator")?)?;
+    let token = report.lines().last().context("a token")?;
+    let _coordinator = start()?;
+    until("the old token is refused", || {
+        Ok(host.command("tidewire").args(["task", "list"]).output()?.status.code() == Some(7))
+    })?;
+    host.shell(&format!("exec <<< {token}\n{}", block("4. Update the clients")?))?;
+    ensure!(host.shell("tidewire secret list")?.contains("backed-up"));
+    Ok(())
 }
 
 fn copy_document(topic: &str, shards: u32) -> String {
