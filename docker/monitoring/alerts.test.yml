@@ -13,7 +13,9 @@ tests:
       - {series: 'tidewire_raft_term{instance="c1"}', values: 1x4 2x15}
       - {series: 'tidewire_raft_member_up{member="c1"}', values: 1x20}
       - {series: 'tidewire_nodes{state="ready"}', values: 2x5 0 2x13}
-      - {series: tidewire_certificate_expiry_timestamp_seconds, values: 1300000x20}
+      - {series: tidewire_certificate_expiry_timestamp_seconds, values: 2600000x20}
+      - {series: 'tidewire_token_expiry_timestamp_seconds{token="a"}', values: 700000x20}
+      - {series: tidewire_failed_logins_total, values: 0x9 3x10}
       - {series: 'tidewire_task_phase{task="a",phase="Synchronizing"}', values: 1x20}
       - {series: 'tidewire_task_health{task="a",health="degraded"}', values: _x3 1x2 stale}
       - {series: 'tidewire_task_health{task="a",health="healthy"}', values: 1x2 stale _x2 1x13}
@@ -68,6 +70,150 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidewireQuorumLost",cluster="east"}', value: 1}
           - {labels: '{alertname="TidewireServerDown",cluster="east"}', value: 1}
+
+  - name: the leader of another cluster does not hide coordinators that service discovery has lost
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidewire-coordinator",cluster="east"}', values: 1 stale}
+      - {series: 'tidewire_raft_is_leader{cluster="east"}', values: 1 stale}
+      - {series: 'up{job="tidewire-node",cluster="east"}', values: 1x5}
+      - {series: 'up{job="tidewire-coordinator",cluster="west"}', values: 1x5}
+      - {series: 'tidewire_raft_is_leader{cluster="west"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="TidewireQuorumLost",cluster="east"}', value: 1}
+
+  - name: a labelled cluster does not hide one without the label
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidewire-coordinator"}', values: 1x5}
+      - {series: tidewire_raft_is_leader, values: 1 0x4}
+      - {series: 'up{job="tidewire-coordinator",cluster="west"}', values: 1x5}
+      - {series: 'tidewire_raft_is_leader{cluster="west"}', values: 1x5}
+    alert_rule_test: *quorum_lost
+
+  - name: one cluster silences no task alert of another
+    interval: 1m
+    input_series:
+      - {series: 'tidewire_raft_is_leader{cluster="east"}', values: 1x6}
+      - {series: 'tidewire_nodes{state="ready",cluster="east"}', values: 2x6}
+      - {series: 'tidewire_task_delay_seconds{task="a",cluster="east"}', values: 61x6}
+      - {series: 'tidewire_task_wal_budget_bytes{task="a",threshold="warn",cluster="east"}', values: 10x6}
+      - {series: 'tidewire_task_health{task="b",health="degraded",cluster="east"}', values: 1x6}
+      - {series: 'tidewire_nodes{state="ready",cluster="west"}', values: 0x6}
+      - {series: 'tidewire_task_health{task="a",health="degraded",cluster="west"}', values: 1x6}
+      - {series: 'tidewire_task_wal_retained_bytes{task="a",cluster="west"}', values: 99x6}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="TidewireTaskDelayed",task="a",cluster="east"}', value: 1}
+          - {labels: '{alertname="TidewireWalUnknown",task="a",cluster="east"}', value: 1}
+          - {labels: '{alertname="TidewireTaskDegraded",task="b",cluster="east"}', value: 1}
+          - {labels: '{alertname="TidewireNoReadyNode",cluster="west"}', value: 1}
+
+  - name: one outage raises one alert
+    interval: 1m
+    input_series:
+      - {series: tidewire_raft_is_leader, values: 1x20}
+      - {series: 'tidewire_task_phase{task="retrying",phase="Retrying"}', values: 1x20}
+      - {series: 'tidewire_task_health{task="retrying",health="degraded"}', values: 1x20}
+      - {series: 'tidewire_task_delay_seconds{task="retrying"}', values: 0+60x20}
+      - {series: 'tidewire_task_wal_budget_bytes{task="retrying",threshold="warn"}', values: 10x20}
+      - {series: 'tidewire_task_phase{task="stalled",phase="Synchronizing"}', values: 1x20}
+      - {series: 'tidewire_task_health{task="stalled",health="degraded"}', values: 1x20}
+      - {series: 'tidewire_task_delay_seconds{task="stalled"}', values: 0+60x20}
+      - {series: 'tidewire_task_phase{task="failed",phase="Failed"}', values: 1x20}
+      - {series: 'tidewire_task_health{task="failed",health="failed"}', values: 1x20}
+      - {series: 'tidewire_task_delay_seconds{task="failed"}', values: 0+60x20}
+      - {series: 'tidewire_nodes{state="ready",cluster="empty"}', values: 0x20}
+      - {series: 'tidewire_task_phase{task="a",phase="Retrying",cluster="empty"}', values: 1x20}
+      - {series: 'tidewire_task_health{task="a",health="degraded",cluster="empty"}', values: 1x20}
+      - {series: 'tidewire_task_delay_seconds{task="a",cluster="empty"}', values: 0+60x20}
+      - {series: 'tidewire_task_wal_budget_bytes{task="a",threshold="warn",cluster="empty"}', values: 10x20}
+    promql_expr_test:
+      - expr: &ever_fired count without (alertstate, severity, job) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TidewireTaskDegraded",task="retrying"}', value: 1}
+          - {labels: '{alertname="TidewireTaskDegraded",task="stalled"}', value: 1}
+          - {labels: '{alertname="TidewireTaskFailed",task="failed"}', value: 1}
+          - {labels: '{alertname="TidewireNoReadyNode",cluster="empty"}', value: 1}
+
+  - name: certificates warn 30 days ahead and are critical from 7 days, also once expired
+    interval: 1m
+    input_series:
+      - {series: tidewire_raft_is_leader, values: 1x1}
+      - {series: 'tidewire_certificate_expiry_timestamp_seconds{certificate="member",instance="31d"}', values: 2678400x1}
+      - {series: 'tidewire_certificate_expiry_timestamp_seconds{certificate="member",instance="29d"}', values: 2505600x1}
+      - {series: 'tidewire_certificate_expiry_timestamp_seconds{certificate="ca",instance="8d"}', values: 691200x1}
+      - {series: 'tidewire_certificate_expiry_timestamp_seconds{certificate="ca",instance="6d"}', values: 518400x1}
+      - {series: 'tidewire_certificate_expiry_timestamp_seconds{certificate="member",instance="0d"}', values: 0x1}
+    promql_expr_test:
+      - expr: count by (severity, certificate, instance) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{severity="warning",certificate="member",instance="29d"}', value: 1}
+          - {labels: '{severity="warning",certificate="ca",instance="8d"}', value: 1}
+          - {labels: '{severity="critical",certificate="ca",instance="6d"}', value: 1}
+          - {labels: '{severity="critical",certificate="member",instance="0d"}', value: 1}
+
+  - name: resources and tokens
+    interval: 1m
+    input_series:
+      - {series: tidewire_raft_is_leader, values: 1x70}
+      - {series: 'process_cpu_seconds_total{job="tidewire-coordinator",instance="c1"}', values: 0+55x70}
+      - {series: 'process_cpu_seconds_total{job="tidewire-coordinator",instance="c2"}', values: 0+20x70}
+      - {series: 'process_cpu_seconds_total{job="tidewire-node",instance="n1"}', values: 0+120x70}
+      - {series: 'process_resident_memory_bytes{job="tidewire-coordinator",instance="c1"}', values: 2e8x70}
+      - {series: 'process_resident_memory_bytes{job="tidewire-coordinator",instance="c2"}', values: 2e9x70}
+      - {series: 'process_resident_memory_bytes{job="prometheus"}', values: 2e9x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c1",le="0.1"}', values: 0+100x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c1",le="1"}', values: 0+100x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c1",le="+Inf"}', values: 0+100x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c2",le="0.1"}', values: 0+90x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c2",le="1"}', values: 0+100x70}
+      - {series: 'tidewire_raft_fsync_duration_seconds_bucket{instance="c2",le="+Inf"}', values: 0+100x70}
+      - {series: 'tidewire_failed_logins_total{instance="c1",cluster="east"}', values: 0+1x70}
+      - {series: 'tidewire_failed_logins_total{instance="c2",cluster="east"}', values: 0+1x70}
+      - {series: 'tidewire_failed_logins_total{instance="c1",cluster="west"}', values: 50x70}
+      - {series: 'tidewire_token_expiry_timestamp_seconds{token="ci",cluster="east"}', values: 500000x70}
+      - {series: 'tidewire_token_expiry_timestamp_seconds{token="ci",cluster="west"}', values: 700000x70}
+      - {series: 'tidewire_token_expiry_timestamp_seconds{token="one-hour"}', values: 3600x70}
+    promql_expr_test:
+      - expr: *ever_fired
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="TidewireCoordinatorBusy",instance="c1"}', value: 1}
+          - {labels: '{alertname="TidewireCoordinatorMemoryHigh",instance="c2"}', value: 1}
+          - {labels: '{alertname="TidewireSlowRaftDisk",instance="c2"}', value: 1}
+          - {labels: '{alertname="TidewireFailedLogins",cluster="east"}', value: 1}
+          - {labels: '{alertname="TidewireTokenExpiring",token="ci",cluster="east"}', value: 1}
+
+  - name: backups, also across a leader change
+    interval: 5m
+    input_series:
+      - {series: tidewire_raft_is_leader, values: 1x324}
+      - {series: 'tidewire_tasks{cluster="daily"}', values: 1x324}
+      - {series: 'tidewire_cluster_version{cluster="daily"}', values: 3x324}
+      - {series: 'tidewire_last_backup_timestamp_seconds{cluster="daily"}', values: 0x287 86400x36}
+      - {series: 'tidewire_last_backup_timestamp_seconds{cluster="old"}', values: 0x324}
+      - {series: 'tidewire_tasks{cluster="never",instance="c1"}', values: 1x99 stale}
+      - {series: 'tidewire_tasks{cluster="never",instance="c2"}', values: _x101 1x223}
+      - {series: 'tidewire_cluster_version{cluster="never"}', values: 3x324}
+      - {series: 'tidewire_tasks{cluster="empty"}', values: 0x324}
+      - {series: 'tidewire_cluster_version{cluster="empty"}', values: 3x324}
+      - {series: 'tidewire_tasks{cluster="not-finalized"}', values: 1x324}
+      - {series: 'tidewire_cluster_version{cluster="not-finalized"}', values: 2x324}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 25h, exp_samples: []}
+      - expr: *firing
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="TidewireBackupOld",cluster="old"}', value: 1}
+          - {labels: '{alertname="TidewireNoBackup",cluster="never"}', value: 1}
 
   - name: server alerts
     interval: 1m

@@ -2,13 +2,14 @@
 #
 # The rules expect the jobs `tidewire-coordinator` and `tidewire-node`. If one Prometheus scrapes several clusters, give
 # their targets a `cluster` label. Rules on the leader's metrics drop `instance`, which changes with the leader.
+# The Helm chart ships this file, and adds its `cluster` to each selector of `up`, `process_*` and Tidewire's metrics.
 groups:
   - name: tidewire-cluster
     rules:
       - alert: TidewireQuorumLost
-        # `up` remains when every coordinator is down. `absent` covers service discovery dropping them all.
+        # `up` remains when every coordinator is down, and that of the nodes when service discovery drops them all.
         expr: |
-          (count by (cluster) (up{job="tidewire-coordinator"}) unless on (cluster) tidewire_raft_is_leader == 1)
+          (count by (cluster) (up{job=~"tidewire-(coordinator|node)"}) unless on (cluster) tidewire_raft_is_leader == 1)
           or on () absent(tidewire_raft_is_leader == 1)
         for: 30s
         labels: {severity: critical}
@@ -55,13 +56,83 @@ groups:
           summary: No node accepts shards
           description: Start or resume a node. See `tidewire nodes list`.
 
-      - alert: TidewireCertificateExpiring
-        expr: tidewire_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+      - alert: TidewireSlowRaftDisk
+        expr: |
+          histogram_quantile(0.99, sum by (cluster, instance, le) (rate(tidewire_raft_fsync_duration_seconds_bucket[5m]))) > 0.25
+        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} has less than 14 days left
-          description: Replace the file. The server reloads it without a restart.
+          summary: The slowest 1% of Raft writes on {{ $labels.instance }} take {{ $value | humanizeDuration }} or more
+          description: Slow writes delay failovers and cause elections. Give the coordinator a faster or dedicated disk.
 
+      - alert: TidewireCoordinatorBusy
+        expr: rate(process_cpu_seconds_total{job="tidewire-coordinator"}[5m]) > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Coordinator {{ $labels.instance }} has used more than 0.8 cores for 15 minutes
+          description: Look for a client that polls too often, and check the coordinator's CPU limit.
+
+      - alert: TidewireCoordinatorMemoryHigh
+        expr: process_resident_memory_bytes{job="tidewire-coordinator"} > 2 ^ 30
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Coordinator {{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory
+          description: Check its memory limit, and restart it if the use keeps growing.
+
+      - alert: TidewireBackupOld
+        expr: time() - max by (cluster) (tidewire_last_backup_timestamp_seconds) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup is {{ $value | humanizeDuration }} old
+          description: Check the job that runs `tidewire cluster backup`, and whether its token is still valid.
+
+      - alert: TidewireNoBackup
+        # Backups are recorded from cluster version 3. The ranges keep a leader change from restarting the 26 hours.
+        expr: |
+          max by (cluster) (max_over_time(tidewire_tasks[10m])) > 0
+          and on (cluster) max_over_time(tidewire_cluster_version[10m]) >= 3
+          unless on (cluster) max_over_time(tidewire_last_backup_timestamp_seconds[10m])
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has tasks and no known backup
+          description: Run `tidewire cluster backup` on a schedule.
+
+  - name: tidewire-credentials
+    rules:
+      - alert: TidewireCertificateExpiring
+        expr: 7 * 86400 <= (tidewire_certificate_expiry_timestamp_seconds - time()) < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} has less than 30 days left
+          description: Replace the file, which the server reloads. If it should have renewed itself, its log has the cause.
+
+      - alert: TidewireCertificateNearExpiry
+        expr: tidewire_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} has less than 7 days left
+          description: Replace the file now. Once it expires, new connections of the server and its clients fail.
+
+      - alert: TidewireTokenExpiring
+        expr: 0 < (max by (cluster, token) (tidewire_token_expiry_timestamp_seconds) - time()) < 7 * 86400
+        # Ignores tokens that last only an hour.
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Token {{ $labels.token }} expires in {{ $value | humanizeDuration }}
+          description: Give its holder a new one from `tidewire token create`, then revoke it.
+
+      - alert: TidewireFailedLogins
+        expr: sum by (cluster) (increase(tidewire_failed_logins_total[10m])) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: More than 10 calls had an invalid token in 10 minutes
+          description: The coordinators' logs have the addresses. A client may be using an expired or revoked token.
+
+  # One outage raises one alert: a rule is silent while another one reports its cause.
   - name: tidewire-tasks
     rules:
       - alert: TidewireTaskFailed
@@ -72,15 +143,21 @@ groups:
           description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
       - alert: TidewireTaskDegraded
-        expr: max by (cluster, task) (tidewire_task_health{health="degraded"})
+        expr: |
+          max by (cluster, task) (tidewire_task_health{health="degraded"})
+          unless on (cluster) tidewire_nodes{state="ready"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Task {{ $labels.task }} has errors in some of its tables or topics
-          description: Run `tidewire task get {{ $labels.task }}` for their names, the cause and the fix.
+          summary: Task {{ $labels.task }} has been degraded for 2 minutes
+          description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
       - alert: TidewireTaskRetrying
-        expr: max by (cluster, task) (tidewire_task_phase{phase="Retrying"})
+        # Only a leader of release 0.2.0 reports a retrying task as anything but degraded.
+        expr: |
+          max by (cluster, task) (tidewire_task_phase{phase="Retrying"})
+          unless on (cluster, task) tidewire_task_health{health="degraded"}
+          unless on (cluster) tidewire_nodes{state="ready"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -88,12 +165,16 @@ groups:
           description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
       - alert: TidewireTaskDelayed
-        expr: max by (cluster, task) (tidewire_task_delay_seconds) > 60
+        expr: |
+          max by (cluster, task) (tidewire_task_delay_seconds) > 60
+          unless on (cluster, task) tidewire_task_health{health="degraded"}
+          unless on (cluster, task) tidewire_task_phase{phase="Failed"}
+          unless on (cluster) tidewire_nodes{state="ready"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Task {{ $labels.task }} is {{ $value | humanizeDuration }} behind its source
-          description: Check its errors, its rate limits and the commit latency of the target.
+          description: Check its rate limits and the commit latency of the target.
 
       - alert: TidewireWalOverBudget
         expr: |
@@ -115,7 +196,10 @@ groups:
           description: The disk of the source can fill up, or the task drops its slot if atLimit is drop_slot.
 
       - alert: TidewireWalUnknown
-        expr: max by (cluster, task) (tidewire_task_wal_budget_bytes) unless on (cluster, task) tidewire_task_wal_retained_bytes
+        expr: |
+          max by (cluster, task) (tidewire_task_wal_budget_bytes) unless on (cluster, task) tidewire_task_wal_retained_bytes
+          unless on (cluster, task) tidewire_task_health{health="degraded"}
+          unless on (cluster) tidewire_nodes{state="ready"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -35,7 +35,7 @@ pub(crate) fn wait_for_sample(cluster: &Cluster, sample: &str) {
     until(sample, || get(&cluster.leader().unwrap(), "/metrics").1.lines().any(|it| it == sample));
 }
 
-fn promtool(arguments: &[&str]) -> Command {
+pub(crate) fn promtool(arguments: &[&str]) -> Command {
     let mut command = Command::new("promtool");
     command.args(arguments).current_dir(MONITORING);
     command
@@ -140,6 +140,14 @@ fn assert_quorum_loss_is_reported(cluster: &Cluster, prometheus: &Prometheus) {
 }
 
 #[test]
+fn every_dashboard_query_selects_the_cluster() {
+    for query in dashboard_queries() {
+        let selectors = query.matches("tidewire_").chain(query.matches("process_")).count();
+        assert_eq!(query.matches(r#"{cluster="$cluster""#).count(), selectors, "{query}");
+    }
+}
+
+#[test]
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_configuration_and_the_rule_tests() {
     process::run(&mut promtool(&["check", "config", "--lint-fatal", "prometheus.yml"])).unwrap();
@@ -163,10 +171,15 @@ fn prometheus_scrapes_a_secure_cluster() {
     deliver_100_rows(&mut fixture);
     prometheus.wait_for(&format!("tidewire_task_records_total{{task='{TASK}'}} == 100"));
     prometheus.wait_for("count(tidewire_certificate_expiry_timestamp_seconds > time()) == 10");
+    let backup = fixture.cluster.folder().join("scraped.backup");
+    fixture.cluster.cli_ok(&["cluster", "backup", backup.to_str().unwrap()]).unwrap();
+    fixture.cluster.cli_ok(&["token", "create", "expiring", "--role=viewer"]).unwrap();
     for query in dashboard_queries() {
-        prometheus.wait_for(&query);
+        // Grafana's variable is empty if the series have no such label.
+        prometheus.wait_for(&query.replace("$cluster", ""));
     }
-    prometheus.wait_for("absent(ALERTS)");
+    // A loaded test machine may really have a slow disk or a busy coordinator.
+    prometheus.wait_for("absent(ALERTS{alertname!~'Tidewire(SlowRaftDisk|CoordinatorBusy)'})");
 
     // A failed precheck supplies the metric that exists only during an error.
     let broken = CopyDocument { name: "broken", source, target: source, lines }.yaml();
