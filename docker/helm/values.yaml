@@ -9,10 +9,23 @@ image:
 # Lets `tidewire drill` kill and freeze the servers.
 allowDrills: false
 
+# Listens on IPv6 as well as IPv4. Required if pods have only IPv6 addresses, or have them first.
+ipv6: false
+
+# The `cluster` label of this release's series and alerts. Defaults to NAMESPACE/RELEASE.
+clusterLabel: ""
+
 podMonitor:
-  # Creates PodMonitors for the Prometheus Operator, with the job names that the alert rules expect.
+  # Creates PodMonitors for the Prometheus Operator, with the `job` and `cluster` labels that the alert rules expect.
   enabled: false
   labels: {}
+
+prometheusRule:
+  # Creates a PrometheusRule with the rules of docker/monitoring/alerts.yml, limited to this release's series.
+  enabled: false
+  labels: {}
+  # Names of alerts to leave out, for example to replace them with your own.
+  disabledAlerts: []
 
 podSecurityContext:
   runAsNonRoot: true
@@ -34,6 +47,8 @@ coordinator:
     className: ""
   # Whether pods on separate machines are `required` or only `preferred`.
   antiAffinity: required
+  # Runs one idle pod instead of the coordinators, in which to restore a backup. See docs/guides/kubernetes.md.
+  restoring: false
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   extraArgs: []
@@ -51,6 +66,8 @@ node:
   filesSecret: ""
   # How long a stopping node waits for its shards to move to other nodes.
   drainSeconds: 20
+  # How long a machine may be unreachable or not ready before its node pods are replaced.
+  replaceAfterSeconds: 30
   antiAffinity: preferred
   resources:
     requests: {cpu: 500m, memory: 512Mi}
@@ -59,7 +76,24 @@ node:
   podAnnotations: {}
   nodeSelector: {}
   tolerations: []
+  # Defaults to an even spread over machines.
   topologySpreadConstraints: []
+
+backup:
+  # Creates a CronJob that writes backups to a volume.
+  enabled: false
+  schedule: "0 */6 * * *"
+  # Number of backups to keep.
+  keep: 28
+  # Existing PersistentVolumeClaim for the backups. Defaults to RELEASE-backup.
+  claim: ""
+  # Secret with an admin token under the key `token`. Defaults to RELEASE-backup.
+  tokenSecret: ""
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
 
 # Without tlsSecret or allowHttp, the console has no Service and only `kubectl port-forward` reaches it.
 console:

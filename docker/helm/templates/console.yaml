@@ -19,11 +19,7 @@ spec:
         {{- include "tidewire.selector" $this | nindent 8 }}
       annotations: {{ toJson $values.podAnnotations }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      nodeSelector: {{ toJson $values.nodeSelector }}
+      {{- include "tidewire.podSettings" (list . $values) | nindent 6 }}
       tolerations: {{ toJson $values.tolerations }}
       containers:
         - name: console
@@ -31,11 +27,9 @@ spec:
           args:
             - console
             # `kubectl port-forward` reaches the loopback address.
-            - --listen={{ if $isExposed }}0.0.0.0{{ else }}127.0.0.1{{ end }}:7490
+            - --listen={{ if $isExposed }}{{ include "tidewire.anyAddress" . }}{{ else }}127.0.0.1{{ end }}:7490
             - --ca=/etc/tidewire/console/ca.crt
-            {{- range until (int .Values.coordinator.replicas) }}
-            - --endpoint=https://{{ $.Release.Name }}-coordinator-{{ . }}{{ include "tidewire.addressSuffix" $ }}
-            {{- end }}
+            {{- include "tidewire.perCoordinator" (list . "--endpoint=https://%s:7400") | trim | nindent 12 }}
             {{- range $values.hosts }}
             - {{ printf "--host=%s" . | quote }}
             {{- end }}
@@ -52,22 +46,15 @@ spec:
             httpGet: {path: /healthz, port: http, scheme: {{ if $values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }}}
           {{- end }}
           resources: {{ toJson $values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          {{- include "tidewire.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: ca, mountPath: /etc/tidewire/console, readOnly: true}
             {{- if $values.tlsSecret }}
             - {name: https, mountPath: /etc/tidewire/https, readOnly: true}
             {{- end }}
       volumes:
-        # Only the CA certificate: users sign in with their own tokens.
-        - name: ca
-          secret:
-            secretName: {{ .Values.node.configSecret | default (printf "%s-node" .Release.Name) | quote }}
-            items: [{key: ca.crt, path: ca.crt}]
-            defaultMode: 288 # 0440
+        # Users sign in with their own tokens.
+        {{- include "tidewire.caVolume" . | nindent 8 }}
         {{- with $values.tlsSecret }}
         - name: https
           secret:

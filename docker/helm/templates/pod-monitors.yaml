@@ -14,5 +14,10 @@ spec:
     - port: http
       relabelings:
         - {targetLabel: job, replacement: tidewire-{{ . }}}
+        - {targetLabel: cluster, replacement: {{ include "tidewire.clusterLabel" $ | quote }}}
+        {{- if eq . "node" }}
+        # A node that waits for the coordinators' upgrade is not down.
+        - {sourceLabels: [__meta_kubernetes_pod_phase], regex: Pending, action: drop}
+        {{- end }}
 {{- end }}
 {{- end }}

@@ -1,0 +1,9 @@
+#!/bin/sh
+# Writes PREFIX-TIME.backup, and then deletes all but the newest KEEP backups with that prefix.
+# Usage: backup.sh PREFIX KEEP [CLIENT OPTION]...
+set -eu
+
+prefix=$1 keep=$2
+shift 2
+tidewire cluster backup "$prefix-$(date --utc +%Y%m%dT%H%M%SZ).backup" "$@"
+printf '%s\n' "$prefix"-????????T??????Z.backup | head --lines "-$keep" | xargs --no-run-if-empty rm --verbose
