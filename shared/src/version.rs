@@ -59,6 +59,8 @@ impl Feature {
     pub const CUTOVER: Self = Self { version: 2, name: "pausing or cutting over topics" };
     /// The command that revokes the identity of a removed member.
     pub const REVOKE_MEMBERS: Self = Self { version: 3, name: "revoking members" };
+    /// The command that records the time of the last backup.
+    pub const RECORD_BACKUP: Self = Self { version: 3, name: "recording backups" };
     /// Moving a shard away from a node that cannot reach its source or target.
     pub const ISOLATION_FAILOVER: Self =
         Self { version: 3, name: "failing over from an isolated node" };

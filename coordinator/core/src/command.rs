@@ -21,6 +21,7 @@ use crate::alert::{AlertTransition, PushStatus};
 use crate::drill::Drill;
 use crate::indicators::Indicators;
 use crate::lifecycle::TaskAction;
+use crate::revocation::MemberName;
 use crate::token::TokenCommand;
 use crate::vault::{Resealed, Sealed};
 
@@ -356,6 +357,18 @@ pub enum CommandKind {
         hold: Option<TopicHold>,
         /// Details for the audit log, such as the last copied offsets.
         notes: Vec<String>,
+    },
+    /// Invalidates the certificates that a member has been issued so far.
+    RevokeMember {
+        /// The member, which need not belong to the cluster any more.
+        member: MemberName,
+        /// The issue time of the newest affected certificate, in Unix milliseconds.
+        issued_until_ms: i64,
+    },
+    /// Records that a backup was produced.
+    RecordBackup {
+        /// The time of the state in the backup, in Unix milliseconds.
+        taken_at_ms: i64,
     },
 }
 

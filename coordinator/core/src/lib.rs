@@ -48,6 +48,7 @@ pub mod outcome;
 pub mod reconcile;
 pub mod restore;
 pub mod revision;
+pub mod revocation;
 pub mod schedule;
 pub mod state;
 pub mod stored;

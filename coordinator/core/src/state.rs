@@ -24,6 +24,7 @@ use crate::indicators::Indicators;
 use crate::outcome::{Outcome, Rejection};
 use crate::restore::Restored;
 use crate::revision::{Document, Draft, Revision, TaskHistoryEntry};
+use crate::revocation::Revocations;
 use crate::ring::Ring;
 use crate::token::Tokens;
 use crate::topic_holds::TopicHolds;
@@ -72,6 +73,8 @@ pub struct ClusterState {
     pub(crate) snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
     /// Keyed and removed like `snapshot_requests`. No entry is empty.
     pub(crate) topic_holds: BTreeMap<TaskName, TopicHolds>,
+    pub(crate) revocations: Revocations,
+    pub(crate) last_backup_ms: Option<i64>,
 }
 
 impl ClusterState {
@@ -85,6 +88,12 @@ impl ClusterState {
     #[must_use]
     pub fn cluster_version(&self) -> u32 {
         self.cluster_version
+    }
+
+    /// Returns when the last backup was taken, in Unix milliseconds.
+    #[must_use]
+    pub fn last_backup_ms(&self) -> Option<i64> {
+        self.last_backup_ms
     }
 
     /// Returns all registered nodes, ordered by name.

@@ -22,6 +22,7 @@ use tidewire_shared::{
 use crate::activity::Activity;
 use crate::drill::Drills;
 use crate::restore::Restored;
+use crate::revocation::Revocations;
 use crate::ring::Ring;
 use crate::state::{Requests, SharedMap};
 use crate::token::Tokens;
@@ -42,6 +43,18 @@ pub struct StateV6(StateV5, BTreeMap<SecretName, Registered<Sealed>>);
 /// Format 7: adds the Kafka cluster IDs of tasks. Written at cluster version 1.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV7(StateV6, SharedMap<TaskId, ClusterIds>);
+
+/// Format 8: adds the features of cluster version 2, at which it is written.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV8 {
+    older: StateV7,
+    activity: Activity,
+    tokens: Tokens,
+    drills: Drills,
+    restored: Option<Restored>,
+    snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    topic_holds: BTreeMap<TaskName, TopicHolds>,
+}
 
 impl From<StateV5> for ClusterState {
     fn from(StateV5(state): StateV5) -> Self {
@@ -65,6 +78,28 @@ impl From<ClusterState> for StateV7 {
     fn from(mut state: ClusterState) -> Self {
         let (secrets, clusters) = (mem::take(&mut state.secrets), mem::take(&mut state.clusters));
         Self(StateV6(StateV5(state), secrets), clusters)
+    }
+}
+
+impl From<StateV8> for ClusterState {
+    fn from(state: StateV8) -> Self {
+        let StateV8 { older, activity, tokens, drills, restored, snapshot_requests, topic_holds } =
+            state;
+        Self { activity, tokens, drills, restored, snapshot_requests, topic_holds, ..older.into() }
+    }
+}
+
+impl From<ClusterState> for StateV8 {
+    fn from(mut state: ClusterState) -> Self {
+        Self {
+            activity: mem::take(&mut state.activity),
+            tokens: mem::take(&mut state.tokens),
+            drills: mem::take(&mut state.drills),
+            restored: state.restored,
+            snapshot_requests: mem::take(&mut state.snapshot_requests),
+            topic_holds: mem::take(&mut state.topic_holds),
+            older: state.into(),
+        }
     }
 }
 
@@ -98,6 +133,10 @@ struct ClusterStateV5 {
     snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
     #[serde(skip)]
     topic_holds: BTreeMap<TaskName, TopicHolds>,
+    #[serde(skip)]
+    revocations: Revocations,
+    #[serde(skip)]
+    last_backup_ms: Option<i64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -29,6 +29,8 @@ impl CommandKind {
             Self::ResealSecrets { .. } => Some(Feature::RESEAL),
             Self::RequestSnapshot { .. } => Some(Feature::SNAPSHOTS),
             Self::HoldTopics { .. } => Some(Feature::CUTOVER),
+            Self::RevokeMember { .. } => Some(Feature::REVOKE_MEMBERS),
+            Self::RecordBackup { .. } => Some(Feature::RECORD_BACKUP),
             Self::Bootstrap { .. }
             | Self::RaiseClusterVersion { .. }
             | Self::RegisterNode { .. }

@@ -12,7 +12,7 @@
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::stored::{StateV5, StateV6, StateV7};
+use tidewire_coordinator_core::stored::{StateV5, StateV6, StateV7, StateV8};
 use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::version;
 
@@ -76,6 +76,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
 pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> {
     match format_of(state.cluster_version()) {
         7 => encode_as(7, &StateV7::from(state.clone())),
+        8 => encode_as(8, &StateV8::from(state.clone())),
         newest => encode_as(newest, state),
     }
 }
@@ -111,6 +112,7 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Result<ClusterState, CodecError> {
         (5, body) => decode_body::<StateV5>(body).map(Into::into),
         (6, body) => decode_body::<StateV6>(body).map(Into::into),
         (7, body) => decode_body::<StateV7>(body).map(Into::into),
+        (8, body) => decode_body::<StateV8>(body).map(Into::into),
         (_newest, body) => decode_body(body),
     }
 }
@@ -181,6 +183,7 @@ mod tests {
         for (kind, format) in [
             (CommandKind::Bootstrap { cluster: "c1".parse().expect("a cluster ID") }, 7),
             (CommandKind::RaiseClusterVersion { version: 2 }, 8),
+            (CommandKind::RaiseClusterVersion { version: 3 }, 9),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

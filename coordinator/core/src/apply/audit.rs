@@ -190,7 +190,11 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (task(id), format!("{verb} {topics}{separator}{}", bounded_list(notes.iter(), "; ")))
         }
         CommandKind::RecordAction { object, action, .. } => (object.clone(), action.clone()),
+        CommandKind::RevokeMember { member, .. } => {
+            (member.to_string(), "revoke certificates".into())
+        }
         CommandKind::RegisterNode { .. }
+        | CommandKind::RecordBackup { .. }
         | CommandKind::RecordLeftovers { .. }
         | CommandKind::RecordPrecheck { .. }
         | CommandKind::RecordClusters { .. }

@@ -133,6 +133,13 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::HoldTopics { task, topics, hold, .. } => {
             crate::topic_holds::apply(state, task, topics, *hold, at_ms)
         }
+        CommandKind::RevokeMember { member, issued_until_ms } => {
+            crate::revocation::apply(state, member, *issued_until_ms, &command.by)
+        }
+        CommandKind::RecordBackup { taken_at_ms } => {
+            state.last_backup_ms = state.last_backup_ms.max(Some(*taken_at_ms));
+            Ok(Outcome::Done)
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

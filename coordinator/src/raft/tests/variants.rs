@@ -41,7 +41,7 @@ macro_rules! variants_by_name {
 
 #[test]
 fn variants_of_stored_enums_are_only_appended() {
-    use control::{alert, drill, token};
+    use control::{alert, drill, revocation, token};
     use shared::drill as shared_drill;
     let current = variants_by_name! {
         control::{
@@ -50,6 +50,7 @@ fn variants_of_stored_enums_are_only_appended() {
         alert::{ResolveReason, MessageKind, PushStatus, TransitionKind},
         drill::{DrillStage, Victim},
         shared_drill::{DrillFault},
+        revocation::{MemberName},
         token::{Role, TokenCommand},
         shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold},
         precheck::{CheckResult, WaiverKind},
