@@ -40,8 +40,8 @@ x-node: &node
     - --allow-file=/run/postgres-password
     - --allow-drills
   restart: unless-stopped
-  # `task verify` writes temporary files. The image declares this directory as a volume.
-  environment: {TMPDIR: /var/lib/tidewire}
+  # For the temporary files of `task verify`, and for the renewed certificate.
+  environment: {TMPDIR: /var/lib/tidewire, STATE_DIRECTORY: /var/lib/tidewire}
   # On SIGTERM a node hands over its shards for up to 20 s.
   stop_grace_period: 45s
   depends_on:
@@ -92,15 +92,24 @@ services:
 
   node-1:
     <<: *node
-    volumes: ["node-1-config:/etc/tidewire:ro", "postgres-password:/run/postgres-password:ro"]
+    volumes:
+      - node-1-config:/etc/tidewire:ro
+      - node-1-data:/var/lib/tidewire
+      - postgres-password:/run/postgres-password:ro
 
   node-2:
     <<: *node
-    volumes: ["node-2-config:/etc/tidewire:ro", "postgres-password:/run/postgres-password:ro"]
+    volumes:
+      - node-2-config:/etc/tidewire:ro
+      - node-2-data:/var/lib/tidewire
+      - postgres-password:/run/postgres-password:ro
 
   node-3:
     <<: *node
-    volumes: ["node-3-config:/etc/tidewire:ro", "postgres-password:/run/postgres-password:ro"]
+    volumes:
+      - node-3-config:/etc/tidewire:ro
+      - node-3-data:/var/lib/tidewire
+      - postgres-password:/run/postgres-password:ro
 
   # Users sign in with their own tokens, so the console has only the CA certificate.
   console:
@@ -196,8 +205,11 @@ volumes:
   coordinator-3-config:
   coordinator-3-data:
   node-1-config:
+  node-1-data:
   node-2-config:
+  node-2-data:
   node-3-config:
+  node-3-data:
   postgres-password:
   postgres-data:
   grafana-password:

@@ -20,13 +20,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The confirmations that the query parameter `done` selects.
-const NOTICES: [(&str, &str); 6] = [
+const NOTICES: [(&str, &str); 7] = [
     ("requested", "The request was recorded."),
     ("started", "The task was created and is starting."),
     ("saved", "Saved."),
     ("modified", "The change was submitted. It takes effect when its precheck has passed."),
     ("deleted", "Deleted."),
     ("revoked", "The token was revoked."),
+    ("member-revoked", "The member's certificates were revoked."),
 ];
 
 /// The result of a handler.
@@ -117,7 +118,7 @@ impl Context {
     pub(crate) fn section(&self) -> &str {
         match self.uri.path().split('/').nth(1).unwrap_or_default() {
             "tasks" | "drafts" | "new" => "",
-            "nodes" | "drills" => "cluster",
+            "nodes" | "certificates" | "drills" => "cluster",
             "new-connection" => "connections",
             "channels" | "new-channel" => "alerts",
             section => section,

@@ -66,6 +66,8 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/{action}", post(task::actions::request)),
         ("/cluster", get(cluster::overview)),
         ("/nodes/{name}/{action}", post(cluster::change_node)),
+        ("/certificates", get(cluster::certificates)),
+        ("/certificates/revoke", post(cluster::revoke)),
         ("/drills", form(drills::list)),
         ("/drills/{name}", get(drills::report)),
         ("/connections", form(connections::list)),

@@ -13,6 +13,7 @@ mod alert;
 mod api;
 mod auth;
 mod backup;
+mod certificates;
 mod clock;
 pub mod config;
 mod formation;

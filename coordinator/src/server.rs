@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{ApiContext, StartupState};
-use crate::auth::import_initial_token;
+use crate::auth::{import_initial_token, publish_revocations};
+use crate::certificates::AuthorityFiles;
 use crate::config::Config;
 use crate::formation;
 use crate::grpc;
@@ -45,7 +46,12 @@ fn run_boxed(config: Config, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Resul
 
 async fn serve(config: Config, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
     config.validate()?;
-    let dialer = Dialer::for_member(config.tls.as_ref(), Role::Coordinator, &config.name)?;
+    let dialer = Dialer::for_member_in(
+        Some(&config.data_dir),
+        config.tls.as_ref(),
+        Role::Coordinator,
+        &config.name,
+    )?;
     let vault = Vault::for_config(&config)?;
     let listener = listen(&config.listen).await?;
     let address = advertised(&config, &listener)?;
@@ -156,6 +162,8 @@ async fn run_member(
     let mut tasks = JoinSet::new();
     tasks.spawn(handle.clone().maintain_membership(address.to_owned(), initial_version));
     tasks.spawn(import_initial_token(handle.clone(), config.admin_token_hash.clone()));
+    tasks.spawn(publish_revocations(handle.clone()));
+    tasks.spawn(leader.clone().keep_certificate_renewed(AuthorityFiles::of(config)));
     tasks.spawn(leader.clone().run());
     tasks.spawn(leader.clone().monitor_idle_wal());
     tasks.spawn(leader.clone().translate_offsets_back());

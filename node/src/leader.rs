@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
 use tidewire_proto::transport::node_client;
 use tidewire_shared::{Fault, FaultKind};
-use tidewire_tls::Dialer;
+use tidewire_tls::{Credentials, Dialer};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
@@ -42,6 +42,11 @@ impl Leader {
     /// Opens a channel to any coordinator.
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
         self.dialer.connect(endpoint).await.map_err(|it| format!("{}; {}", it.message, it.remedy))
+    }
+
+    /// Returns the node's credentials if it connects with TLS.
+    pub(crate) fn credentials(&self) -> Option<&Credentials> {
+        self.dialer.credentials().filter(|_| self.dialer.uses_tls())
     }
 
     pub(crate) fn endpoint(&self) -> Option<String> {

@@ -32,7 +32,7 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// hands the shards over before exiting; a second one stops immediately.
 ///
 /// # Errors
-/// If the node cannot start.
+/// If the node cannot start, or its certificate is revoked.
 pub fn run_blocking(config: NodeConfig) -> Result<(), Fault> {
     let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
     let allowed = AllowList::new(files, variables, config.tls.is_some())?;
@@ -96,9 +96,9 @@ async fn run(config: NodeConfig) -> Result<(), Fault> {
     tracing::info!(node = %config.name, "node started");
     drain_on_signal(&config, &board, &leaving, &ended).await?;
     drop(manager.await);
-    drop(tokio::task::spawn_blocking(move || agent.join()).await);
+    let joined = tokio::task::spawn_blocking(move || agent.join()).await;
     tracing::info!(node = %config.name, "node stopped");
-    Ok(())
+    if let Ok(Ok(outcome)) = joined { outcome } else { Ok(()) }
 }
 
 /// Waits for a signal, then for all shards to be handed over.

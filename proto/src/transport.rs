@@ -2,9 +2,12 @@
 //!
 //! Use these constructors instead of the generated `new`, which rejects messages over 4 MiB.
 
+use tidewire_shared::{Fault, FaultKind};
+use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::admin::v1::admin_service_client::AdminServiceClient;
+use crate::convert::detail_of;
 use crate::node::v1::node_service_client::NodeServiceClient;
 use crate::raft::v1::raft_service_client::RaftServiceClient;
 
@@ -13,6 +16,16 @@ pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// Metadata key that marks the error of a coordinator that cannot reach a quorum.
 pub const NO_QUORUM_METADATA: &str = "tidewire-no-quorum";
+
+/// The error code for a call with a revoked client certificate.
+pub const REVOKED_CODE: &str = "revoked";
+
+/// Returns the reason for a member to stop, if `status` says that its certificate was revoked.
+#[must_use]
+pub fn revocation_fault(status: &Status) -> Option<Fault> {
+    let detail = detail_of(status).filter(|detail| detail.code == REVOKED_CODE)?;
+    Some(Fault::new(FaultKind::Configuration, detail.object, detail.message).remedy(detail.remedy))
+}
 
 /// Creates an admin API client that accepts messages up to [`MESSAGE_BYTES_MAX`].
 #[must_use]

@@ -1,6 +1,6 @@
-//! Arguments of the `tidewire cluster` commands that list and change the coordinators.
+//! Arguments of the `tidewire cluster` commands that list and change members and their certificates.
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use tidewire_shared::NodeName;
 
 #[derive(Debug, Subcommand)]
@@ -19,7 +19,7 @@ pub(crate) enum MembershipCommand {
     /// Remove a coordinator, whether it is running, dead or the leader.
     ///
     /// Refused unless a majority of the remaining voters is reachable. A running coordinator stops
-    /// after its removal.
+    /// after its removal. Its certificate stays valid until `revoke-cert`.
     #[command(after_help = "Example:
   tidewire cluster remove-member c2")]
     RemoveMember {
@@ -37,6 +37,29 @@ pub(crate) enum MembershipCommand {
         #[arg(long, value_name = "NAME", conflicts_with = "name")]
         to: Option<NodeName>,
     },
+    /// List the members' certificates with their expiry, and the revoked members.
+    #[command(after_help = "Example:
+  tidewire cluster certs")]
+    Certs,
+    /// Revoke all certificates that a node or coordinator has been issued so far.
+    ///
+    /// The member may be running or already removed. It is disconnected and stops. A coordinator is
+    /// removed first, as by `remove-member`. The name can enroll again with a new join token.
+    #[command(after_help = "Examples:
+  tidewire cluster revoke-cert --node node-1
+  tidewire cluster revoke-cert --coordinator c2")]
+    RevokeCert(RevokeArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("member").required(true))]
+pub(crate) struct RevokeArgs {
+    /// Revoke this node.
+    #[arg(long, group = "member", value_name = "NAME")]
+    pub(crate) node: Option<NodeName>,
+    /// Remove and revoke this coordinator.
+    #[arg(long, group = "member", value_name = "NAME")]
+    pub(crate) coordinator: Option<NodeName>,
 }
 
 #[derive(Debug, Args)]

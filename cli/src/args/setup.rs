@@ -23,7 +23,7 @@ pub(crate) enum SetupCommand {
     Init(InitArgs),
     /// Create an expiring token with which new members obtain their certificates.
     #[command(after_help = "Examples:
-  tidewire cluster join-token > join.token
+  (umask 077; tidewire cluster join-token > join.token)
   tidewire cluster join-token --role coordinator --ttl 10m")]
     JoinToken {
         /// Kind of member that may enroll.

@@ -1,4 +1,5 @@
-//! Implements `tidewire cluster members`, `add-member`, `remove-member` and `transfer-leader`.
+//! Implements `tidewire cluster members`, `add-member`, `remove-member`, `transfer-leader`, `certs`
+//! and `revoke-cert`.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +7,11 @@ use serde_json::json;
 use tidewire_client::{Client, Failure, Membership, request_id};
 use tidewire_proto::membership::v1 as pb;
 use tidewire_shared::NodeName;
+use tidewire_tls::Role;
 
 use super::cluster::view;
-use crate::args::membership::{AddMemberArgs, MembershipCommand};
+use crate::args::membership::{AddMemberArgs, MembershipCommand, RevokeArgs};
+use crate::output::certificate::{CertificatesView, certificate_tables};
 use crate::output::cluster::{MemberView, member_table, quorum_summary};
 use crate::output::{Format, print, progress, warn};
 
@@ -33,6 +36,14 @@ pub(super) async fn run(
         MembershipCommand::TransferLeader { name, to } => {
             transfer(client, name.or(to), format).await
         }
+        MembershipCommand::Certs => {
+            let request = pb::ListCertificatesRequest {};
+            let listed =
+                client.call("certificates", request, Membership::list_certificates).await?;
+            let view = CertificatesView::from(listed);
+            print(format, &view, |_| certificate_tables(&view))
+        }
+        MembershipCommand::RevokeCert(args) => revoke(client, args, format).await,
     }
 }
 
@@ -100,6 +111,28 @@ async fn remove(client: &Client, name: &NodeName, format: Format) -> Result<(), 
     print(format, &json!({"name": name, "voters": voters}), |_| {
         format!("{object} removed; voters: {}", voters.join(", "))
     })
+}
+
+async fn revoke(client: &Client, args: RevokeArgs, format: Format) -> Result<(), Failure> {
+    let role = if args.node.is_some() { Role::Node } else { Role::Coordinator };
+    let name = args.node.or(args.coordinator).map(|name| name.to_string()).unwrap_or_default();
+    let object = format!("{role} {name}");
+    let request = pb::RevokeMemberRequest {
+        request_id: request_id(),
+        role: role.to_string(),
+        name: name.clone(),
+    };
+    let was_member = client.call(&object, request, Membership::revoke_member).await?.was_member;
+    if !was_member {
+        warn(format, &format!("{object} is not a member; unless it was removed, check the name"));
+    }
+    if role == Role::Coordinator {
+        let text = "whoever has a coordinator's ca.key can issue new certificates; if that file \
+                    may have leaked, replace the CA: see docs/guides/tls.md";
+        warn(format, text);
+    }
+    let view = json!({"role": role.to_string(), "name": name, "wasMember": was_member});
+    print(format, &view, |_| format!("revoked the certificates of {object}"))
 }
 
 async fn transfer(client: &Client, to: Option<NodeName>, format: Format) -> Result<(), Failure> {

@@ -105,7 +105,7 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             finalization_pending: status
                 .cluster_version
                 .map(|version| members.iter().any(|it| it.supported_version > Some(version))),
-            warnings: security_warnings(&members),
+            warnings: [security_warnings(&members), status.certificate_warnings].concat(),
             members,
             nodes: status.nodes.into_iter().map(Into::into).collect(),
             tasks: status.tasks.into_iter().collect(),

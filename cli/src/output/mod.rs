@@ -4,6 +4,7 @@ pub(crate) mod alert;
 pub(crate) mod apply;
 pub(crate) mod audit;
 pub(crate) mod backup;
+pub(crate) mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod cutover;

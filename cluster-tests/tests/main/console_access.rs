@@ -11,7 +11,7 @@ use crate::console_wizard::{ODD_TEXT, inspect};
 use crate::task_fixture::TIMEOUT;
 
 /// One request for each way to change something, or to make a node contact a server.
-const CHANGES: [(&str, &str); 14] = [
+const CHANGES: [(&str, &str); 15] = [
     ("/new", "kind=kafka_to_kafka"),
     ("/tasks/mirror/start", ""),
     ("/tasks/mirror/modify", ""),
@@ -19,6 +19,7 @@ const CHANGES: [(&str, &str); 14] = [
     ("/tasks/mirror/terminate", "confirm=mirror"),
     ("/tasks/mirror/delete", "confirm=mirror"),
     ("/nodes/node-1/drain", "confirm=yes"),
+    ("/certificates/revoke", "role=node&name=node-1&confirm=yes"),
     ("/drills", "fault=kill-node&confirm=yes"),
     ("/connections", "test=local"),
     ("/connections/local/delete", "confirm=yes"),
@@ -104,6 +105,22 @@ fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
 
     cluster.cli_ok(&["token", "revoke", "guest"])?;
     browser.wait_for("h1", "Sign in")
+}
+
+#[test]
+fn expiring_certificate_is_shown_and_its_member_can_be_revoked() -> Result<()> {
+    let (cluster, browser) = (&start()?, &Browser::start()?);
+    crate::enrollment::expire_without_ca_key(cluster, "node-1");
+    browser.open(&format!("{}/cluster", cluster.console))?;
+    sign_in(browser, cluster.token.as_ref().unwrap())?;
+    browser.wait_for("#members .callout", "node node-1: the certificate is valid only until")?;
+    browser.click("Certificates")?;
+    browser.wait_for("#certificates", "Manual")?;
+    browser.fill("Name", "node-1")?;
+    browser.click("Continue")?;
+    browser.click("Revoke")?;
+    browser.wait_for("#revocations", "node-1")?;
+    inspect(browser, "certificates")
 }
 
 #[test]

@@ -1,16 +1,19 @@
-//! Coordinators, nodes and shard placement.
+//! Coordinators, nodes, shard placement and certificates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, Failure, Membership, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::membership::v1::{
+    ListCertificatesRequest, ListCertificatesResponse, RevokeMemberRequest,
+};
 
 use super::confirm::Confirmation;
 use super::tasks;
 use crate::context::{Context, Page, redirect};
-use crate::format::{Quantity, Text};
+use crate::format::{Moment, Quantity, Text};
 
 /// The task list, filtered by node, shows the others.
 const TASKS_PER_NODE: usize = 12;
@@ -59,4 +62,41 @@ pub(crate) async fn change_node(cx: Arc<Context>) -> Page {
         action => Err(Failure::not_found(format!("action {action}"), "does not exist")),
     }?;
     redirect("/cluster?done=requested")
+}
+
+#[derive(Template)]
+#[template(path = "certificates.html")]
+struct Certificates<'a> {
+    cx: &'a Context,
+    list: ListCertificatesResponse,
+}
+
+pub(crate) async fn certificates(cx: Arc<Context>) -> Page {
+    let request = ListCertificatesRequest {};
+    let list = cx.reader().call("certificates", request, Membership::list_certificates).await?;
+    cx.render("Certificates", &Certificates { cx: &cx, list })
+}
+
+pub(crate) async fn revoke(cx: Arc<Context>) -> Page {
+    cx.require("RevokeMember")?;
+    let [role, name] = ["role", "name"].map(|it| cx.params.get(it).to_owned());
+    let object = format!("{role} {name}");
+    let confirmation = Confirmation::new(&cx, "Revoke", "/certificates")
+        .subject(object.clone())
+        .repeating(["role", "name"]);
+    if !confirmation.is_given() {
+        let consequence = match role.as_str() {
+            "coordinator" => {
+                "It is removed from the cluster. If its CA key may have leaked, also replace the CA."
+            }
+            _ => "Its shards move to other nodes. No data is lost.",
+        };
+        return confirmation.ask([
+            "It is disconnected and stops. It can return only with a new certificate.",
+            consequence,
+        ]);
+    }
+    let request = RevokeMemberRequest { request_id: request_id(), role, name };
+    cx.worker().call(&object, request, Membership::revoke_member).await?;
+    redirect("/certificates?done=member-revoked")
 }

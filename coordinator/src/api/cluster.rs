@@ -1,5 +1,7 @@
 //! Admin API handlers for nodes, the cluster status and the cluster version.
 
+use std::time::SystemTime;
+
 use tidewire_coordinator_core::{ClusterState, CommandKind, DrainCause, Outcome};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
@@ -8,8 +10,8 @@ use tonic::Status;
 
 use super::context::{propose, read, request_id, with_term};
 use super::{error, view};
-use crate::clock;
 use crate::leader::Leader;
+use crate::{certificates, clock};
 
 pub(super) async fn status(
     leader: Leader,
@@ -43,6 +45,10 @@ pub(super) async fn status(
         tasks: phases,
         cluster_version: Some(state.cluster_version()),
         leftovers: u32::try_from(state.leftovers().count()).unwrap_or(u32::MAX),
+        certificate_warnings: certificates::warnings(
+            &leader.certificate_reports(),
+            SystemTime::now(),
+        ),
     })
 }
 

@@ -1,4 +1,4 @@
-//! `EnrollmentService`: creates join tokens, and exchanges them for member certificates.
+//! `EnrollmentService`: creates join tokens, exchanges them for member certificates, and renews those.
 //!
 //! The leader signs, because only it knows which nodes are running. It reads the key files for each
 //! request, so they can be replaced without a restart.
@@ -13,13 +13,15 @@ use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClie
 use tidewire_proto::enroll::v1::enrollment_service_server::EnrollmentService;
 use tidewire_shared::{NodeName, Period};
 use tidewire_tls::issue::Authority;
-use tidewire_tls::{Credentials, PeerIdentity, Role};
+use tidewire_tls::{ConnectionInfo, Credentials, Expiry, PeerIdentity, Role};
 use tonic::{Request, Response, Status};
 
+use super::certificate::member_role;
 use super::context::{read, with_term};
 use super::relay::{Access, at_leader};
 use super::{ApiContext, error, token};
 use crate::auth::{Caller, is_enforced};
+use crate::certificates::{AuthorityFiles, member_name};
 use crate::clock;
 use crate::config::Config;
 use crate::leader::Leader;
@@ -28,8 +30,7 @@ use crate::raft::network::is_up;
 #[derive(Debug)]
 pub(crate) struct Service {
     context: ApiContext,
-    /// The CA certificate and its key.
-    authority_files: Option<(PathBuf, PathBuf)>,
+    authority_files: AuthorityFiles,
     secret_key_file: Option<PathBuf>,
 }
 
@@ -59,12 +60,30 @@ impl EnrollmentService for Service {
         })
         .await
     }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<pb::RenewCertificateRequest>,
+    ) -> Result<Response<pb::RenewCertificateResponse>, Status> {
+        let connection = request.extensions().get::<ConnectionInfo>();
+        let presented = connection.and_then(|it| it.certificate.clone());
+        let request = request.into_inner();
+        let name: NodeName = parsed("name", &request.name)?;
+        let Some(presented) = presented.filter(|it| it.identity.may_act_as(name.as_str())) else {
+            let (message, remedy) = ("belongs to another member", "use the name in it");
+            return Err(error::not_allowed("client certificate", message, remedy));
+        };
+        let (leader, member) = (self.context.leader()?, member_name(presented.identity.role, name));
+        let expiry = Expiry { certificate: request.expires_at_s, ca: request.ca_expires_at_s };
+        let certificate =
+            leader.renew_certificate(&self.authority_files, member, presented, expiry).await?;
+        Ok(Response::new(pb::RenewCertificateResponse { certificate }))
+    }
 }
 
 impl Service {
     pub(crate) fn new(context: ApiContext, config: &Config) -> Self {
-        let ca = config.tls.as_ref().map(|tls| tls.ca.clone());
-        let authority_files = ca.zip(config.ca_key_file.clone());
+        let authority_files = AuthorityFiles::of(config);
         Self { context, authority_files, secret_key_file: config.secret_key_file.clone() }
     }
 
@@ -98,6 +117,17 @@ impl Service {
             let message = "a running member has this name";
             return Err(error::already_exists(&identity.to_string(), message, remedy));
         }
+        let state = leader.handle().state();
+        // The revoked host may still have the token with which it enrolled.
+        if let Some(revocation) = state.revocations().get(&member_name(role, name.clone()))
+            && let Caller::Bearer(bearer) = &caller
+            && bearer.token.created_at_ms <= revocation.issued_until_ms
+        {
+            let message = "it was revoked after this join token was created";
+            let remedy =
+                format!("create a new one with `tidewire cluster join-token --role {role}`");
+            return Err(error::not_allowed(&identity.to_string(), message, &remedy));
+        }
         let authority = self.authority(&leader)?;
         let certificate = authority
             .sign(&request.signing_request, &identity, &[request.host])
@@ -117,8 +147,8 @@ impl Service {
         let remedy = "set caKeyFile on every coordinator, or issue the member's certificate \
                       offline with `tidewire cluster issue-cert` or your own CA";
         let refused = |reason: &str| error::refused(&object, reason, remedy);
-        let (ca, key) = self.authority_files.as_ref().ok_or_else(|| refused("has no CA key"))?;
-        Authority::load(ca, key).map_err(|it| refused(&format!("{}: {}", it.object, it.message)))
+        let loaded = self.authority_files.load().ok_or_else(|| refused("has no CA key"))?;
+        loaded.map_err(|it| refused(&format!("{}: {}", it.object, it.message)))
     }
 
     fn secret_key(&self) -> Result<Option<String>, Status> {
@@ -136,7 +166,10 @@ async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool
         return Ok(state.node(name).is_some() && liveness != NodeLiveness::Gone);
     }
     match raft.status().members.into_iter().find(|member| member.name == name.as_str()) {
-        Some(member) => Ok(member.healthy || is_up(raft.dialer(), &member.address).await),
+        // Heartbeats would show a coordinator as healthy for a while after it lost its disk.
+        Some(member) => {
+            Ok(member.id == raft.identity().id || is_up(raft.dialer(), &member.address).await)
+        }
         None => Ok(false),
     }
 }
@@ -151,11 +184,6 @@ fn credentials(leader: &Leader) -> Result<&Credentials, Status> {
             "start the member without a join token, or secure the cluster: see docs/guides/tls.md",
         )
     })
-}
-
-fn member_role(text: &str) -> Result<Role, Status> {
-    text.parse()
-        .map_err(|_| error::invalid("role", "is not a member's role", "use node or coordinator"))
 }
 
 fn token_role(role: Role) -> TokenRole {

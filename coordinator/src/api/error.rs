@@ -3,7 +3,7 @@
 use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
-use tidewire_proto::transport::NO_QUORUM_METADATA;
+use tidewire_proto::transport::{NO_QUORUM_METADATA, REVOKED_CODE};
 use tidewire_shared::{RetryClass, TaskName, spelling};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -77,6 +77,11 @@ pub(crate) fn refused(object: &str, message: &str, remedy: &str) -> Status {
 /// The caller sent no credentials, or invalid ones.
 pub(crate) fn unauthenticated(object: &str, message: &str, remedy: &str) -> Status {
     detailed_status(Code::Unauthenticated, "unauthenticated", object, message, remedy)
+}
+
+/// The caller's certificate was revoked. A member stops on this error.
+pub(crate) fn revoked(object: &str, message: &str, remedy: &str) -> Status {
+    detailed_status(Code::Unauthenticated, REVOKED_CODE, object, message, remedy)
 }
 
 /// The token is invalid, and the caller's address has reached the limit of failed logins.

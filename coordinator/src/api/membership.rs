@@ -1,8 +1,11 @@
-//! `MembershipService`: adds and removes coordinators and transfers the leadership.
+//! `MembershipService`: adds and removes coordinators and transfers the leadership. Its calls about
+//! certificates are in `certificate`.
 
 use std::net::SocketAddr;
 
 use http::uri::Authority;
+use tidewire_coordinator_core::CommandKind;
+use tidewire_coordinator_core::revocation::MemberName;
 use tidewire_proto::convert::parsed;
 use tidewire_proto::membership::v1 as pb;
 use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
@@ -10,8 +13,9 @@ use tidewire_proto::membership::v1::membership_service_server::MembershipService
 use tidewire_shared::NodeName;
 use tonic::Status;
 
-use super::context::request_id;
-use super::{ApiContext, error};
+use super::context::{propose, read, request_id};
+use super::{ApiContext, certificate, error};
+use crate::certificates::{is_member, member_name};
 use crate::leader::Leader;
 use crate::raft::{Change, ChangeError, Member};
 
@@ -28,6 +32,9 @@ super::relay::leader_service! {
         Write add_member(pb::AddMemberRequest) -> pb::AddMemberResponse = add;
         Write remove_member(pb::RemoveMemberRequest) -> pb::RemoveMemberResponse = remove;
         Write transfer_leader(pb::TransferLeaderRequest) -> pb::TransferLeaderResponse = transfer;
+        Write revoke_member(pb::RevokeMemberRequest) -> pb::RevokeMemberResponse = revoke;
+        Read list_certificates(pb::ListCertificatesRequest) -> pb::ListCertificatesResponse =
+            certificate::list;
     }
 }
 
@@ -42,7 +49,7 @@ async fn add(
     }
     let change = begin(&leader).await?;
     let added = change.add(Member { name: request.name, address: request.address }).await;
-    Ok(pb::AddMemberResponse { added: finish(change, name.as_str(), "add", added).await? })
+    Ok(pb::AddMemberResponse { added: finish(&change, name.as_str(), "add", added).await? })
 }
 
 async fn remove(
@@ -53,11 +60,37 @@ async fn remove(
     let name: NodeName = parsed("name", &request.name)?;
     let change = begin(&leader).await?;
     let removed = change.remove(name.as_str(), request_id).await;
-    finish(change, name.as_str(), "remove", removed).await?;
+    finish(&change, name.as_str(), "remove", removed).await?;
     let members = leader.handle().status().members.into_iter();
     let mut voters: Vec<_> = members.filter(|it| it.role != "learner").map(|it| it.name).collect();
     voters.sort();
     Ok(pb::RemoveMemberResponse { voters })
+}
+
+async fn revoke(
+    leader: Leader,
+    request: pb::RevokeMemberRequest,
+) -> Result<pb::RevokeMemberResponse, Status> {
+    let id = request_id(request.request_id)?;
+    let member =
+        member_name(certificate::member_role(&request.role)?, parsed("name", &request.name)?);
+    let (object, state) = (member.to_string(), read(&leader).await?);
+    let issued_until_ms = certificate::newest_issue_ms(&leader, &member)?;
+    let kind = CommandKind::RevokeMember { member: member.clone(), issued_until_ms };
+    state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
+    // Held until the revocation is committed, so that a coordinator cannot join again before it.
+    let change = begin(&leader).await?;
+    let was_member = is_member(leader.handle(), &member);
+    // A voter whose calls are refused would count against the quorum.
+    if let MemberName::Coordinator(name) = &member
+        && was_member
+        && state.outcome_of(&id).is_none()
+    {
+        let removed = change.remove(name.as_str(), request_id(String::new())?).await;
+        finish(&change, name.as_str(), "revoke certificates", removed).await?;
+    }
+    propose(&leader, id, kind, &object).await?;
+    Ok(pb::RevokeMemberResponse { was_member })
 }
 
 async fn transfer(
@@ -70,7 +103,7 @@ async fn transfer(
     let change = begin(&leader).await?;
     let elected = change.transfer_leadership(to.as_ref().map(NodeName::as_str)).await;
     let action = format!("transfer leadership to {}", named.unwrap_or("another voter"));
-    let elected = finish(change, &previous_leader, &action, elected).await?;
+    let elected = finish(&change, &previous_leader, &action, elected).await?;
     Ok(pb::TransferLeaderResponse { previous_leader, leader: elected })
 }
 
@@ -78,9 +111,9 @@ async fn begin(leader: &Leader) -> Result<Change<'_>, Status> {
     leader.handle().begin_change(leader.caller()).await.map_err(change_failed)
 }
 
-/// Ends a change, and audits it if it failed.
+/// Audits a change if it failed.
 async fn finish<T>(
-    change: Change<'_>,
+    change: &Change<'_>,
     name: &str,
     action: &str,
     result: Result<T, ChangeError>,

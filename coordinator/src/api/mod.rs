@@ -7,6 +7,7 @@ pub(crate) mod admin;
 mod alert;
 mod audit;
 pub(crate) mod caller;
+mod certificate;
 mod cluster;
 mod connection;
 mod context;

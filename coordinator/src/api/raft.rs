@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::error;
 use super::{ApiContext, StartupState};
+use crate::auth::Caller;
 use crate::formation::supported_version;
 use crate::raft::codec;
 use crate::raft::{Addressed, ChangeError, Handle, Member};
@@ -92,7 +93,16 @@ impl RaftService for Service {
         };
         let handle = leader.handle();
         let supported = supported_version(request.metadata());
+        let caller = Caller::of(&request);
         let JoinRequest { address, name } = request.into_inner();
+        // Under another name, a member would stay in the group after its revocation.
+        if let Caller::Member(peer) = caller
+            && !peer.may_act_as(&name)
+        {
+            let message = format!("belongs to {peer}");
+            let remedy = "join under the name in the certificate";
+            return Err(error::not_allowed("client certificate", &message, remedy));
+        }
         name.parse::<NodeName>()
             .map_err(|error| error::invalid("name", &error.to_string(), "choose a name like c2"))?;
         let joined = handle.admit(Member { name, address }, supported).await;

@@ -12,11 +12,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service, ServiceExt};
 
-use super::Caller;
 use super::policy::Requirement;
 use super::revocation::while_valid;
 use super::verify::Verifier;
-use crate::api::{ApiContext, error};
+use super::{Caller, revoked_members};
+use crate::api::{ApiContext, RELAYED_METADATA, error};
 use crate::config::Config;
 use crate::raft::Handle;
 
@@ -40,6 +40,14 @@ impl AuthLayer {
     }
 
     async fn authorize(&self, call: &Parts) -> Result<Caller, Status> {
+        let connection = call.extensions.get::<ConnectionInfo>();
+        let connection = connection.ok_or_else(|| Status::internal("unknown connection"))?;
+        if let Some(certificate) = &connection.certificate
+            && let Ok(local) = self.context.leader()
+        {
+            let is_relayed = call.headers.contains_key(RELAYED_METADATA);
+            revoked_members::check(local.handle(), certificate, is_relayed)?;
+        }
         let (service, method) = call.uri.path().rsplit_once('/').unwrap_or_default();
         let required = Requirement::of(service.strip_prefix('/').unwrap_or_default(), method);
         let required = match (required, self.tls_mode) {
@@ -48,8 +56,6 @@ impl AuthLayer {
             (Some(required), _) => required,
             (None, _) => return Err(Status::unimplemented("unknown method")),
         };
-        let connection = call.extensions.get::<ConnectionInfo>();
-        let connection = connection.ok_or_else(|| Status::internal("unknown connection"))?;
         if let Some(peer) = &connection.peer
             && required.accepts_certificate(peer.role)
         {

@@ -13,6 +13,7 @@ mod initial_token;
 mod layer;
 mod policy;
 mod revocation;
+mod revoked_members;
 mod secret;
 mod verify;
 
@@ -20,4 +21,5 @@ pub(crate) use caller::Caller;
 pub(crate) use initial_token::import_initial_token;
 pub(crate) use layer::{AuthLayer, is_enforced};
 pub(crate) use policy::permitted_methods;
+pub(crate) use revoked_members::publish_revocations;
 pub use secret::{generate_token, hash_token};

@@ -18,6 +18,7 @@ const ADMIN_SERVICE: &str = "tidewire.admin.v1.AdminService";
 const POLICY: &[(Requirement, &str, &[&str])] = &[
     (Requirement::Nothing, "grpc.health.v1.Health", &["Check", "Watch"]),
     (Requirement::JoinToken, "tidewire.enroll.v1.EnrollmentService", &["Enroll"]),
+    (Requirement::Member, "tidewire.enroll.v1.EnrollmentService", &["RenewCertificate"]),
     (Requirement::ViewerOrMember, "tidewire.raft.v1.MemberService", &["Identify", "CheckQuorum"]),
 
     (VIEWER, ADMIN_SERVICE, &[
@@ -27,6 +28,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
     ]),
     (VIEWER, "tidewire.caller.v1.CallerService", &["GetCaller"]),
     (VIEWER, "tidewire.drill.v1.DrillService", &["GetDrill", "ListDrills"]),
+    (VIEWER, "tidewire.membership.v1.MembershipService", &["ListCertificates"]),
     (VIEWER, "grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
 
     (OPERATOR, ADMIN_SERVICE, &[
@@ -42,7 +44,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
     (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),
     (ADMIN, "tidewire.drill.v1.DrillService", &["RunDrill"]),
     (ADMIN, "tidewire.enroll.v1.EnrollmentService", &["CreateJoinToken"]),
-    (ADMIN, "tidewire.membership.v1.MembershipService", &["AddMember", "RemoveMember", "TransferLeader"]),
+    (ADMIN, "tidewire.membership.v1.MembershipService", &["AddMember", "RemoveMember", "RevokeMember", "TransferLeader"]),
     (ADMIN, "tidewire.recovery.v1.RecoveryService", &["Backup", "ResealSecrets"]),
     (ADMIN, "tidewire.token.v1.TokenService", &["ListTokens"]),
     (Requirement::AdminInEveryMode, "tidewire.token.v1.TokenService", &["CreateToken", "RevokeToken"]),
@@ -74,6 +76,8 @@ pub(super) enum Requirement {
     JoinToken,
     /// Any API token, or the certificate of any member.
     ViewerOrMember,
+    /// The certificate of any member, also on an open cluster.
+    Member,
     /// An API token with at least this role.
     Token(Role),
     /// An admin token even on an open cluster, because the call decides who has access later.
@@ -92,7 +96,7 @@ impl Requirement {
 
     /// Returns whether the requirement also holds on a coordinator that accepts plaintext.
     pub(super) fn holds_in_every_mode(self) -> bool {
-        matches!(self, Self::JoinToken | Self::AdminInEveryMode)
+        matches!(self, Self::JoinToken | Self::Member | Self::AdminInEveryMode)
     }
 
     pub(super) fn accepts_token(self, role: Role) -> bool {
@@ -102,13 +106,13 @@ impl Requirement {
             Self::ViewerOrMember => role.includes(Role::Viewer),
             Self::Token(required) => role.includes(required),
             Self::AdminInEveryMode => role == Role::Admin,
-            Self::Certificate(_) => false,
+            Self::Member | Self::Certificate(_) => false,
         }
     }
 
     pub(super) fn accepts_certificate(self, role: MemberRole) -> bool {
         match self {
-            Self::Nothing | Self::ViewerOrMember => true,
+            Self::Nothing | Self::ViewerOrMember | Self::Member => true,
             Self::JoinToken | Self::Token(_) | Self::AdminInEveryMode => false,
             Self::Certificate(required) => role == required,
         }
@@ -122,7 +126,9 @@ impl Requirement {
                 "pass one with --token, TIDEWIRE_TOKEN or a profile; the first one comes from \
                  `tidewire cluster init` or `tidewire token generate`"
             }
-            Self::Certificate(_) => "start the process with its own --ca, --cert and --key",
+            Self::Member | Self::Certificate(_) => {
+                "start the process with its own --ca, --cert and --key"
+            }
             Self::Nothing | Self::ViewerOrMember | Self::Token(_) => {
                 "pass such a token with --token, TIDEWIRE_TOKEN or a profile; an administrator \
                  creates one with `tidewire token create`"
@@ -137,6 +143,7 @@ impl fmt::Display for Requirement {
             Self::Nothing => f.write_str("no credentials"),
             Self::JoinToken => f.write_str("a join token"),
             Self::ViewerOrMember => f.write_str("an API token or a member certificate"),
+            Self::Member => f.write_str("a member certificate"),
             Self::Token(Role::Viewer) => f.write_str("an API token"),
             Self::Token(Role::Operator) => f.write_str("an operator or admin token"),
             Self::Token(_) | Self::AdminInEveryMode => f.write_str("an admin token"),

@@ -64,8 +64,8 @@ impl AdmissionLayer {
                 Code::Unauthenticated,
                 "unauthenticated",
                 "requires TLS, but the connection is in plaintext",
-                "connect with https:// and --ca; a node or coordinator needs --ca, --cert and \
-                 --key, and tls.mode prefer or require",
+                "connect with https:// and --ca; a node or coordinator needs --join-token-file, \
+                 or --ca, --cert and --key with tls.mode prefer or require",
             ));
         }
         if self.mode == Some(TlsMode::Prefer) && !info.tls && self.warnings.allows() {
@@ -174,7 +174,7 @@ mod tests {
     fn relayed_client_calls_do_not_count_as_coordinators() {
         let follower = PeerIdentity::new(Role::Coordinator, "c2");
         let (remote, peer) = (([127, 0, 0, 1], 1).into(), Some(follower.clone()));
-        let info = ConnectionInfo { remote, tls: true, peer };
+        let info = ConnectionInfo { remote, tls: true, peer, certificate: None };
         let pool = |caller: Caller, header: &str| {
             let request = Request::builder().header(header, "1").extension(caller).body(());
             AdmissionLayer::limits(Some(TlsMode::Prefer))

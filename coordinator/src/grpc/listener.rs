@@ -111,6 +111,9 @@ impl Listener {
             let handshake = tidewire_tls::accept(tcp, credentials.as_ref());
             match slot.closed.run_until_cancelled(handshake).await? {
                 Ok((stream, info)) => {
+                    if let Some(credentials) = credentials {
+                        close_when_revoked(&slot, credentials, &info);
+                    }
                     let closed = Box::pin(slot.closed.clone().cancelled_owned());
                     Some(Connection { stream, closed, origin: Origin { info, slot } })
                 }
@@ -124,6 +127,22 @@ impl Listener {
             }
         });
     }
+}
+
+/// Ends a member's connection, with all its calls and sessions, when its certificate is revoked.
+///
+/// A connection whose certificate is already revoked stays open until it times out, so that its
+/// calls are refused with the reason.
+fn close_when_revoked(slot: &Slot, credentials: Credentials, info: &ConnectionInfo) {
+    let Some(certificate) = info.certificate.clone().filter(|it| !credentials.is_revoked(it))
+    else {
+        return;
+    };
+    let closed = slot.closed.clone();
+    tokio::spawn(async move {
+        closed.run_until_cancelled(credentials.until_revoked(&certificate)).await;
+        closed.cancel();
+    });
 }
 
 /// The connection that a request arrived on. tonic adds it to the request's extensions.

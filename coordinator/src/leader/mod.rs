@@ -42,6 +42,7 @@ pub(crate) use term::Term;
 pub(crate) use verify::Verification;
 pub(crate) use work::WorkError;
 
+use crate::certificates::Reports;
 use crate::clock;
 use crate::raft::Handle;
 use crate::vault::Vault;
@@ -57,6 +58,7 @@ pub(crate) struct Leader {
     wakeup: Arc<Notify>,
     /// Serializes the requests that count against the size limits.
     used_space: Arc<tokio::sync::Mutex<limits::UsedSpace>>,
+    certificates: Arc<Reports>,
     /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
     /// Whether a drill may kill this process.
@@ -73,6 +75,7 @@ impl Leader {
             term: Arc::default(),
             wakeup: Arc::default(),
             used_space: Arc::default(),
+            certificates: Arc::default(),
             caller: Arc::default(),
             allow_drills: false,
         }
@@ -103,6 +106,11 @@ impl Leader {
     /// Returns the vault that encrypts and decrypts stored secrets.
     pub(crate) fn vault(&self) -> &Vault {
         &self.vault
+    }
+
+    /// Returns what the members have reported about their certificates.
+    pub(crate) fn certificates(&self) -> &Reports {
+        &self.certificates
     }
 
     /// Returns the configured timeouts and intervals.

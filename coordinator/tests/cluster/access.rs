@@ -1,22 +1,27 @@
 //! Calls every RPC in the descriptors with every kind of credential, at the leader and a follower.
 
 use futures::future::join_all;
-use futures::stream;
+use futures::{StreamExt, stream};
 use http_body_util::Full;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tidewire_coordinator::generate_token;
 use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
-use tidewire_proto::enroll::v1::{CreateJoinTokenRequest, CreateJoinTokenResponse};
+use tidewire_proto::enroll::v1::{
+    CreateJoinTokenRequest, CreateJoinTokenResponse, RenewCertificateRequest,
+};
+use tidewire_proto::membership::v1::RevokeMemberRequest;
+use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, FromNode, Register, WorkDone, from_node};
-use tidewire_proto::transport::node_client;
+use tidewire_proto::raft::v1::{Envelope, JoinRequest};
+use tidewire_proto::transport::{node_client, raft_client, revocation_fault};
 use tidewire_tls::{Role, TlsMode};
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use crate::group::eventually;
+use crate::group::{WAIT_TIMEOUT, eventually};
 use crate::tokens::{SecureGroup, with_token};
 
 /// A gRPC frame that is not valid protobuf. A call with it has no effect even if it is admitted,
@@ -38,6 +43,8 @@ fn permitted(path: &str) -> Option<&'static [&'static str]> {
     Some(match name {
         ("Health", _) => return None,
         (_, "Enroll") => &["node", "coordinator"],
+        (_, "RenewCertificate") => &[NODE, COORDINATOR],
+        (_, "ListCertificates") => &["viewer", "operator", "admin"],
         ("NodeService", _) => &[NODE],
         ("RaftService" | "PeerService" | "SealKeyService" | "TokenLookupService", _) => {
             &[COORDINATOR]
@@ -184,4 +191,57 @@ async fn node_can_act_only_under_the_name_in_its_certificate() {
             assert_eq!(code == Some(Code::PermissionDenied), is_denied, "{name}: {error:?}");
         }
     }
+}
+
+async fn revoke_member(cluster: &SecureGroup, role: Role, name: &str) {
+    let request =
+        RevokeMemberRequest { role: role.to_string(), name: name.into(), ..Default::default() };
+    let mut client = MembershipServiceClient::new(cluster.group.channel(&cluster.leader));
+    client.revoke_member(with_token(&cluster.admin, request)).await.expect(name);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_coordinator_refuses_raft_calls_with_a_revoked_certificate() {
+    let cluster = SecureGroup::start(2, TlsMode::Require).await;
+    let client = |at: &str| raft_client(member_channel(&cluster, at, Role::Coordinator, "c9"));
+    let mut clients = [client(&cluster.leader), client(&cluster.follower())];
+    for client in &mut clients {
+        let admitted = client.vote(Envelope::default()).await.expect_err("an empty vote");
+        assert_eq!(admitted.code(), Code::InvalidArgument);
+    }
+    let under_another_name = JoinRequest { name: "c8".into(), address: "127.0.0.1:1".into() };
+    let refused = clients[0].join(under_another_name).await.expect_err("c9 is not c8");
+    assert_eq!(refused.code(), Code::PermissionDenied);
+
+    revoke_member(&cluster, Role::Coordinator, "c9").await;
+    for client in &clients {
+        eventually("the refusal", async || {
+            revocation_fault(&client.clone().vote(Envelope::default()).await.err()?)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_ends_an_open_session_and_prevents_renewal() {
+    let cluster = SecureGroup::start(1, TlsMode::Require).await;
+    let channel = || member_channel(&cluster, "c1", Role::Node, "n1");
+    let renew = async |name: &str| {
+        let request = RenewCertificateRequest { name: name.into(), ..Default::default() };
+        EnrollmentServiceClient::new(channel()).renew_certificate(request).await
+    };
+    assert_eq!(renew("n1").await.expect_err("not a member").code(), Code::FailedPrecondition);
+    let register = Register { name: "n1".into(), capacity: 1, ..Register::default() };
+    let register = FromNode { message: Some(from_node::Message::Register(register)) };
+    let mut client = node_client(channel());
+    let session = client.session(stream::iter([register]).chain(stream::pending())).await;
+    let mut session = session.expect("a session").into_inner();
+    session.message().await.expect("registered");
+    assert_eq!(renew("n1").await.expect("not due").into_inner().certificate, None);
+    assert_eq!(renew("n2").await.expect_err("n1 is not n2").code(), Code::PermissionDenied);
+
+    revoke_member(&cluster, Role::Node, "n1").await;
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, session.message()).await.expect("in time");
+    ended.expect_err("the connection is closed");
+    eventually("the refusal", async || revocation_fault(&renew("n1").await.err()?)).await;
 }

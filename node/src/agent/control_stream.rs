@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::convert::LEADER_METADATA;
 use tidewire_proto::node::v1 as pb;
-use tidewire_proto::transport::node_client;
+use tidewire_proto::transport::{node_client, revocation_fault};
 use tidewire_shared::{ClusterId, Fault, version};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -25,6 +25,8 @@ pub(crate) enum SessionEnd {
     Dismissed,
     /// The coordinator is a follower and returned this leader endpoint.
     Redirected(String),
+    /// The node's certificate was revoked, so no retry can succeed.
+    Revoked(Fault),
 }
 
 /// Capacity of the outgoing queue, which holds heartbeats and shard events.
@@ -90,7 +92,9 @@ fn redirect_or_error(status: &Status) -> Result<SessionEnd, String> {
         (Code::FailedPrecondition, Some(leader)) if !leader.is_empty() => {
             Ok(SessionEnd::Redirected(leader.to_owned()))
         }
-        _ => Err(status.message().to_owned()),
+        _ => revocation_fault(status)
+            .map(SessionEnd::Revoked)
+            .ok_or_else(|| status.message().to_owned()),
     }
 }
 

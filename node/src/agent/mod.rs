@@ -4,6 +4,7 @@
 //! The agent has a dedicated thread and runtime so that replication load cannot starve heartbeats.
 //! It only forwards messages: assignments to the shard supervisor, and shard reports to the leader.
 
+mod certificate;
 mod cluster_id;
 mod control_stream;
 mod work;
@@ -54,8 +55,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts the agent's thread.
-    pub(crate) fn start(self) -> Result<JoinHandle<()>, Fault> {
+    /// Starts the agent's thread, which fails if the node's certificate is revoked.
+    pub(crate) fn start(self) -> Result<JoinHandle<Result<(), Fault>>, Fault> {
         let internal = |error| Fault::new(FaultKind::Internal, "node agent", error);
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
@@ -65,7 +66,7 @@ impl Agent {
             .map_err(internal)
     }
 
-    async fn run(mut self) {
+    async fn run(mut self) -> Result<(), Fault> {
         let ended = self.ended.clone();
         tokio::spawn(work::serve(
             self.config.name.clone(),
@@ -77,18 +78,23 @@ impl Agent {
             ended.clone(),
         ));
         tokio::spawn(cluster_id::monitor(self.leader.clone(), self.config.coordinators.clone()));
+        tokio::spawn(certificate::keep_renewed(self.leader.clone(), self.config.name.clone()));
         let mut next = 0;
         let mut errors = LoggedErrors::default();
         while !ended.is_cancelled() {
             let endpoint = self.endpoint(&mut next);
             let session = tokio::select! {
                 outcome = control_stream::session(&mut self, &endpoint) => outcome,
-                () = ended.cancelled() => return,
+                () = ended.cancelled() => break,
             };
             match session {
                 Ok(control_stream::SessionEnd::Dismissed) => ended.cancel(),
                 Ok(control_stream::SessionEnd::Redirected(leader)) => {
                     self.leader.redirect_to(leader)
+                }
+                Ok(control_stream::SessionEnd::Revoked(fault)) => {
+                    ended.cancel();
+                    return Err(fault);
                 }
                 Err(problem) => {
                     self.leader.clear();
@@ -103,6 +109,7 @@ impl Agent {
                 }
             }
         }
+        Ok(())
     }
 
     /// Returns the leader's endpoint if known, otherwise the next coordinator in round-robin order.

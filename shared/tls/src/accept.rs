@@ -9,6 +9,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
+use crate::issue::MemberCertificate;
 use crate::{Credentials, PeerIdentity};
 
 /// The first byte of a TLS connection. HTTP/2 in plaintext starts with `PRI`.
@@ -26,6 +27,8 @@ pub struct ConnectionInfo {
     pub tls: bool,
     /// The member that the client's verified certificate identifies.
     pub peer: Option<PeerIdentity>,
+    /// That certificate.
+    pub certificate: Option<Arc<MemberCertificate>>,
 }
 
 /// Completes the TLS handshake if the client starts one. The caller applies a timeout.
@@ -49,8 +52,12 @@ pub async fn accept(
         let acceptor = TlsAcceptor::from(Arc::clone(&credentials.current().server));
         let stream = Box::new(acceptor.accept(tcp).await?);
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let peer = leaf.and_then(|leaf| PeerIdentity::of_certificate(leaf));
-        return Ok((Either::Right(stream), ConnectionInfo { remote, tls: true, peer }));
+        let certificate = leaf.and_then(|leaf| MemberCertificate::parse(leaf)).map(Arc::new);
+        let peer = certificate.as_ref().map(|it| it.identity.clone());
+        return Ok((
+            Either::Right(stream),
+            ConnectionInfo { remote, tls: true, peer, certificate },
+        ));
     }
-    Ok((Either::Left(tcp), ConnectionInfo { remote, tls: false, peer: None }))
+    Ok((Either::Left(tcp), ConnectionInfo { remote, tls: false, peer: None, certificate: None }))
 }

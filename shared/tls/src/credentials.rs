@@ -4,20 +4,32 @@
 //! Kubernetes uses to update a mounted secret. The three files take effect together or not at all.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::watch::Sender;
+use tonic::Status;
 
+use crate::issue::MemberCertificate;
 use crate::material::{Files, Material};
+use crate::pem::PemFile;
+use crate::renewal::Renewal;
 use crate::verify::format_time;
 use crate::{Expiry, Role, TlsConfig, TlsMode};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a warning is repeated while its cause persists.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
-/// A certificate with less than this many seconds left causes a warning.
-const EXPIRY_MARGIN_SECONDS: i64 = 14 * 86_400;
+/// A certificate with less than this time left causes a warning.
+pub const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
+/// How often a member reports its certificate to the leader, and the time limit of a report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a failed report, which usually means that there is no leader.
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+type RevocationRule = Box<dyn Fn(&MemberCertificate) -> bool + Send + Sync>;
 
 /// A member's current certificate and trusted CAs. Clones share them.
 #[derive(Clone)]
@@ -28,6 +40,9 @@ struct Shared {
     role: Role,
     name: String,
     current: RwLock<Arc<Material>>,
+    /// Locked while `current` is being replaced.
+    renewal: Mutex<Renewal>,
+    is_revoked: Sender<RevocationRule>,
 }
 
 impl Credentials {
@@ -36,9 +51,29 @@ impl Credentials {
     /// # Errors
     /// If a file is unusable, or peers would not accept the certificate as this member's.
     pub fn load(config: &TlsConfig, role: Role, name: &str) -> Result<Self, Fault> {
-        let current = RwLock::new(Arc::new(Files::read(config)?.validate(role, name)?));
-        let shared =
-            Arc::new(Shared { config: config.clone(), role, name: name.to_owned(), current });
+        Self::load_in(None, config, role, name)
+    }
+
+    /// Like [`Credentials::load`]. Renewals of a read-only certificate are kept in `data_dir`, or
+    /// without one in the directory that the variable `STATE_DIRECTORY` names.
+    ///
+    /// # Errors
+    /// As [`Credentials::load`].
+    pub fn load_in(
+        data_dir: Option<&Path>,
+        config: &TlsConfig,
+        role: Role,
+        name: &str,
+    ) -> Result<Self, Fault> {
+        let renewal = Renewal::read(data_dir, role, name);
+        let shared = Arc::new(Shared {
+            config: config.clone(),
+            role,
+            name: name.to_owned(),
+            current: RwLock::new(Arc::new(renewal.apply(&Files::read(config)?, role, name)?)),
+            renewal: Mutex::new(renewal),
+            is_revoked: Sender::new(Box::new(|_| false)),
+        });
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new()
             .name("tls-reload".to_owned())
@@ -53,7 +88,13 @@ impl Credentials {
         self.0.config.mode
     }
 
-    /// Returns when the certificates in use expire.
+    /// Returns the certificate in use.
+    #[must_use]
+    pub fn certificate(&self) -> Arc<MemberCertificate> {
+        Arc::clone(&self.current().certificate)
+    }
+
+    /// Returns when the member's certificates expire.
     #[must_use]
     pub fn expiry(&self) -> Expiry {
         self.current().expiry
@@ -71,17 +112,82 @@ impl Credentials {
         self.current().ca_fingerprint
     }
 
+    /// Sets the rule that tells which certificates of other members are revoked.
+    pub fn set_revoked(&self, rule: impl Fn(&MemberCertificate) -> bool + Send + Sync + 'static) {
+        drop(self.0.is_revoked.send_replace(Box::new(rule)));
+    }
+
+    /// Returns whether another member's certificate is revoked.
+    #[must_use]
+    pub fn is_revoked(&self, certificate: &MemberCertificate) -> bool {
+        self.0.is_revoked.borrow()(certificate)
+    }
+
+    /// Waits until another member's certificate is revoked.
+    pub async fn until_revoked(&self, certificate: &MemberCertificate) {
+        let mut rules = self.0.is_revoked.subscribe();
+        // `self` holds the sender, so the wait cannot fail.
+        drop(rules.wait_for(|is_revoked| is_revoked(certificate)).await);
+    }
+
+    /// Calls `report` periodically, and installs each certificate that it returns. Never returns.
+    pub async fn keep_renewed<F>(&self, report: impl Fn(Expiry) -> F)
+    where
+        F: Future<Output = Result<Option<String>, Status>>,
+    {
+        let mut rejected = Warning::default();
+        loop {
+            let answer = tokio::time::timeout(REPORT_INTERVAL, report(self.expiry())).await;
+            let pause = match answer {
+                Ok(Ok(renewed)) => {
+                    let fault = renewed.and_then(|pem| self.install(&pem).err());
+                    rejected.update(
+                        fault.map(|it| format!("cannot use the renewed certificate: {it}")),
+                    );
+                    REPORT_INTERVAL
+                }
+                // The warning about the expiry covers a lasting failure.
+                failure => {
+                    tracing::debug!(?failure, "could not report the certificate to the leader");
+                    REPORT_RETRY_INTERVAL
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Stores a renewal of the certificate in use, and switches to it.
+    pub(crate) fn install(&self, pem: &str) -> Result<(), Fault> {
+        let (Shared { config, role, name, .. }, mut renewal) = (&*self.0, self.renewal());
+        let files = Files::read(config)?;
+        if files != self.current().files {
+            return Err(files.cert.fault("is being replaced"));
+        }
+        files.with_cert(PemFile::new("certificate", pem.to_owned())).validate(*role, name)?;
+        renewal.store(config, &files, pem);
+        self.switch_to(renewal.apply(&Files::read(config)?, *role, name)?, "renewed");
+        Ok(())
+    }
+
+    fn renewal(&self) -> MutexGuard<'_, Renewal> {
+        self.0.renewal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn switch_to(&self, material: Material, verb: &str) {
+        let expires = format_time(material.expiry.certificate);
+        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(material);
+        tracing::info!(expires, "{verb} the TLS certificates");
+    }
+
     pub(crate) fn current(&self) -> Arc<Material> {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Switches to `files` if they are new and valid.
     pub(crate) fn replace(&self, files: &Files) -> Result<(), Fault> {
+        let renewal = self.renewal();
         if *files != self.current().files {
-            let material = Arc::new(files.validate(self.0.role, &self.0.name)?);
-            let expires = format_time(material.expiry.certificate);
-            *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = material;
-            tracing::info!(expires, "reloaded the TLS certificates");
+            self.switch_to(renewal.apply(files, self.0.role, &self.0.name)?, "reloaded");
         }
         Ok(())
     }
@@ -89,13 +195,15 @@ impl Credentials {
     fn expiry_warning(&self) -> Option<String> {
         let (Expiry { certificate, ca }, config) = (self.expiry(), &self.0.config);
         let (at, path) = (certificate, &config.cert).min((ca, &config.ca));
-        (at - jiff::Timestamp::now().as_second() < EXPIRY_MARGIN_SECONDS).then(|| {
-            format!(
-                "certificate {} is valid only until {}; renew it",
-                path.display(),
-                format_time(at)
-            )
-        })
+        (at - jiff::Timestamp::now().as_second() < EXPIRY_WARNING.as_secs().cast_signed()).then(
+            || {
+                format!(
+                    "certificate {} is valid only until {}; renew it",
+                    path.display(),
+                    format_time(at)
+                )
+            },
+        )
     }
 }
 

@@ -24,6 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::util::BoxService;
 use tower::{BoxError, ServiceExt, service_fn};
 
+use crate::issue::MemberCertificate;
 use crate::pem::PemFile;
 use crate::verify::{Trust, explain};
 use crate::{Credentials, Role, TlsConfig, TlsMode, insecure_warning};
@@ -66,7 +67,21 @@ impl Dialer {
     /// # Errors
     /// See [`Credentials::load`].
     pub fn for_member(config: Option<&TlsConfig>, role: Role, name: &str) -> Result<Self, Fault> {
-        let credentials = config.map(|it| Credentials::load(it, role, name)).transpose()?;
+        Self::for_member_in(None, config, role, name)
+    }
+
+    /// Like [`Dialer::for_member`], for a member that may have a data directory.
+    ///
+    /// # Errors
+    /// See [`Credentials::load_in`].
+    pub fn for_member_in(
+        data_dir: Option<&Path>,
+        config: Option<&TlsConfig>,
+        role: Role,
+        name: &str,
+    ) -> Result<Self, Fault> {
+        let load = |config| Credentials::load_in(data_dir, config, role, name);
+        let credentials = config.map(load).transpose()?;
         if let Some(warning) = insecure_warning(config.map(|it| it.mode)) {
             tracing::warn!("{warning}");
         }
@@ -184,9 +199,9 @@ impl Dialer {
 
 impl ClientTls {
     async fn connect(self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
-        let config = match self {
+        let config = match &self {
             Self::Member(credentials) => Arc::clone(&credentials.current().client),
-            Self::Fixed(config) => config,
+            Self::Fixed(config) => Arc::clone(config),
         };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let host = ServerName::try_from(host.to_owned())?;
@@ -195,8 +210,15 @@ impl ClientTls {
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(timeout));
         let tcp = connector.oneshot(uri.clone()).await?.into_inner();
-        let stream = handshake(config, host, tcp).await;
-        stream.map(TokioIo::new).map_err(|error| describe(&uri, error))
+        let stream = handshake(config, host, tcp).await.map_err(|error| describe(&uri, error))?;
+        if let Self::Member(credentials) = &self
+            && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
+            && MemberCertificate::parse(leaf).is_some_and(|it| credentials.is_revoked(&it))
+        {
+            let remedy = "stop it, or give it a certificate that was issued after the revocation";
+            return Err(coordinator_fault(&uri, "its TLS certificate was revoked", remedy));
+        }
+        Ok(TokioIo::new(stream))
     }
 }
 
@@ -242,6 +264,10 @@ fn describe(uri: &Uri, error: io::Error) -> BoxError {
         }
         None => return error.into(),
     };
+    coordinator_fault(uri, &message, remedy)
+}
+
+fn coordinator_fault(uri: &Uri, message: &str, remedy: &str) -> BoxError {
     let object = format!("coordinator {}", uri.authority().map_or("", |it| it.as_str()));
     Fault::new(FaultKind::Configuration, object, message).remedy(remedy).into()
 }

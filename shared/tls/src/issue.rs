@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
@@ -29,6 +30,8 @@ pub const MEMBER_VALIDITY: Duration = Duration::from_hours(365 * 24);
 const AUTHORITY_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 /// Certificates are backdated by this much, for hosts whose clocks are behind.
 const CLOCK_SKEW: Duration = Duration::from_hours(1);
+/// Precedes [`MemberCertificate::first_issued_ms`] in the subject's organizational unit.
+const FIRST_ISSUED_PREFIX: &str = "first issued ";
 /// Part of every coordinator certificate, for local clients and forwarded ports.
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -57,7 +60,7 @@ pub struct SigningRequest {
 }
 
 /// The contents of a member's certificate.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberCertificate {
     /// The member's role and name.
     pub identity: PeerIdentity,
@@ -65,6 +68,11 @@ pub struct MemberCertificate {
     pub hosts: Vec<String>,
     /// The end of the validity period.
     pub expires: SystemTime,
+    /// The time from its issue to its expiry.
+    pub lifetime: Duration,
+    /// When its key was first certified, in Unix milliseconds. A renewal keeps this time, so it does
+    /// not escape a revocation. If the certificate does not state it, the start of its validity.
+    pub first_issued_ms: i64,
     der: CertificateDer<'static>,
 }
 
@@ -148,7 +156,8 @@ impl Authority {
         expires: SystemTime,
     ) -> Result<Issued, Fault> {
         let key = KeyPair::generate().map_err(internal)?;
-        Ok(Issued { cert: self.certify(&key, identity, hosts, expires)?, key: key.serialize_pem() })
+        let cert = self.certify(&key, identity, hosts, Timestamp::now(), expires)?;
+        Ok(Issued { cert, key: key.serialize_pem() })
     }
 
     /// Generates a key and certifies it for a web server on a loopback address. The certificate names
@@ -180,7 +189,19 @@ impl Authority {
             Fault::new(FaultKind::Configuration, "signing request", error)
                 .remedy("send a PKCS #10 request in PEM")
         })?;
-        self.certify(&request.public_key, identity, hosts, SystemTime::now() + MEMBER_VALIDITY)
+        let expires = SystemTime::now() + MEMBER_VALIDITY;
+        self.certify(&request.public_key, identity, hosts, Timestamp::now(), expires)
+    }
+
+    /// Returns whether this authority issued `certificate` and outlives it.
+    #[must_use]
+    pub fn can_extend(&self, certificate: &MemberCertificate) -> bool {
+        certificate.expires < self.expires && self.has_issued(certificate)
+    }
+
+    fn has_issued(&self, certificate: &MemberCertificate) -> bool {
+        let (Ok(leaf), Ok(ca)) = (parse(&certificate.der), parse(&self.cert)) else { return false };
+        leaf.verify_signature(Some(ca.public_key())).is_ok()
     }
 
     /// Certifies the key of `old` again, even if it has expired, and returns the chain in PEM.
@@ -188,15 +209,17 @@ impl Authority {
     /// # Errors
     /// Fails if this authority did not issue `old`, or a host is invalid.
     pub fn renew(&self, old: &MemberCertificate, valid_for: Duration) -> Result<String, Fault> {
-        let cert = parse(&old.der)?;
-        cert.verify_signature(Some(parse(&self.cert)?.public_key())).map_err(|_| {
+        if !self.has_issued(old) {
             let object = format!("certificate of {}", old.identity);
-            Fault::new(FaultKind::Configuration, object, "was issued by another CA").remedy(
-                "use that CA, or replace the certificate with `tidewire cluster issue-cert`",
-            )
-        })?;
+            return Err(Fault::new(FaultKind::Configuration, object, "was issued by another CA")
+                .remedy(
+                    "use that CA, or replace the certificate with `tidewire cluster issue-cert`",
+                ));
+        }
+        let cert = parse(&old.der)?;
+        let first_issued = Timestamp::from_millisecond(old.first_issued_ms).map_err(internal)?;
         let key = SubjectPublicKeyInfo::from_der(cert.public_key().raw).map_err(internal)?;
-        self.certify(&key, &old.identity, &old.hosts, SystemTime::now() + valid_for)
+        self.certify(&key, &old.identity, &old.hosts, first_issued, SystemTime::now() + valid_for)
     }
 
     fn certify(
@@ -204,10 +227,13 @@ impl Authority {
         key: &impl PublicKeyData,
         identity: &PeerIdentity,
         hosts: &[String],
+        first_issued: Timestamp,
         expires: SystemTime,
     ) -> Result<String, Fault> {
         let name = identity.name.clone().unwrap_or_else(|| identity.role.to_string());
         let mut params = self.leaf_params(&name, expires);
+        let unit = format!("{FIRST_ISSUED_PREFIX}{first_issued:.3}");
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.subject_alt_names = vec![SanType::URI(identity.uri().try_into().map_err(internal)?)];
         if identity.role == Role::Coordinator {
@@ -253,13 +279,28 @@ impl MemberCertificate {
             )
         };
         let der = CertificateDer::from_pem_file(file).map_err(|error| unusable(&error))?;
-        let cert = parse(&der).map_err(|fault| unusable(&fault.message))?;
-        let identity =
-            PeerIdentity::of_certificate(&der).ok_or_else(|| unusable(&"names no member"))?;
-        let names = cert.subject_alternative_name().map_err(|error| unusable(&error))?;
-        let hosts = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
-        let expires = cert.validity().not_after.to_datetime().into();
-        Ok(Self { identity, hosts, expires, der })
+        parse(&der).map_err(|fault| unusable(&fault.message))?;
+        Self::parse(&der).ok_or_else(|| unusable(&"names no member"))
+    }
+
+    /// Reads a certificate without verifying it. Returns `None` unless it names a member.
+    pub(crate) fn parse(der: &[u8]) -> Option<Self> {
+        let (cert, identity) = (parse(der).ok()?, PeerIdentity::of_certificate(der)?);
+        let names = &cert.subject_alternative_name().ok()??.value.general_names;
+        let validity = cert.validity();
+        let (start, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let first_issued = cert.subject().iter_organizational_unit().find_map(|unit| {
+            unit.as_str().ok()?.strip_prefix(FIRST_ISSUED_PREFIX)?.parse::<Timestamp>().ok()
+        });
+        let span = Duration::from_secs(end.abs_diff(start));
+        Some(Self {
+            identity,
+            hosts: names.iter().filter_map(host).collect(),
+            expires: validity.not_after.to_datetime().into(),
+            lifetime: if span > CLOCK_SKEW { span - CLOCK_SKEW } else { span },
+            first_issued_ms: first_issued.map_or(start * 1_000, Timestamp::as_millisecond),
+            der: der.to_vec().into(),
+        })
     }
 }
 

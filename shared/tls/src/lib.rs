@@ -13,13 +13,14 @@ mod identity;
 pub mod issue;
 mod material;
 mod pem;
+mod renewal;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 pub use accept::{ConnectionInfo, ServerStream, accept};
 pub use config::{TlsConfig, TlsMode, insecure_warning};
-pub use credentials::Credentials;
+pub use credentials::{Credentials, EXPIRY_WARNING};
 pub use dialer::{Dialer, handshake_fault};
 pub use https::HttpsAcceptor;
 pub use identity::{PeerIdentity, Role};

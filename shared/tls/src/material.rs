@@ -10,6 +10,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use tidewire_shared::Fault;
 
+use crate::issue::MemberCertificate;
 use crate::pem::PemFile;
 use crate::verify::{self, ALPN_H2, PROVIDER, Trust};
 use crate::{PeerIdentity, Role, TlsConfig};
@@ -17,7 +18,7 @@ use crate::{PeerIdentity, Role, TlsConfig};
 /// When a member's certificates expire, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// The earliest expiry in the member's certificate file.
+    /// The earliest expiry in the certificate chain that the member would use after a restart.
     pub certificate: i64,
     /// The expiry of the trusted CA that the member's chain leads to.
     pub ca: i64,
@@ -26,8 +27,8 @@ pub struct Expiry {
 /// The content of a member's files.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Files {
-    ca: PemFile,
-    cert: PemFile,
+    pub(crate) ca: PemFile,
+    pub(crate) cert: PemFile,
     key: PemFile,
 }
 
@@ -36,6 +37,7 @@ pub(crate) struct Material {
     pub(crate) files: Files,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
+    pub(crate) certificate: Arc<MemberCertificate>,
     pub(crate) expiry: Expiry,
     pub(crate) ca_pem: String,
     pub(crate) ca_fingerprint: [u8; 32],
@@ -50,6 +52,16 @@ impl Files {
         })
     }
 
+    /// Returns these files with another certificate.
+    pub(crate) fn with_cert(&self, cert: PemFile) -> Self {
+        Self { cert, ..self.clone() }
+    }
+
+    /// Returns the earliest expiry in the certificate file.
+    pub(crate) fn certificate_expiry(&self) -> i64 {
+        self.cert.certificates().iter().flatten().map(not_after).min().unwrap_or_default()
+    }
+
     /// Checks that the files identify the given member.
     pub(crate) fn validate(&self, role: Role, name: &str) -> Result<Material, Fault> {
         let unusable = |error: Error| {
@@ -58,11 +70,10 @@ impl Files {
         };
         let (authorities, roots) = (self.ca.certificates()?, self.ca.roots()?);
         let own = self.cert.with_key(&self.key)?;
-        self.check_identity(&own.cert[0], role, name)?;
+        let certificate = Arc::new(self.check_identity(&own.cert[0], role, name)?);
         verify_chain(&roots, &own.cert, role).map_err(unusable)?;
         let issuer = find_issuer(&authorities, &own.cert, role).map_err(unusable)?;
-        let certificate = own.cert.iter().map(not_after).min().unwrap_or_default();
-        let expiry = Expiry { certificate, ca: not_after(issuer) };
+        let expiry = Expiry { certificate: self.certificate_expiry(), ca: not_after(issuer) };
         // rustls does not check the validity period of a trust anchor, but other clients do.
         if expiry.ca < jiff::Timestamp::now().as_second() {
             let problem = format!("expired at {}", verify::format_time(expiry.ca));
@@ -77,6 +88,7 @@ impl Files {
             files: self.clone(),
             server: server_config(&roots, served).map_err(unusable)?,
             client: Trust::Ca(roots).client_config(Some(own)),
+            certificate,
             expiry,
             // Encoded again, because the file could also hold a private key.
             ca_pem: authorities.iter().map(to_pem).collect(),
@@ -84,11 +96,18 @@ impl Files {
         })
     }
 
-    fn check_identity(&self, leaf: &[u8], role: Role, name: &str) -> Result<(), Fault> {
+    fn check_identity(
+        &self,
+        leaf: &[u8],
+        role: Role,
+        name: &str,
+    ) -> Result<MemberCertificate, Fault> {
         let expected = PeerIdentity::new(role, name);
-        let problem = match PeerIdentity::of_certificate(leaf) {
-            Some(found) if found.role == role && found.may_act_as(name) => return Ok(()),
-            Some(found) => format!("was issued to {found}, but this is {expected}"),
+        let problem = match MemberCertificate::parse(leaf) {
+            Some(own) if own.identity.role == role && own.identity.may_act_as(name) => {
+                return Ok(own);
+            }
+            Some(other) => format!("was issued to {}, but this is {expected}", other.identity),
             None => "does not name exactly one Tidewire role".to_owned(),
         };
         Err(self.cert.fault(problem).remedy(format!(

@@ -22,6 +22,15 @@ pub(crate) struct PemFile {
 }
 
 impl PemFile {
+    /// Wraps text that has no file. `kind` describes it in errors.
+    pub(crate) fn new(kind: &str, text: String) -> Self {
+        Self { label: kind.to_owned(), text }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
     /// Reads a file. `kind` describes it in errors.
     pub(crate) fn read(kind: &str, path: &Path) -> Result<Self, Fault> {
         let mut file = Self { label: format!("{kind} {}", path.display()), text: String::new() };

@@ -4,3 +4,4 @@ mod files;
 mod fixture;
 mod handshake;
 mod reload;
+mod renewal;

@@ -8,7 +8,7 @@ use tidewire_coordinator::Config;
 use tidewire_node::NodeConfig;
 use tidewire_proto::enroll::v1::{EnrollRequest, EnrollResponse};
 use tidewire_tls::issue::{Issued, MemberCertificate, SigningRequest};
-use tidewire_tls::{Role, TlsConfig};
+use tidewire_tls::{Credentials, Role, TlsConfig};
 
 use crate::cert_dir::{self, CA_KEY, CERT, SECRET_KEY};
 use crate::command::block_on;
@@ -28,6 +28,7 @@ struct Applicant<'a> {
     host: &'a str,
     coordinators: &'a [String],
     dir: &'a Path,
+    data_dir: Option<&'a Path>,
     token: Option<&'a Token>,
     token_file: Option<&'a Path>,
 }
@@ -49,9 +50,17 @@ pub(super) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
     if !enrolled && matches!(host, "0.0.0.0" | "[::]") {
         return Err(super::missing("coordinator", "advertise"));
     }
-    let (role, name) = (Role::Coordinator, &config.name);
-    let applicant =
-        Applicant { role, name, host, coordinators: &coordinators, dir: &dir, token, token_file };
+    let (role, name, data_dir) = (Role::Coordinator, &config.name, Some(&*config.data_dir));
+    let applicant = Applicant {
+        role,
+        name,
+        host,
+        coordinators: &coordinators,
+        dir: &dir,
+        data_dir,
+        token,
+        token_file,
+    };
     config.tls = Some(applicant.credentials()?);
     let stored = |name| Some(dir.join(name)).filter(|file| file.exists());
     config.ca_key_file = config.ca_key_file.take().or_else(|| stored(CA_KEY));
@@ -65,7 +74,16 @@ pub(super) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(),
     if is_requested(config.tls.as_ref(), dir, token, token_file)? {
         let dir = dir.ok_or_else(|| super::missing("node", "certDir"))?;
         let (role, name, coordinators) = (Role::Node, config.name.as_str(), &config.coordinators);
-        let applicant = Applicant { role, name, host: "", coordinators, dir, token, token_file };
+        let applicant = Applicant {
+            role,
+            name,
+            host: "",
+            coordinators,
+            dir,
+            data_dir: None,
+            token,
+            token_file,
+        };
         config.tls = Some(applicant.credentials()?);
     }
     Ok(())
@@ -90,7 +108,7 @@ impl Applicant<'_> {
         let tls = cert_dir::tls_config(self.dir);
         let problem = if !tls.cert.exists() {
             "does not exist"
-        } else if MemberCertificate::read(&tls.cert)?.expires <= SystemTime::now() {
+        } else if self.expiry(&tls)? <= SystemTime::now() {
             "has expired"
         } else {
             tracing::info!(file = %tls.cert.display(), "using the stored certificate");
@@ -103,6 +121,14 @@ impl Applicant<'_> {
         })?;
         block_on(self.enroll(&join_token::decode(&token)?))?;
         Ok(tls)
+    }
+
+    fn expiry(&self, tls: &TlsConfig) -> Result<SystemTime, Failure> {
+        // Only loading finds the renewal of a read-only certificate, but it fails after the expiry.
+        Ok(match Credentials::load_in(self.data_dir, tls, self.role, self.name) {
+            Ok(credentials) => credentials.certificate().expires,
+            Err(_) => MemberCertificate::read(&tls.cert)?.expires,
+        })
     }
 
     async fn enroll(&self, token: &JoinToken) -> Result<(), Failure> {

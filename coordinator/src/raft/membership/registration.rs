@@ -15,6 +15,7 @@ use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tidewire_proto::peer::v1::{AnnounceRequest, AnnounceResponse};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
+use tidewire_proto::transport::revocation_fault;
 use tidewire_shared::{ClusterId, Fault, FaultKind};
 use tidewire_tls::Dialer;
 use tonic::{Code, Status};
@@ -59,7 +60,8 @@ async fn answers_as(dialer: &Dialer, address: &str, cluster: &ClusterId, id: Mem
 
 impl Handle {
     /// Keeps `address` registered. Returns the reason to stop once this coordinator was removed or
-    /// the address belongs to another one. `seeds` are addresses to try besides the known members.
+    /// revoked, or the address belongs to another one. `seeds` are addresses to try besides the
+    /// known members.
     pub(crate) async fn stay_registered(&self, address: &str, seeds: &[&String]) -> Fault {
         let Identity { id, name, cluster } = &*self.identity;
         let fault = |message: String| {
@@ -75,11 +77,16 @@ impl Handle {
             if leads || (!moved && self.hears_from_leader().await) {
                 continue;
             }
-            match self.announce(address, seeds).await {
+            let verdict = self.announce(address, seeds).await;
+            if let Some(revoked) = verdict.as_ref().err().and_then(revocation_fault) {
+                return revoked;
+            }
+            match verdict {
                 Ok(AnnounceResponse { removed: true, .. }) => {
                     return fault(format!("it was removed from cluster {cluster}")).remedy(
                         "disable its service and delete its data directory; to add it again, start \
-                         it with an empty data directory and --join ADDRESS",
+                         it with an empty data directory, --join ADDRESS and, if it had enrolled, a \
+                         new join token",
                     );
                 }
                 Err(status) if status.code() == Code::AlreadyExists => {
@@ -121,6 +128,7 @@ impl Handle {
                         calls.push(self.announce_to(leader, address));
                     }
                 }
+                Err(refusal) if revocation_fault(&refusal).is_some() => return Err(refusal),
                 Err(it) if !matches!(it.code(), Code::AlreadyExists | Code::FailedPrecondition) => {
                     tracing::debug!(status = %it, "announcement failed");
                 }

@@ -48,6 +48,8 @@ fn renewal_keeps_key_and_names_and_requires_the_same_authority() {
     let (before, after) = (parse(&old.der).unwrap(), parse(&new.der).unwrap());
     assert_eq!(before.public_key(), after.public_key());
     assert_ne!(before.serial, after.serial);
+    assert_eq!(new.first_issued_ms, old.first_issued_ms, "a renewal must not escape a revocation");
+    assert!(authority.can_extend(&old) && !authority.can_extend(&new));
     let refused = Authority::generate().unwrap().renew(&old, MEMBER_VALIDITY).unwrap_err();
     assert_eq!(refused.message, "was issued by another CA");
 }

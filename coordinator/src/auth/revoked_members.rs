@@ -1,0 +1,65 @@
+//! Enforces the revocation of member certificates.
+//!
+//! The authorization layer checks each call against the applied state. The TLS credentials get the
+//! same rule, with which the listener closes open connections and the dialer refuses new ones.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use tidewire_coordinator_core::revocation::{Revocation, Revocations};
+use tidewire_tls::Role;
+use tidewire_tls::issue::MemberCertificate;
+use tonic::Status;
+
+use crate::api::error;
+use crate::certificates::member_name;
+use crate::raft::Handle;
+
+fn revocation_of<'a>(
+    revocations: &'a Revocations,
+    certificate: &MemberCertificate,
+) -> Option<&'a Revocation> {
+    let name = certificate.identity.name.as_ref()?.parse().ok()?;
+    let revocation = revocations.get(&member_name(certificate.identity.role, name))?;
+    (certificate.first_issued_ms <= revocation.issued_until_ms).then_some(revocation)
+}
+
+/// Refuses a revoked certificate. `is_relayed` marks a call that its holder makes for a client.
+pub(super) fn check(
+    raft: &Handle,
+    certificate: &MemberCertificate,
+    is_relayed: bool,
+) -> Result<(), Status> {
+    let state = raft.state();
+    let Some(revocation) = revocation_of(state.revocations(), certificate) else { return Ok(()) };
+    let at = Timestamp::from_millisecond(revocation.issued_until_ms).unwrap_or_default();
+    let (object, message) =
+        (certificate.identity.to_string(), format!("its certificate was revoked at {at:.0}"));
+    if is_relayed {
+        // The client is not at fault, and tries its next endpoint.
+        return Err(error::unavailable(&object, &message, "remove it from the endpoints"));
+    }
+    let data = match certificate.identity.role {
+        Role::Coordinator => " and data directory",
+        Role::Node => "",
+    };
+    let remedy = format!(
+        "disable its service; to admit it again, delete its certificate{data}, and start it with a \
+         new join token or a certificate from `tidewire cluster issue-cert`"
+    );
+    Err(error::revoked(&object, &message, &remedy))
+}
+
+/// Keeps this coordinator's TLS credentials informed of the revocations.
+pub(crate) async fn publish_revocations(raft: Handle) {
+    let Some(credentials) = raft.dialer().credentials() else { return };
+    let mut states = raft.watch_state();
+    loop {
+        let published = Arc::clone(states.borrow_and_update().revocations());
+        let revocations = Arc::clone(&published);
+        credentials.set_revoked(move |it| revocation_of(&revocations, it).is_some());
+        if states.wait_for(|state| *state.revocations() != published).await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Keeps a certificate that the cluster has renewed.
+//!
+//! It replaces the configured file where that is writable. Service managers and container engines
+//! usually mount it read-only, so the renewal otherwise goes into the state directory, and as a last
+//! resort stays in memory. Such a renewal names the configured certificate that it stands in for,
+//! and lapses when an operator replaces that one.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+use tidewire_shared::Fault;
+
+use crate::material::{Files, Material};
+use crate::pem::PemFile;
+use crate::verify::fingerprint;
+use crate::{Role, TlsConfig};
+
+const KIND: &str = "renewed certificate";
+
+/// The renewal that stands in for a member's configured certificate, if there is one.
+pub(crate) struct Renewal {
+    /// The file in the state directory.
+    path: Option<PathBuf>,
+    cert: Option<PemFile>,
+    /// Whether `cert` survives a restart.
+    is_stored: bool,
+}
+
+impl Renewal {
+    /// Reads the stored renewal. Without `data_dir`, uses the state directory that systemd names.
+    pub(crate) fn read(data_dir: Option<&Path>, role: Role, name: &str) -> Self {
+        let of_service = || std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next();
+        let dir = data_dir.map(Path::to_owned).or_else(of_service);
+        let path = dir.map(|dir| dir.join(format!("renewed-{role}-{name}.crt")));
+        let cert = path.as_ref().and_then(|path| PemFile::read(KIND, path).ok());
+        Self { path, cert, is_stored: true }
+    }
+
+    /// Validates the configured files, with this renewal as their certificate if it applies.
+    pub(crate) fn apply(&self, files: &Files, role: Role, name: &str) -> Result<Material, Fault> {
+        let heading = heading(files);
+        let cert = self.cert.clone().filter(|cert| cert.text().starts_with(&heading));
+        let Some(Ok(mut material)) = cert.map(|it| files.with_cert(it).validate(role, name)) else {
+            return files.validate(role, name);
+        };
+        // A restart would use the configured certificate, and so would each new holder of a shared one.
+        if !self.is_stored || material.certificate.identity.name.is_none() {
+            material.expiry.certificate = files.certificate_expiry();
+        }
+        Ok(Material { files: files.clone(), ..material })
+    }
+
+    /// Stores a valid renewal of the certificate in `files`.
+    pub(crate) fn store(&mut self, config: &TlsConfig, files: &Files, pem: &str) {
+        let Err(error) = replace_configured(&config.cert, files, pem) else { return };
+        let text = heading(files) + pem;
+        let stored = self.path.as_ref().map_or(Err(error), |path| write(path, &text));
+        if let Err(error) = &stored {
+            tracing::warn!(
+                %error,
+                "cannot store the renewed certificate, so a restart will lose it; make {} writable, \
+                 or set STATE_DIRECTORY to a writable directory",
+                config.cert.display()
+            );
+        }
+        (self.cert, self.is_stored) = (Some(PemFile::new(KIND, text)), stored.is_ok());
+    }
+}
+
+fn heading(files: &Files) -> String {
+    let digest = fingerprint(files.cert.text().as_bytes()).map(|byte| format!("{byte:02x}"));
+    format!("Renews {}\n", digest.concat())
+}
+
+fn replace_configured(path: &Path, files: &Files, pem: &str) -> io::Result<()> {
+    if files.cert.text().contains("PRIVATE KEY") || files.cert.text() == files.ca.text() {
+        return Err(io::Error::other("the certificate's file also holds the key or the CAs"));
+    }
+    if fs::metadata(path)?.permissions().readonly() {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    write(&path.canonicalize()?, pem)
+}
+
+/// Creates or replaces a file atomically, and keeps its permissions.
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut staged = NamedTempFile::new_in(dir)?;
+    staged.write_all(text.as_bytes())?;
+    if let Ok(old) = fs::metadata(path) {
+        staged.as_file().set_permissions(old.permissions())?;
+    }
+    staged.as_file().sync_all()?;
+    staged.persist(path)?;
+    File::open(dir)?.sync_all()
+}
