@@ -136,13 +136,29 @@ impl TransactionalProducer {
     ///
     /// `TargetDenied`, `TargetUnreachable` or `TargetBusy`. After an error, drop the producer.
     pub fn init(&mut self, timeout: Duration) -> Result<(), Fault> {
+        self.init_while(timeout, || true)
+    }
+
+    /// Like [`Self::init`], but gives up within about a second once `is_wanted` returns `false`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::init`].
+    pub fn init_while(
+        &mut self,
+        timeout: Duration,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<(), Fault> {
         self.expect(Phase::Created)?;
         let deadline = Instant::now() + timeout;
         let outcome = match self.client.connect(timeout.min(CALL_TIMEOUT)) {
             Ok(()) => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
-                self.retry_call(remaining, Client::init_transactions)
-                    .map_err(|error| self.fault(&error))
+                let attempt = |client: &Client, timeout| {
+                    let outcome = client.init_transactions(timeout);
+                    outcome.map_err(|it| CallError { retriable: it.retriable && is_wanted(), ..it })
+                };
+                self.retry_call(remaining, attempt).map_err(|error| self.fault(&error))
             }
             Err(auth_error) => Err(auth_error.fault(self.object())),
         };

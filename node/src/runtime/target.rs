@@ -20,6 +20,7 @@ use tidewire_shared::spec::{Compression, Delivery};
 use tidewire_shared::{
     ByteSize, ClusterId, Fault, FaultKind, NodeName, PositionHint, ShardId, TaskName,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
 use super::kill::KillSwitch;
@@ -93,10 +94,14 @@ impl TargetSide {
     pub(crate) async fn init_producer(&mut self) -> Result<(), Fault> {
         let (settings, id) = (self.settings.clone(), self.transactional_id.clone());
         let previous = self.producer.take();
+        // A stopped shard drops this future but cannot cancel the call. Without this guard, the call
+        // would fence the next owner if the brokers became reachable again.
+        let abandoned = CancellationToken::new();
+        let _guard = abandoned.clone().drop_guard();
         let producer = blocking(move || {
             drop(previous);
             let mut producer = TransactionalProducer::create(&settings, &id)?;
-            producer.init(REQUEST_TIMEOUT)?;
+            producer.init_while(REQUEST_TIMEOUT, || !abandoned.is_cancelled())?;
             Ok(producer)
         })
         .await?;
