@@ -1,7 +1,8 @@
-//! Executes work orders from the leader: prechecks, cleanups, rewinds, cutovers, connection tests, drill
-//! steps, and reads of a source or target.
+//! Executes work orders from the leader: prechecks, cleanups, rewinds, cutovers, connection tests,
+//! probes, drill steps, and reads of a source or target.
 
 mod connection;
+mod probe;
 pub(crate) mod source_end;
 mod tail;
 
@@ -63,6 +64,7 @@ pub(crate) async fn run(
         Some(Work::ReadSourceEnd(order)) => {
             source_end::read(cluster, order).await.map(Outcome::SourceEnd)
         }
+        Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
         Some(Work::Verify(order)) => verify(node, cluster, order).map(Outcome::Verify),
         Some(Work::Cutover(order)) => {
@@ -93,6 +95,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::RewindLog(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
+        Work::ProbeRoute(order) => &order.spec,
         Work::Tail(order) => &order.spec,
         Work::Verify(order) => &order.start.as_ref()?.spec,
         Work::Cutover(order) => &order.task.as_ref()?.spec,

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::version::Feature;
+
 /// The exit status of a server that a drill killed. Its supervisor should restart it.
 pub const KILLED_EXIT_STATUS: i32 = 86;
 
@@ -20,12 +22,20 @@ pub enum DrillFault {
     DrainNode,
     /// The leading coordinator exits without transferring leadership.
     KillLeader,
+    /// A node loses its connections to a task's source and target, but not to the leader.
+    IsolateNode,
 }
 
 impl DrillFault {
     /// Every fault.
-    pub const ALL: [Self; 4] =
-        [Self::KillNode, Self::FreezeNode, Self::DrainNode, Self::KillLeader];
+    pub const ALL: [Self; 5] =
+        [Self::KillNode, Self::FreezeNode, Self::IsolateNode, Self::DrainNode, Self::KillLeader];
+
+    /// Returns the feature that a cluster needs to run a drill with this fault.
+    #[must_use]
+    pub fn feature(self) -> Feature {
+        if self == Self::IsolateNode { Feature::ISOLATE_DRILL } else { Feature::DRILLS }
+    }
 
     /// Returns the name used in the CLI and the API.
     #[must_use]
@@ -35,6 +45,7 @@ impl DrillFault {
             Self::FreezeNode => "freeze-node",
             Self::DrainNode => "drain-node",
             Self::KillLeader => "kill-leader",
+            Self::IsolateNode => "isolate-node",
         }
     }
 }

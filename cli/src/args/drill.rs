@@ -30,14 +30,15 @@ pub(crate) enum DrillCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// One of kill-node, freeze-node, drain-node and kill-leader. Except for drain-node, the victim
-    /// must run with --allow-drills.
+    /// One of kill-node, freeze-node, isolate-node, drain-node and kill-leader. Except for
+    /// drain-node, the victim must run with --allow-drills.
     #[arg(long)]
     pub(crate) fault: DrillFault,
     /// Task to measure; defaults to the first by name for which the drill is possible.
     #[arg(long, value_name = "NAME")]
     pub(crate) task: Option<TaskName>,
-    /// Fail if delivery is interrupted for longer; defaults to 5s, or 12s for at_least_once tasks.
+    /// Fail if delivery is interrupted for longer; defaults to 5s, 12s for at_least_once tasks, and
+    /// 30s for isolate-node.
     #[arg(long, value_name = "DURATION")]
     pub(crate) max_interruption: Option<Period>,
     /// Do not ask for confirmation.

@@ -103,6 +103,39 @@ fn light_load(fixture: &Fixture<'_>) -> Workload {
 }
 
 #[test]
+fn isolated_owner_is_replaced_and_the_log_says_why() {
+    let mut fixture = Fixture::start("drill_isolate", 2, kafka()).unwrap();
+    let (cluster, load) = (&fixture.cluster, light_load(&fixture));
+    let victim = cluster.owner(TASK).unwrap();
+    let report = finish(start(cluster, "--fault isolate-node", "30s"), &[]);
+    assert!(report["victim"] == victim.name && report["records"].as_u64() > Some(0));
+    assert_ne!(cluster.owner(TASK).unwrap().name, victim.name);
+    let log = cluster.cli_ok(&["task", "logs", TASK]).unwrap();
+    assert_eq!(log.matches(&format!("because {} cannot connect", victim.name)).count(), 1, "{log}");
+    load.stop().unwrap();
+    fixture.prove().unwrap();
+}
+
+#[test]
+#[ignore = "long"]
+fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() {
+    let fixture = Fixture::start("drill_isolate_more", 2, kafka()).unwrap();
+    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
+    let document = |yaml: String| yaml.replace("exactly_once", "at_least_once");
+    fixture.start_task("leased", "drill-isolate-leased", Format::DtsAvro, document).unwrap();
+    kafka().create_topic("drill-isolate-source", 2, &[]).unwrap();
+    let _load = CopyLoad::start(kafka(), "drill-isolate-source", 2, 200).unwrap();
+    let lines = "topics: [{match: [drill-isolate-source], rename: drill-isolate-copy}]\nshards: 1";
+    let brokers = &kafka().bootstrap();
+    let copy = CopyDocument { name: "copy", source: brokers, target: brokers, lines };
+    cluster.apply_and_start(&copy.yaml()).unwrap();
+    for task in ["leased", "copy"] {
+        let run = start(cluster, &format!("--fault isolate-node --task {task}"), "30s");
+        assert!(finish(run, &[])["records"].as_u64() > Some(0));
+    }
+}
+
+#[test]
 #[ignore = "long"]
 fn each_fault_reports_the_interruption_that_a_consumer_sees() {
     let options = ClusterOptions { coordinators: 3, nodes: 2, ..ClusterOptions::default() };
@@ -148,6 +181,7 @@ fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() {
 
     assert_refused(cluster, "kill-node", "--allow-drills");
     assert_refused(cluster, "freeze-node", "--allow-drills");
+    assert_refused(cluster, "isolate-node", "--allow-drills");
     finish(start(cluster, "--fault drain-node", "1ms"), &["interruption"]);
     cluster.cli_ok(&["task", "pause", TASK]).unwrap();
     assert_refused(cluster, "drain-node", "is not streaming");

@@ -1,14 +1,19 @@
 //! Network partitions in a secure cluster whose members run on separate hosts.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
 use serde_json::Value;
 use tidewire_cluster_tests::deployment::{Cli, forward_kafka, install_binary, items, retry};
 use tidewire_cluster_tests::{FixtureSource, TASK, kafka, postgres, seed};
-use tidewire_testbed::network::Network;
+use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::network::{Network, Partition};
 use tidewire_testbed::oracle::expected::keys;
 use tidewire_testbed::oracle::{Format, prove};
 use tidewire_testbed::process::Process;
 use tidewire_testbed::reader::Reader;
-use tidewire_testbed::task::TaskDocument;
+use tidewire_testbed::servers::{Kafka, KafkaOptions};
+use tidewire_testbed::task::{CopyDocument, TaskDocument};
 use tidewire_testbed::workload::{TABLES, Workload, WorkloadOptions, create_tables};
 
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
@@ -16,6 +21,9 @@ const NODES: [&str; 2] = ["n1", "n2"];
 const ADMIN: &str = "admin";
 const TOPIC: &str = "network_partitions";
 const TOPIC_PARTITIONS: u32 = 4;
+const DROP: &str = "drop";
+const REFUSE: &str = "reject with tcp reset";
+const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "long"]
@@ -27,21 +35,123 @@ fn partitioned_leader_and_owner_preserve_exactly_once() {
     start_task(&network, &cli, &source);
     let options = WorkloadOptions { seed: seed(), ..WorkloadOptions::default() };
     let load = Workload::start(&source.address, &options).unwrap();
-    wait_for_more_records();
+    wait_for_more_records(TOPIC);
 
     partition_leader(&network, &cli);
     partition_owner(&network, &cli);
     cli.wait_for_secure_cluster(NODES.len()).unwrap();
-    wait_for_more_records();
+    wait_for_more_records(TOPIC);
 
     load.stop().unwrap();
+    assert_exactly_once(&cli, &mut source);
+    assert!(members.iter_mut().all(Process::is_running));
+}
+
+#[test]
+#[ignore = "long"]
+fn owner_without_a_route_to_postgres_or_kafka_is_replaced() {
+    const NAME: &str = "isolated_owner";
+    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
+    let _members = start_members(&network);
+    let mut source = FixtureSource::create(postgres(), NAME, &TABLES, create_tables).unwrap();
+    let cli = Cli(&|| network[ADMIN].command("tidewire"));
+    start_task(&network, &cli, &source);
+    let (postgres_port, kafka_port) = (source.address.port, kafka().broker_ports()[0]);
+    for port in [postgres_port, kafka_port] {
+        isolate_owner(&network, &cli, TASK, port, DROP).heal().unwrap();
+    }
+
+    let options = WorkloadOptions { seed: seed(), rows_per_second: 300, ..Default::default() };
+    let load = Workload::start(&source.address, &options).unwrap();
+    for verdict in [DROP, REFUSE] {
+        for port in [postgres_port, kafka_port] {
+            wait_for_more_records(NAME);
+            let partition = isolate_owner(&network, &cli, TASK, port, verdict);
+            wait_for_more_records(NAME);
+            assert!(partition.heal().unwrap() > 0, "no packet was dropped");
+        }
+    }
+    load.stop().unwrap();
+    assert_exactly_once(&cli, &mut source);
+}
+
+#[test]
+#[ignore = "long"]
+fn copy_owner_without_a_route_to_source_or_target_is_replaced() {
+    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
+    let _members = start_members(&network);
+    let cli = Cli(&|| network[ADMIN].command("tidewire"));
+    let origin = Kafka::start(KafkaOptions::default()).unwrap();
+    let ports = [&origin, kafka()].map(|cluster| cluster.broker_ports()[0]);
+    for node in NODES {
+        ports.iter().for_each(|port| network[node].forward(*port, *port).unwrap());
+    }
+    cli.wait_for_secure_cluster(NODES.len()).unwrap();
+    for delivery in ["exactly_once", "at_least_once"] {
+        let name = &format!("isolated-{}", delivery.replace('_', "-"));
+        origin.create_topic(name, 1, &[]).unwrap();
+        let load = CopyLoad::start(&origin, name, 1, 200).unwrap();
+        let lines = &format!("topics: [{{match: [{name}]}}]\nshards: 1\ndelivery: {delivery}");
+        let (source, target) = (&origin.bootstrap(), &kafka().bootstrap());
+        let document = CopyDocument { name, source, target, lines };
+        network[ADMIN].write("/run/task.yaml", &document.yaml()).unwrap();
+        cli.run("apply -f /run/task.yaml --start --wait --timeout 2m").unwrap();
+        for port in ports {
+            wait_for_more_records(name);
+            let partition = isolate_owner(&network, &cli, name, port, DROP);
+            wait_for_more_records(name);
+            assert!(partition.heal().unwrap() > 0, "no packet was dropped");
+        }
+        load.finish().unwrap();
+        cli.run(&format!("task wait {name} --for caught-up --timeout 2m")).unwrap();
+        cli.run(&format!("task pause {name}")).unwrap();
+        let [originals, mut copies] = [&origin, kafka()].map(|cluster| {
+            let records = Reader::all(cluster, &[name]).unwrap().into_iter();
+            records.map(|record| (record.key, record.value)).collect::<Vec<_>>()
+        });
+        if delivery == "at_least_once" {
+            let mut seen = BTreeSet::new();
+            copies.retain(|record| seen.insert(record.clone()));
+        }
+        assert!(originals == copies, "{} originals, {} copies", originals.len(), copies.len());
+    }
+}
+
+/// Blocks a port on the task's owner, and waits until another node streams.
+fn isolate_owner<'n>(
+    network: &'n Network,
+    cli: &Cli<'_>,
+    task: &str,
+    port: u16,
+    verdict: &str,
+) -> Partition<'n> {
+    let before = streaming_shard(cli, task, None);
+    let owner = before["node"].as_str().unwrap();
+    let (partition, blocked) = (network[owner].block_port(port, verdict).unwrap(), Instant::now());
+    let after = streaming_shard(cli, task, Some(owner));
+    let elapsed = blocked.elapsed();
+    eprintln!("{task}: {verdict} on port {port} of {owner}; replaced after {elapsed:?}");
+    assert!(elapsed < FAILOVER_LIMIT, "{}", cli.run(&format!("task logs {task}")).unwrap());
+    assert_eq!(after["epoch"].as_u64(), before["epoch"].as_u64().map(|epoch| epoch + 1));
+    partition
+}
+
+/// Waits until the task's first shard streams on a node other than `excluded`, and returns it.
+fn streaming_shard(cli: &Cli<'_>, task: &str, excluded: Option<&str>) -> Value {
+    let task = cli.wait_for(&format!("task get {task}"), |task| {
+        let shard = &task["shards"][0];
+        shard["phase"] == "Synchronizing" && shard["node"].as_str() != excluded
+    });
+    task.unwrap()["shards"][0].take()
+}
+
+fn assert_exactly_once(cli: &Cli<'_>, source: &mut FixtureSource) {
     cli.run("task wait orders --for caught-up --timeout 2m").unwrap();
     let changes = source.oracle_slot.take(&mut source.client).unwrap();
     let keys = keys(&mut source.client, &TABLES).unwrap();
-    let records = Reader::until_end(kafka(), &[TOPIC]).unwrap();
+    let records = Reader::until_end(kafka(), &[&source.name]).unwrap();
     let proof = prove(&changes, &keys, Format::DtsAvro, TOPIC_PARTITIONS, records).unwrap();
     assert!(proof.holds() && proof.records > 100, "seed {}\n{proof}", seed());
-    assert!(members.iter_mut().all(Process::is_running));
 }
 
 fn start_members(network: &Network) -> Vec<Process> {
@@ -66,12 +176,13 @@ fn start_task(network: &Network, cli: &Cli<'_>, source: &FixtureSource) {
     for node in NODES {
         network[node].forward(source.address.port, source.address.port).unwrap();
     }
-    kafka().create_topic(TOPIC, TOPIC_PARTITIONS, &[]).unwrap();
+    let topic = source.name.as_str();
+    kafka().create_topic(topic, TOPIC_PARTITIONS, &[]).unwrap();
     let task = TaskDocument {
         name: TASK,
         postgres: &source.address,
         bootstrap: &kafka().bootstrap(),
-        objects: &TABLES.map(|table| (table, TOPIC)),
+        objects: &TABLES.map(|table| (table, topic)),
         format: Format::DtsAvro.document(),
         partition: "by_primary_key",
     };
@@ -97,29 +208,22 @@ fn partition_leader(network: &Network, cli: &Cli<'_>) {
     let during = cli.wait_for("cluster status", is_replaced).unwrap();
     assert!(during["term"].as_u64() > before["term"].as_u64(), "{during}");
     wait_until_not_ready(network, leader);
-    wait_for_more_records();
+    wait_for_more_records(TOPIC);
     assert!(partition.heal().unwrap() > 0, "no packet was dropped");
 }
 
 /// Separates the owner from the coordinators. It still reaches PostgreSQL and Kafka, so only
 /// fencing stops it from writing.
 fn partition_owner(network: &Network, cli: &Cli<'_>) {
-    let streaming_shard = |excluded: Option<&str>| {
-        let task = cli.wait_for("task get orders", |task| {
-            let shard = &task["shards"][0];
-            shard["phase"] == "Synchronizing" && shard["node"].as_str() != excluded
-        });
-        task.unwrap()["shards"][0].take()
-    };
     cli.wait_for_secure_cluster(NODES.len()).unwrap();
-    let before = streaming_shard(None);
+    let before = streaming_shard(cli, TASK, None);
     let owner = before["node"].as_str().unwrap();
     let partition = network[owner].partition(COORDINATORS.map(|name| &network[name])).unwrap();
 
-    let during = streaming_shard(Some(owner));
+    let during = streaming_shard(cli, TASK, Some(owner));
     assert!(during["epoch"].as_u64() > before["epoch"].as_u64(), "{during}");
     wait_until_not_ready(network, owner);
-    wait_for_more_records();
+    wait_for_more_records(TOPIC);
     assert!(partition.heal().unwrap() > 0, "no packet was dropped");
 }
 
@@ -128,8 +232,8 @@ fn wait_until_not_ready(network: &Network, member: &str) {
     retry(|| network[member].shell(check)).unwrap();
 }
 
-fn wait_for_more_records() {
-    let committed = || kafka().end_offsets(TOPIC).unwrap().stable.values().sum::<u64>();
+fn wait_for_more_records(topic: &str) {
+    let committed = || kafka().end_offsets(topic).unwrap().stable.values().sum::<u64>();
     let before = committed();
     let check = || {
         anyhow::ensure!(committed() > before + 200, "delivery stalled near offset {before}");

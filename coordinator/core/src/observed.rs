@@ -4,10 +4,13 @@
 //! A new leader starts with an empty view and rebuilds it from heartbeats. All times are
 //! milliseconds on a monotonic clock that includes suspended time.
 
+pub mod routes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::{Epoch, Fault, Lsn, NodeName, ShardId, TableReport, TaskId, TopicProblem};
 
+use self::routes::Routes;
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::health::ShardHealth;
 use crate::lifecycle::is_missing_resource;
@@ -138,6 +141,7 @@ pub struct Observed {
     /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
     /// process.
     pub(crate) missing_resource: BTreeMap<(TaskId, NodeName), u64>,
+    pub(crate) routes: Routes,
     /// Execution times of recent actions, keyed by destination node (if any) and description.
     pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), u64>,
 }
@@ -157,6 +161,7 @@ impl Observed {
             prepared: BTreeMap::new(),
             work: BTreeMap::new(),
             missing_resource: BTreeMap::new(),
+            routes: Routes::default(),
             recent_actions: BTreeMap::new(),
         }
     }
@@ -208,6 +213,8 @@ impl Observed {
         });
         self.sessions
             .retain(|node, session| session.closed_ms.is_none() || state.node(node).is_some());
+        self.routes.stalls.retain(|node, _| self.sessions.contains_key(node));
+        self.routes.tick(now_ms);
     }
 
     /// Records a new session. Call this after `RegisterNode` has been applied.
@@ -252,8 +259,10 @@ impl Observed {
         shards: BTreeMap<ShardId, ShardObservation>,
         now_ms: u64,
     ) {
-        let Some(session) = self.session_of(node, instance) else { return };
+        let session = self.sessions.get_mut(node).filter(|session| session.instance == instance);
+        let Some(session) = session else { return };
         session.last_heartbeat_ms = now_ms;
+        self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
         let misses_resource = |report: &ShardObservation| {
             report.phase == ShardPhase::Failed
                 && report.fault.as_ref().is_some_and(is_missing_resource)
@@ -328,6 +337,9 @@ impl Observed {
                 let attempts = self.work.entry((task.clone(), *kind)).or_default();
                 attempts.running = Some((node.clone(), *instance, now_ms));
             }
+            Action::Probe { round, task, nodes } => {
+                self.routes.start_round(*round, task, nodes, now_ms);
+            }
             Action::Propose(_) | Action::Send(..) => {}
         }
         self.recent_actions.insert(action.key(), now_ms);
@@ -337,7 +349,9 @@ impl Observed {
     pub(crate) fn was_recently_executed(&self, action: &Action, now_ms: u64) -> bool {
         let hold_ms = match action {
             Action::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
-            Action::Propose(_) | Action::Send(..) | Action::Order { .. } => self.timing.repeat_ms,
+            Action::Propose(_) | Action::Send(..) | Action::Order { .. } | Action::Probe { .. } => {
+                self.timing.repeat_ms
+            }
         };
         let executed_ms = self.recent_actions.get(&action.key());
         executed_ms.is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)

@@ -1,6 +1,9 @@
 //! Executes the reconciler's actions: sends directives on node sessions and work orders on work
 //! streams.
 
+use std::collections::BTreeSet;
+
+use tidewire_coordinator_core::observed::routes::RoundId;
 use tidewire_coordinator_core::{Action, ClusterState, Command, Directive, WorkKind};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, Revoke, ToNode};
@@ -51,6 +54,11 @@ pub(super) fn dispatch(
             },
             Action::Order { kind, task, node, .. } => {
                 send_order(term, context, task, *kind, node, now_ms)
+            }
+            // A probe that could not be sent is like one that gets no answer.
+            Action::Probe { round, task, nodes } => {
+                send_probes(term, context, *round, task, nodes);
+                true
             }
         };
         if executed {
@@ -136,10 +144,12 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
             shard: shard.index,
             epoch: epoch.0,
         }),
-        Directive::Prepare { shard, spec } => Message::Prepare(Prepare {
+        Directive::Prepare { shard, spec, epoch, reason } => Message::Prepare(Prepare {
             task_id: shard.task.to_string(),
             shard: shard.index,
             spec: Some(vault.for_node(state, spec)?),
+            epoch: epoch.0,
+            reason: reason.clone().unwrap_or_default(),
         }),
         Directive::Dismissed => Message::Dismissed(Dismissed {}),
     })
@@ -195,6 +205,19 @@ fn facts(
             WorkKind::Precheck | WorkKind::CleanUp | WorkKind::Sweep => None,
         },
     }))
+}
+
+fn send_probes(
+    term: &mut Term,
+    (state, vault): SpecContext<'_>,
+    round: RoundId,
+    task: &TaskId,
+    nodes: &BTreeSet<NodeName>,
+) {
+    let spec = state.task(task).and_then(|task| state.resolve(task.spec()).ok());
+    if let Some(Ok(spec)) = spec.map(|spec| vault.for_node(state, &spec)) {
+        nodes.iter().for_each(|node| term.order_probe(node, round, spec.clone()));
+    }
 }
 
 fn send_order(

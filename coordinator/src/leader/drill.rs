@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use tidewire_coordinator_core::drill::{
     self, Coordinators, Drill, DrillPlan, DrillStage, LeaderView, Recovery, Takeover, Victim,
-    fault_evidence,
+    VictimReport, fault_evidence,
 };
+use tidewire_coordinator_core::observed::routes::addresses;
 use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -30,6 +31,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// For each wait on the shards, the victim or the observer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(150);
+/// A victim ends its isolation after this time, even if no leader tells it to.
+const MAX_ISOLATION_MS: u64 = 60_000;
 /// How long the target is read after the recovery, to catch late writes of the victim.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,8 +62,8 @@ impl From<WorkError> for DrillError {
         match error {
             WorkError::NotLeader => Self::NotLeader,
             WorkError::Failed(fault) => refused(&fault.object, &fault.message, &fault.remedy),
-            WorkError::Unsupported(_) => {
-                refused("the victim", "runs a release without drills", "upgrade all nodes")
+            WorkError::Unsupported(feature) => {
+                refused("the victim", &format!("does not support {feature}"), "upgrade all nodes")
             }
             error => Self::Failed(error.to_string()),
         }
@@ -96,7 +99,7 @@ impl Leader {
             let task = view.state.task(task).ok_or_else(task_stopped)?;
             drill::plan(view, coordinators, fault, task).map_err(DrillError::from)
         })??;
-        if let Some((victim, step)) = self.fault_step(&plan, true) {
+        if let Some((victim, step)) = self.fault_step(&plan, true)? {
             self.complete_step(0, victim, REPLY_TIMEOUT, || step.clone()).await?;
         } else if fault == DrillFault::KillLeader && !self.allow_drills {
             let object = format!("coordinator {}", plan.victim.name());
@@ -146,6 +149,10 @@ impl Leader {
             // A watch that is not stopped expires.
             let stop = self.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
             drop(timeout(REPLY_TIMEOUT, stop).await);
+            // A drill that failed early has not ended its fault yet.
+            if let Some((victim, step)) = closing_step(&drill.plan) {
+                drop(timeout(REPLY_TIMEOUT, self.send_step(drill.id, victim, step)).await);
+            }
         }
         Ok(())
     }
@@ -188,7 +195,7 @@ impl Leader {
         }
         stored.map_err(|_| DrillError::NotLeader)?;
         // The victim usually cannot respond, and the order must not be repeated.
-        if let Some((victim, step)) = self.fault_step(&plan, false) {
+        if let Some((victim, step)) = self.fault_step(&plan, false)? {
             match timeout(IDLE_INTERVAL, self.send_step(id, victim, step)).await {
                 Ok(Ok(_) | Err(WorkError::ResponseLost)) | Err(_) => {}
                 Ok(Err(error)) => return Err(error.into()),
@@ -198,27 +205,37 @@ impl Leader {
     }
 
     /// Returns the order that injects the fault, if a node has to execute it.
-    fn fault_step<'p>(&self, plan: &'p DrillPlan, dry_run: bool) -> Option<(&'p NodeName, Step)> {
-        let fault = pb::InjectFault { dry_run, duration_ms: plan.freeze_ms(&self.timing) };
+    fn fault_step<'p>(
+        &self,
+        plan: &'p DrillPlan,
+        dry_run: bool,
+    ) -> Result<Option<(&'p NodeName, Step)>, DrillError> {
+        let fault = |duration_ms, addresses| pb::InjectFault { dry_run, duration_ms, addresses };
         let step = match plan.fault {
-            DrillFault::KillNode => Step::Kill(fault),
-            DrillFault::FreezeNode => Step::Freeze(fault),
-            DrillFault::DrainNode | DrillFault::KillLeader => return None,
+            DrillFault::KillNode => Step::Kill(fault(0, Vec::new())),
+            DrillFault::FreezeNode => Step::Freeze(fault(plan.freeze_ms(&self.timing), Vec::new())),
+            DrillFault::IsolateNode => {
+                let state = self.handle.state();
+                let spec =
+                    state.resolve(state.task(&plan.task).ok_or_else(task_stopped)?.spec())?;
+                Step::Isolate(fault(MAX_ISOLATION_MS, addresses(&spec).concat()))
+            }
+            DrillFault::DrainNode | DrillFault::KillLeader => return Ok(None),
         };
-        Some((plan.victim.node()?, step))
+        Ok(plan.victim.node().map(|victim| (victim, step)))
     }
 
     async fn await_recovery(&self, drill: &mut Drill) -> Result<(), DrillError> {
         let (takeover, recovery) = self.await_delivery(drill).await?;
-        let mut frozen_ms = 0;
-        if let (DrillFault::FreezeNode, Some(victim)) = (drill.plan.fault, drill.plan.victim.node())
-        {
-            let report = || Step::ReportFreeze(NoArguments {});
-            frozen_ms = self.complete_step(drill.id, victim, WAIT_TIMEOUT, report).await?.frozen_ms;
+        let mut report = VictimReport::default();
+        if let Some((victim, step)) = closing_step(&drill.plan) {
+            let pb::DrillStepDone { frozen_ms, cut_connections, .. } =
+                self.complete_step(drill.id, victim, WAIT_TIMEOUT, || step.clone()).await?;
+            report = VictimReport { frozen_ms, cut_connections };
         }
         sleep(SETTLE_INTERVAL).await;
         let plan = &drill.plan;
-        let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, frozen_ms)).await?;
+        let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, report)).await?;
         drill.check("fault", Ok(evidence));
         // The victim's return must not have stopped delivery again.
         self.await_delivery(drill).await?;
@@ -335,6 +352,16 @@ impl Leader {
             _ => Err(WorkError::ResponseLost),
         }
     }
+}
+
+/// Returns the order that a victim completes with its measurements once its fault is over.
+fn closing_step(plan: &DrillPlan) -> Option<(&NodeName, Step)> {
+    let step = match plan.fault {
+        DrillFault::FreezeNode => Step::ReportFreeze(NoArguments {}),
+        DrillFault::IsolateNode => Step::EndIsolation(NoArguments {}),
+        DrillFault::KillNode | DrillFault::DrainNode | DrillFault::KillLeader => return None,
+    };
+    Some((plan.victim.node()?, step))
 }
 
 fn task_stopped() -> DrillError {

@@ -5,15 +5,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidewire_coordinator_core::observed::routes::RoundId;
 use tidewire_coordinator_core::{
     Checkpoint, ClusterState, Command, CommandKind, NodeLiveness, Rejection, Task, WorkKind,
     is_missing_resource,
 };
 use tidewire_proto::convert::ConvertError;
+use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{
-    CleanUp, CopyTask, Precheck, ShardAtRest, ShardPlace, WorkDone, WorkOrder,
+    CleanUp, CopyTask, DrillOrder, Precheck, ProbeRoute, ShardAtRest, ShardPlace, WorkDone,
+    WorkOrder,
 };
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
@@ -30,8 +33,8 @@ use crate::clock;
 
 /// Capacity of a work stream's send queue.
 const OUTBOX_MAX: usize = 64;
-/// Maximum number of pending orders. Each belongs to a waiting API call or to a task being started
-/// or deleted.
+/// Maximum number of pending orders. Each belongs to a waiting API call, a probe, or a task being
+/// started or deleted.
 const ORDERS_MAX: usize = 4_096;
 
 /// A work order awaiting its result.
@@ -48,6 +51,8 @@ enum Purpose {
     Step(TaskId, WorkKind),
     /// A precheck of the given revision, current or draft, requested by the reconciler.
     Precheck(TaskId, WorkKind, u64),
+    /// One node's part in a round of probes.
+    Probe(RoundId, NodeName),
     /// A caller that is waiting for the result.
     Call(oneshot::Sender<Result<Outcome, Fault>>),
 }
@@ -192,6 +197,10 @@ impl Leader {
                 drop(call.send(Ok(response)));
                 None
             }
+            (Outcome::RouteProbed(probed), Purpose::Probe(round, node)) => {
+                self.probe_done(round, node, probed.unreachable_brokers);
+                None
+            }
             (Outcome::CleanUp(clean_up), Purpose::Step(task, WorkKind::CleanUp)) => {
                 self.step_done(&task, WorkKind::CleanUp);
                 Some(CommandKind::RemoveTask { task, left: clean_up.left })
@@ -267,6 +276,12 @@ impl Leader {
         let recorded = self.handle.state();
         let update = recorded.leftovers_of(task).is_some_and(|recorded| recorded.left != left);
         update.then_some(left)
+    }
+
+    fn probe_done(&self, round: RoundId, node: NodeName, unreachable_brokers: Vec<String>) {
+        if let Some(term) = self.lock().as_mut() {
+            term.observed.probe_done(round, node, Ok(unreachable_brokers.into_iter().collect()));
+        }
     }
 
     fn step_done(&self, task: &TaskId, kind: WorkKind) {
@@ -416,11 +431,19 @@ impl Term {
     }
 
     /// Returns a live node that has a work stream, supports `feature` and is not in `tried`.
+    /// Prefers nodes that are not isolated.
     fn worker(&self, tried: &BTreeSet<NodeName>, feature: Option<Feature>) -> Option<NodeName> {
         let now_ms = clock::mono_ms();
         let is_live = |node: &NodeName| self.observed.liveness(node, now_ms) == NodeLiveness::Live;
-        let mut capable = self.workers.keys().filter(|node| self.observed.supports(node, feature));
-        capable.find(|node| is_live(node) && !tried.contains(*node)).cloned()
+        let capable = self.workers.keys().filter(|node| self.observed.supports(node, feature));
+        let available = capable.filter(|node| is_live(node) && !tried.contains(*node));
+        available.min_by_key(|node| self.observed.is_isolated(node)).cloned()
+    }
+
+    /// Asks a node to connect to the source and target of a spec.
+    pub(super) fn order_probe(&mut self, node: &NodeName, round: RoundId, spec: wire::TaskSpec) {
+        let work = Work::ProbeRoute(ProbeRoute { spec: Some(spec) });
+        self.send_order(node, work, Purpose::Probe(round, node.clone()));
     }
 
     /// Sends a task lifecycle step to a node. Returns `false` if it could not be sent.
@@ -466,7 +489,7 @@ impl Term {
     fn send_order(&mut self, node: &NodeName, work: Work, purpose: Purpose) -> bool {
         self.orders.retain(|_, order| match &order.purpose {
             Purpose::Call(response) => !response.is_closed(),
-            Purpose::Step(..) | Purpose::Precheck(..) => true,
+            Purpose::Step(..) | Purpose::Precheck(..) | Purpose::Probe(..) => true,
         });
         if self.orders.len() >= ORDERS_MAX {
             return false;
@@ -495,6 +518,12 @@ fn newest_feature(work: &Work) -> Option<Feature> {
         Work::Tail(order) => (Some(Feature::TAIL), &order.spec),
         Work::Verify(_) => return Some(Feature::VERIFY),
         Work::Cutover(_) | Work::Failback(_) => return Some(Feature::CUTOVER),
+        Work::ProbeRoute(order) => (Some(Feature::ISOLATION_FAILOVER), &order.spec),
+        Work::Drill(DrillOrder {
+            step: Some(Step::Isolate(_) | Step::EndIsolation(_)), ..
+        }) => {
+            return Some(Feature::ISOLATE_DRILL);
+        }
         Work::Drill(_) => return Some(Feature::DRILLS),
         Work::Test(order) | Work::Discover(order) => {
             return Connection::try_from(order.connection.clone()?).ok()?.newest_feature();
@@ -558,6 +587,7 @@ fn fail(term: &mut Term, purpose: Purpose, fault: Fault) {
         Purpose::Step(task, kind) | Purpose::Precheck(task, kind, _) => {
             term.observed.work_failed(&task, kind, fault, clock::mono_ms());
         }
+        Purpose::Probe(round, node) => term.observed.probe_done(round, node, Err(fault)),
         // The caller may have stopped waiting.
         Purpose::Call(response) => drop(response.send(Err(fault))),
     }

@@ -11,6 +11,7 @@ use postgres_protocol::message::frontend;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
+use tidewire_node_core::drill::Isolation;
 use tidewire_shared::spec::TlsMode;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -18,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::fault::{io_error, protocol_error};
+use crate::fault::{connection_error, io_error, protocol_error};
 use crate::session::Host;
 use crate::tls::{TlsPolicy, server_end_point};
 
@@ -77,8 +78,17 @@ impl Transport {
     }
 }
 
+/// Fails while a drill isolates this process from the server.
+pub(crate) fn check_isolation(address: &str) -> Result<(), Fault> {
+    if Isolation::cuts(address) {
+        return Err(connection_error(address, "the connection was cut by a drill"));
+    }
+    Ok(())
+}
+
 async fn connect(host: &Host) -> Result<TcpStream, Fault> {
     let address = host.to_string();
+    check_isolation(&address)?;
     let socket = TcpStream::connect((host.name.as_str(), host.port))
         .await
         .map_err(|error| io_error(&error, &address))?;

@@ -32,9 +32,11 @@ impl DrillRoles {
     ) -> Result<DrillStepDone, Fault> {
         let id = order.drill_id;
         match order.step.ok_or_else(|| invalid("has no drill step"))? {
-            Step::Kill(fault) => self.victim.kill(&id, fault)?,
-            Step::Freeze(fault) => self.victim.freeze(id, fault)?,
+            Step::Kill(fault) => self.victim.kill(&id, &fault)?,
+            Step::Freeze(fault) => self.victim.freeze(id, &fault)?,
             Step::ReportFreeze(_) => return Ok(self.victim.report_freeze(&id)),
+            Step::Isolate(fault) => self.victim.isolate(id, fault)?,
+            Step::EndIsolation(_) => return Ok(self.victim.end_isolation(&id)),
             Step::Watch(target) => self.observer.start(id, cluster.clone(), target).await?,
             Step::Begin(at) => return self.observer.request(&id, Request::Begin(at)).await,
             Step::Verify(at) => return self.observer.request(&id, Request::Verify(at)).await,

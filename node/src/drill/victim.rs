@@ -1,8 +1,9 @@
-//! Kills or freezes this process for a drill, if its configuration allows that.
+//! Kills, freezes or isolates this process for a drill, if its configuration allows that.
 
 use std::process::Stdio;
 use std::time::Duration;
 
+use tidewire_node_core::drill::Isolation;
 use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
 use tidewire_shared::drill::KILLED_EXIT_STATUS;
 use tidewire_shared::{Fault, FaultKind};
@@ -23,15 +24,24 @@ pub(super) struct Victim {
     allowed: bool,
     /// The drill and the measured length of the last completed freeze.
     last_freeze: watch::Sender<(String, u64)>,
+    /// Signals the end of an isolation.
+    ended_isolation: watch::Sender<()>,
+    /// The drill and the number of cut connections of the last completed isolation.
+    last_isolation: watch::Sender<(String, u64)>,
 }
 
 impl Victim {
     pub(super) fn new(allowed: bool) -> Self {
-        Self { allowed, last_freeze: watch::Sender::default() }
+        Self {
+            allowed,
+            last_freeze: watch::Sender::default(),
+            ended_isolation: watch::Sender::default(),
+            last_isolation: watch::Sender::default(),
+        }
     }
 
     /// Exits without releasing shards, ending transactions or notifying the leader.
-    pub(super) fn kill(&self, drill: &str, fault: InjectFault) -> Result<(), Fault> {
+    pub(super) fn kill(&self, drill: &str, fault: &InjectFault) -> Result<(), Fault> {
         self.check_allowed()?;
         if !fault.dry_run {
             tracing::warn!(drill, "exiting abruptly for a drill");
@@ -41,7 +51,7 @@ impl Victim {
     }
 
     /// Stops every thread, including those of librdkafka, and leaves all connections open.
-    pub(super) fn freeze(&self, drill: String, fault: InjectFault) -> Result<(), Fault> {
+    pub(super) fn freeze(&self, drill: String, fault: &InjectFault) -> Result<(), Fault> {
         self.check_allowed()?;
         if std::process::id() == 1 {
             return Err(refusal("runs as PID 1, which ignores SIGSTOP from its own container")
@@ -73,6 +83,34 @@ impl Victim {
     pub(super) fn report_freeze(&self, drill: &str) -> DrillStepDone {
         let (frozen_for, frozen_ms) = self.last_freeze.borrow().clone();
         DrillStepDone { pending: frozen_for != drill, frozen_ms, ..DrillStepDone::default() }
+    }
+
+    /// Breaks and refuses the connections of every task and work order to the given servers, until
+    /// [`Self::end_isolation`] or the end of the fault's duration.
+    pub(super) fn isolate(&self, drill: String, fault: InjectFault) -> Result<(), Fault> {
+        self.check_allowed()?;
+        if fault.dry_run {
+            return Ok(());
+        }
+        tracing::warn!(drill, addresses = ?fault.addresses, "cutting connections for a drill");
+        let isolation = Isolation::begin(fault.addresses);
+        let (mut ended, last) = (self.ended_isolation.subscribe(), self.last_isolation.clone());
+        // Detached, because the work stream does not survive a leader change.
+        tokio::spawn(async move {
+            let limit = Duration::from_millis(fault.duration_ms);
+            drop(tokio::time::timeout(limit, ended.changed()).await);
+            let cut_connections = isolation.cut_connections();
+            drop(isolation);
+            tracing::warn!(drill, cut_connections, "connecting again after a drill's isolation");
+            last.send_replace((drill, cut_connections));
+        });
+        Ok(())
+    }
+
+    pub(super) fn end_isolation(&self, drill: &str) -> DrillStepDone {
+        self.ended_isolation.send_replace(());
+        let (isolated_for, cut_connections) = self.last_isolation.borrow().clone();
+        DrillStepDone { pending: isolated_for != drill, cut_connections, ..Default::default() }
     }
 
     fn check_allowed(&self) -> Result<(), Fault> {

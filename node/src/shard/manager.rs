@@ -71,7 +71,12 @@ impl Manager {
         match command {
             Command::Run(assignment) => self.assign(*assignment),
             Command::Stop(shard, epoch) => self.revoke(shard, epoch),
-            Command::Prepare(spec) => self.context.prepare(*spec),
+            Command::Prepare { shard, epoch, spec, reason } => {
+                if !reason.is_empty() {
+                    self.context.log.for_shard(&shard, epoch).notice(reason);
+                }
+                self.context.prepare(*spec);
+            }
         }
     }
 

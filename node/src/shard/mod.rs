@@ -23,8 +23,8 @@ use crate::runtime::meter::Meter;
 pub(crate) enum Command {
     /// Run the shard under the assignment's epoch.
     Run(Box<Assignment>),
-    /// Warm up connections ahead of an assignment.
-    Prepare(Box<TaskSpec>),
+    /// Warm up connections ahead of an assignment, and log the reason for the move if there is one.
+    Prepare { shard: ShardId, epoch: Epoch, spec: Box<TaskSpec>, reason: String },
     /// Stop the shard cleanly and confirm its release.
     Stop(ShardId, Epoch),
 }
@@ -64,7 +64,12 @@ impl Command {
         let spec =
             prepare.spec.ok_or_else(|| unreadable("prepare message", &"the task is missing"))?;
         let spec = spec.try_into().map_err(|error| unreadable("prepare message", &error))?;
-        Ok(Self::Prepare(Box::new(spec)))
+        Ok(Self::Prepare {
+            shard: shard_id(&prepare.task_id, prepare.shard)?,
+            epoch: Epoch(prepare.epoch),
+            spec: Box::new(spec),
+            reason: prepare.reason,
+        })
     }
 }
 

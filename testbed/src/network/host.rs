@@ -152,11 +152,30 @@ impl Host {
     ) -> Result<Partition<'_>> {
         let others: Vec<_> = others.into_iter().map(|host| host.address.to_string()).collect();
         let others = others.join(", ");
+        self.filter([("input", "saddr"), ("output", "daddr")].map(|(hook, side)| {
+            (hook, format!("ip {side} {{ {others} }} counter name dropped drop"))
+        }))
+    }
+
+    /// Cuts this host off from a [forwarded](Self::forward) port, until [`Partition::heal`].
+    /// `verdict` is that of nftables, such as `drop` or `reject with tcp reset`.
+    ///
+    /// # Errors
+    /// Fails if the host is already partitioned.
+    pub fn block_port(&self, port: u16, verdict: &str) -> Result<Partition<'_>> {
+        self.filter([
+            ("input", format!("tcp dport {port} counter name dropped {verdict}")),
+            // The server does not learn that its connections are broken.
+            ("output", format!("tcp sport {port} tcp flags & rst == 0 counter name dropped drop")),
+        ])
+    }
+
+    fn filter(&self, rules_by_hook: [(&str, String); 2]) -> Result<Partition<'_>> {
         let mut rules = "create table ip partition; add counter ip partition dropped;".to_owned();
-        for (hook, side) in [("input", "saddr"), ("output", "daddr")] {
+        for (hook, rule) in rules_by_hook {
             rules.push_str(&format!(
                 "add chain ip partition {hook} {{ type filter hook {hook} priority 0; }};\
-                 add rule ip partition {hook} ip {side} {{ {others} }} counter name dropped drop;"
+                 add rule ip partition {hook} {rule};"
             ));
         }
         process::run(self.command("nft").arg(rules))?;

@@ -23,12 +23,14 @@ use crate::ring::Ring;
 use crate::state::ClusterState;
 
 pub use plan::{Coordinators, plan};
-pub use recovery::{Recovery, fault_evidence};
+pub use recovery::{Recovery, VictimReport, fault_evidence};
 
 /// Maximum number of stored drills.
 pub const MAX_DRILLS: usize = 100;
 /// The interruption that a takeover may cause by default.
 const DEFAULT_INTERRUPTION_MS: u64 = 5_000;
+/// The same if the cluster first has to prove that the owner is isolated.
+const ISOLATION_INTERRUPTION_MS: u64 = 30_000;
 /// How long a node stays frozen after its shards may be reassigned.
 const FREEZE_MARGIN_MS: u64 = 4_000;
 
@@ -118,7 +120,10 @@ impl DrillPlan {
     /// Returns the limit that applies if the caller sets none.
     #[must_use]
     pub fn default_max_interruption_ms(&self, timing: &Timing) -> u64 {
-        DEFAULT_INTERRUPTION_MS + self.lease_wait_ms(timing)
+        match self.fault {
+            DrillFault::IsolateNode => ISOLATION_INTERRUPTION_MS,
+            _ => DEFAULT_INTERRUPTION_MS + self.lease_wait_ms(timing),
+        }
     }
 
     /// Returns a length of freeze after which the victim wakes up as a former owner.

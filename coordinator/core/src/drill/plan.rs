@@ -41,6 +41,9 @@ pub fn plan(
         Victim::Leader(view.leader.to_owned(), view.instance)
     } else {
         survivors.retain(|candidate| candidate.node != *owner.name());
+        if fault == DrillFault::IsolateNode {
+            survivors.retain(|it| observed.supports(&it.node, Some(Feature::ISOLATION_FAILOVER)));
+        }
         place_shards(view, owner, &mut survivors)?;
         Victim::Node(owner.name().clone(), owner.instance())
     };

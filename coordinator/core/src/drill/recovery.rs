@@ -98,14 +98,23 @@ fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {
     })
 }
 
-/// Describes the evidence that the fault happened. `frozen_ms` is a frozen node's own measurement.
+/// What a victim that survives its fault has measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct VictimReport {
+    /// How long it was frozen.
+    pub frozen_ms: u64,
+    /// Number of connections that its isolation broke or refused.
+    pub cut_connections: u64,
+}
+
+/// Describes the evidence that the fault happened.
 ///
 /// # Errors
 /// Describes the evidence that is missing.
 pub fn fault_evidence(
     plan: &DrillPlan,
     view: LeaderView<'_>,
-    frozen_ms: u64,
+    VictimReport { frozen_ms, cut_connections }: VictimReport,
 ) -> Result<String, String> {
     let name = plan.victim.name();
     let Victim::Node(node, instance) = &plan.victim else {
@@ -133,12 +142,17 @@ pub fn fault_evidence(
         DrillFault::FreezeNode if frozen_ms < view.observed.timing().gone_after_silence_ms => {
             Err(format!("{name} stopped for only {frozen_ms} ms"))
         }
-        DrillFault::FreezeNode if runs_old_epoch => {
+        DrillFault::IsolateNode if cut_connections == 0 => Err(format!("{name} cut no connection")),
+        DrillFault::FreezeNode | DrillFault::IsolateNode if runs_old_epoch => {
             Err(format!("{name} still runs a shard that it no longer owns"))
         }
         DrillFault::FreezeNode => {
             Ok(format!("{name} stopped for {frozen_ms} ms, woke up and gave up its former shards"))
         }
+        DrillFault::IsolateNode => Ok(format!(
+            "{name} cut {cut_connections} connections to the source and target, kept running and \
+             gave up its former shards"
+        )),
         _ if session.instance != *instance => {
             Ok(format!("{name} exited and has registered again as a new process"))
         }

@@ -64,7 +64,7 @@ impl Drill {
         let takeover = self.report.takeover;
         // A dead owner writes nothing, so a shorter pause means that the observer was lagging.
         let shortest_ms = match self.plan.fault {
-            DrillFault::KillNode | DrillFault::FreezeNode => {
+            DrillFault::KillNode | DrillFault::FreezeNode | DrillFault::IsolateNode => {
                 takeover.replaced_ms.saturating_sub(INJECTION_DELAY_MS)
             }
             DrillFault::DrainNode | DrillFault::KillLeader => 0,

@@ -5,11 +5,13 @@
 
 mod balance;
 mod checkpoint;
+mod isolation;
 mod node;
 mod plan;
 mod shard;
 mod work;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -20,6 +22,7 @@ use self::plan::Plan;
 pub(crate) use self::work::due_work;
 use crate::command::{Command, CommandKind, PositionHint};
 use crate::generation::Generation;
+use crate::observed::routes::RoundId;
 use crate::observed::{Now, Observed, WorkKind};
 use crate::state::ClusterState;
 
@@ -43,13 +46,23 @@ pub enum Action {
         /// The instance ID of the node process.
         instance: u64,
     },
+    /// Have nodes connect to a task's source and target, and pass their results to
+    /// [`Observed::probe_done`].
+    Probe {
+        /// The round that the results belong to.
+        round: RoundId,
+        /// The task.
+        task: TaskId,
+        /// The nodes.
+        nodes: BTreeSet<NodeName>,
+    },
 }
 
 impl Action {
     /// Returns the key by which repetitions are recognized: the destination and the description.
     pub(crate) fn key(&self) -> (Option<NodeName>, String) {
         match self {
-            Self::Propose(_) => (None, self.to_string()),
+            Self::Propose(_) | Self::Probe { .. } => (None, self.to_string()),
             Self::Send(node, _) | Self::Order { node, .. } => {
                 (Some(node.clone()), self.to_string())
             }
@@ -100,6 +113,10 @@ pub enum Directive {
         shard: ShardId,
         /// The resolved task spec.
         spec: Arc<TaskSpec>,
+        /// The shard's current epoch.
+        epoch: Epoch,
+        /// Why the cluster moves the shard, for the task's log. `None` for a planned move.
+        reason: Option<String>,
     },
     /// The node has no assignments and will receive none, so its process may exit.
     Dismissed,
@@ -113,6 +130,7 @@ pub enum Directive {
 pub fn reconcile(state: &ClusterState, observed: &Observed, now: Now) -> Vec<Action> {
     let mut plan = Plan::new(state, observed, now);
     shard::reconcile(&mut plan);
+    isolation::reconcile(&mut plan);
     checkpoint::reconcile(&mut plan);
     work::reconcile(&mut plan);
     node::reconcile(&mut plan);
@@ -134,6 +152,10 @@ impl fmt::Display for Action {
                 }
                 WorkKind::Sweep => write!(f, "ask {node} to sweep {task}"),
             },
+            Self::Probe { round, task, nodes } => {
+                let nodes: Vec<_> = nodes.iter().map(NodeName::as_str).collect();
+                write!(f, "ask {} to probe {task} in round {}", nodes.join(", "), round.number)
+            }
         }
     }
 }

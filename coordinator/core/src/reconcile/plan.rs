@@ -9,6 +9,7 @@ use tidewire_shared::{NodeName, ShardId, TaskSpec};
 use super::{Action, Directive};
 use crate::command::{Command, CommandKind};
 use crate::liveness::NodeLiveness;
+use crate::observed::routes::Probes;
 use crate::observed::{Now, Observed};
 use crate::schedule::{Candidate, candidates, choose};
 use crate::state::{Assignment, ClusterState, Node, Shard, Task};
@@ -163,9 +164,19 @@ impl<'r> Plan<'r> {
         choose(capable(), id, avoided).or_else(fallback).cloned()
     }
 
+    /// Returns the nodes in [`Self::failed_on`], and those that cannot reach the shard's source or
+    /// target.
+    pub(super) fn avoided(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
+        let task = self.state.task(&id.task);
+        let probes = task.and_then(|task| self.observed.routes.probes_of(task.spec()));
+        let mut avoided = self.failed_on(id, shard);
+        avoided.extend(probes.into_iter().flat_map(Probes::isolated_nodes).cloned());
+        avoided
+    }
+
     /// Returns the nodes on which the shard crashed or that are missing a resource required by its
     /// task.
-    pub(super) fn avoided(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
+    pub(super) fn failed_on(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
         shard
             .crashed_on()
             .iter()
@@ -186,7 +197,7 @@ impl<'r> Plan<'r> {
     }
 
     /// Chooses a live node for a work order. Prefers nodes that have not failed it, then those that
-    /// are not draining, then the least loaded.
+    /// are not isolated, then those that are not draining, then the least loaded.
     ///
     /// `skip` is the number of attempts that could not be dispatched. Each one advances to the next
     /// best node.
@@ -207,7 +218,8 @@ impl<'r> Plan<'r> {
             .collect();
         live.sort_by_cached_key(|node| {
             let name = node.name();
-            (failed.contains(name), node.is_draining(), self.load_of(name))
+            let is_isolated = self.observed.is_isolated(name);
+            (failed.contains(name), is_isolated, node.is_draining(), self.load_of(name))
         });
         let choice = skip.checked_rem(live.len())?;
         live.get(choice).map(|node| (node.name().clone(), node.instance()))
@@ -240,7 +252,8 @@ impl<'r> Plan<'r> {
         self.state.tasks()
     }
 
-    fn add_load(&mut self, node: &NodeName) {
+    /// Counts a shard that will move to the node.
+    pub(super) fn add_load(&mut self, node: &NodeName) {
         if let Some(found) = self.candidates.iter_mut().find(|candidate| candidate.node == *node) {
             found.load = found.load.saturating_add(1);
         }

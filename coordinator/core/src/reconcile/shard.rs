@@ -7,6 +7,7 @@
 //! | failed | record the failure; move the shard if it crashed |
 //! | node is missing a secret | move the shard |
 //! | owner is draining | prepare the next owner, then revoke |
+//! | moving off an isolated owner | the same, but assign at once if Kafka fences the owner |
 //! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
 //! | task must not run, or uses a feature that the owner does not support | revoke |
 //! | shard count changed | revoke; reshard once all shards are released |
@@ -14,6 +15,7 @@
 
 use std::sync::Arc;
 
+use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 
 use super::Directive;
@@ -194,7 +196,17 @@ impl OwnedShard<'_> {
                 }
             };
         };
+        let probes = plan.observed.routes.probes_of(self.task.spec());
+        let obstacle = probes.and_then(|probes| probes.obstacle_of(&self.owner.node));
         match plan.observed.prepared.get(&self.id) {
+            // An isolated owner would wait for its commit to time out before it released the shard.
+            Some((node, _))
+                if *node == next.node
+                    && obstacle.is_some()
+                    && self.task.spec().delivery() == Delivery::ExactlyOnce =>
+            {
+                plan.assign(&self.id, self.shard);
+            }
             Some((node, since_ms)) if *node == next.node => {
                 let prepared_for = plan.now.mono_ms.saturating_sub(*since_ms);
                 if prepared_for >= plan.observed.timing().prepare_ms {
@@ -203,8 +215,12 @@ impl OwnedShard<'_> {
             }
             _ => {
                 let Some(spec) = self.resolved_spec(plan) else { return true };
-                let directive = Directive::Prepare { shard: self.id.clone(), spec };
-                plan.prepare(&next, directive);
+                let reason = obstacle.map(|obstacle| {
+                    let (from, to) = (&self.owner.node, &next.node);
+                    format!("moving from {from} to {to}, because {from} cannot connect: {obstacle}")
+                });
+                let (shard, epoch) = (self.id.clone(), self.shard.epoch());
+                plan.prepare(&next, Directive::Prepare { shard, spec, epoch, reason });
             }
         }
         true

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::drill::{
     self, Coordinators, Drill, DrillReport, DrillStage, LeaderView, Recovery, Takeover,
-    fault_evidence,
+    VictimReport, fault_evidence,
 };
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;
 
+use crate::isolation::{reachable, unreachable};
 use crate::sample;
 use crate::simulation::Cluster;
 
@@ -78,12 +79,33 @@ fn fault_that_did_not_happen_has_no_evidence_and_no_recovery() {
     let cluster = streaming(1);
     for fault in DrillFault::ALL {
         let drill = planned(&cluster, HEALTHY, fault).unwrap();
-        assert!(fault_evidence(&drill.plan, view(&cluster), 0).is_err(), "{fault}");
+        assert!(
+            fault_evidence(&drill.plan, view(&cluster), VictimReport::default()).is_err(),
+            "{fault}"
+        );
         assert!(
             Recovery::default().observe(&drill, view(&cluster), |_, _| true).is_err(),
             "{fault}"
         );
     }
+}
+
+#[test]
+fn isolation_is_proven_by_cut_connections_and_a_former_owner_that_stopped() {
+    let mut cluster = streaming(1);
+    let drill = planned(&cluster, HEALTHY, DrillFault::IsolateNode).unwrap();
+    let victim = drill.plan.victim.node().unwrap();
+    let has_evidence = |cluster: &Cluster, cut_connections| {
+        let report = VictimReport { cut_connections, ..VictimReport::default() };
+        fault_evidence(&drill.plan, view(cluster), report).is_ok()
+    };
+    cluster.processes.get_mut(victim).unwrap().route = unreachable();
+    let mut recovery = Recovery::default();
+    cluster.until("it recovers", |it| recovery.observe(&drill, view(it), |_, _| false).is_ok());
+    assert!(!has_evidence(&cluster, 3), "the victim still hangs in its commit");
+    cluster.processes.get_mut(victim).unwrap().route = reachable();
+    cluster.until("the victim stops", |it| has_evidence(it, 3));
+    assert!(!has_evidence(&cluster, 0));
 }
 
 #[test]
@@ -101,7 +123,7 @@ fn drain_lasts_as_long_as_its_drill_and_stages_never_repeat() {
     cluster.change_leader();
     let mut recovery = Recovery::default();
     cluster.until("it recovers", |it| recovery.observe(&drill, view(it), |_, _| false).is_ok());
-    assert!(fault_evidence(&drill.plan, view(&cluster), 0).is_ok());
+    assert!(fault_evidence(&drill.plan, view(&cluster), VictimReport::default()).is_ok());
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Finished));
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Recovering));
     let results: Vec<_> = cluster.state.drills().map(Drill::result).collect();
@@ -171,8 +193,13 @@ fn verdict_follows_the_findings_and_the_delivery_guarantee() {
 fn killed_leader_is_replaced_by_a_new_process_even_in_the_same_term() {
     let cluster = streaming(1);
     let plan = planned(&cluster, HEALTHY, DrillFault::KillLeader).unwrap().plan;
-    let evidence =
-        |instance, term| fault_evidence(&plan, LeaderView { instance, term, ..view(&cluster) }, 0);
+    let evidence = |instance, term| {
+        fault_evidence(
+            &plan,
+            LeaderView { instance, term, ..view(&cluster) },
+            VictimReport::default(),
+        )
+    };
     assert!(evidence(2, 1).unwrap().contains("before an election"));
     assert!(evidence(2, 2).unwrap().contains("leads in term 2"));
     assert!(evidence(1, 2).is_err(), "the same process was reelected");

@@ -7,6 +7,7 @@ mod commands;
 mod connections;
 mod convergence;
 mod drills;
+mod isolation;
 mod leases;
 mod lifecycle;
 mod missing_secret;

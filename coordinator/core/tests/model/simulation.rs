@@ -3,9 +3,10 @@
 //! Every step asserts that the invariants hold, that no epoch is issued twice, and that no shard is
 //! assigned while another process may still write to it under its lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidewire_coordinator_core::observed::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
     Action, ClusterState, Command, CommandKind, Directive, DrainCause, NodeRegistration, Now,
     Observed, PositionHint, Shard, ShardObservation, ShardPhase, Timing, WorkKind, admit, apply,
@@ -20,6 +21,8 @@ use tidewire_shared::{
 use crate::sample;
 
 const STEP_MS: u64 = 100;
+/// How long a node takes to notice that a probe's packets are dropped.
+const PROBE_TIMEOUT_MS: u64 = 4_000;
 
 /// A model of a node process.
 pub(crate) struct Process {
@@ -39,6 +42,16 @@ pub(crate) struct Process {
     pub(crate) work: Vec<(TaskId, WorkKind)>,
     /// If set, every work order fails with this error.
     pub(crate) work_error: Option<FaultKind>,
+    /// What a probe finds. If anything is unreachable, the node's shards hang without an error.
+    pub(crate) route: ProbeResult,
+    /// The probes in progress, each with the time and the content of its answer.
+    pub(crate) probes: Vec<(RoundId, u64, ProbeResult)>,
+}
+
+impl Process {
+    fn is_cut_off(&self) -> bool {
+        !self.route.as_ref().is_ok_and(BTreeSet::is_empty)
+    }
 }
 
 pub(crate) struct Cluster {
@@ -175,6 +188,8 @@ impl Cluster {
             inbox: Vec::new(),
             work: Vec::new(),
             work_error: None,
+            route: Ok(BTreeSet::new()),
+            probes: Vec::new(),
         };
         self.processes.insert(name, process);
     }
@@ -228,6 +243,7 @@ impl Cluster {
             process.connected = false;
             process.inbox.clear();
             process.work.clear();
+            process.probes.clear();
         }
         self.observed = Observed::new(Timing::default(), self.now.mono_ms);
     }
@@ -274,6 +290,15 @@ impl Cluster {
                 assert_eq!(process.instance, instance);
                 process.work.push((task, kind));
             }
+            Action::Probe { round, nodes, .. } => {
+                for node in nodes {
+                    let process = self.processes.get_mut(&node).expect("the node exists");
+                    let required = version::Feature::ISOLATION_FAILOVER.version;
+                    assert!(required <= process.supported_version, "{node} is too old to probe");
+                    let wait_ms = if process.is_cut_off() { PROBE_TIMEOUT_MS } else { 0 };
+                    process.probes.push((round, self.now.mono_ms + wait_ms, process.route.clone()));
+                }
+            }
         }
     }
 
@@ -306,7 +331,10 @@ impl Cluster {
                 .shards
                 .iter()
                 .map(|(id, (epoch, fault))| {
-                    let report = report(*epoch, *fault, self.serial, self.delay_ms);
+                    let report = match process.is_cut_off() {
+                        true => report(*epoch, *fault, 0, now_ms),
+                        false => report(*epoch, *fault, self.serial, self.delay_ms),
+                    };
                     (id.clone(), ShardObservation { tables: self.tables.clone(), ..report })
                 })
                 .collect();
@@ -350,6 +378,10 @@ impl Cluster {
 
     fn process_inbox(&mut self, name: &NodeName) {
         let Some(process) = self.processes.get_mut(name) else { return };
+        let now_ms = self.now.mono_ms;
+        for (round, _, result) in process.probes.extract_if(.., |(_, at_ms, _)| *at_ms <= now_ms) {
+            self.observed.probe_done(round, name.clone(), result);
+        }
         let work = std::mem::take(&mut process.work);
         let missing = process.missing_secret.then_some(FaultKind::NodeState);
         let fault = missing.or_else(|| self.crashing.then_some(FaultKind::Internal));
@@ -361,6 +393,9 @@ impl Cluster {
                         *running = (epoch, fault);
                     }
                 }
+                // The commit of a transaction cannot be interrupted.
+                Directive::Revoke { shard, .. }
+                    if process.is_cut_off() && !is_leased(&self.state, &shard) => {}
                 Directive::Revoke { shard, epoch } => {
                     if process.shards.get(&shard).is_none_or(|(running, _)| *running <= epoch) {
                         let stopped = process.shards.remove(&shard).filter(|it| it.0 == epoch);

@@ -12,6 +12,7 @@
 mod chain;
 mod changes;
 mod copies;
+mod isolation;
 mod pauses;
 #[cfg(test)]
 mod tests;
@@ -19,4 +20,5 @@ mod tests;
 pub use chain::{PositionChain, ShardPosition, SourcePoint};
 pub use changes::{ChangeLedger, DeliveredChange};
 pub use copies::{Fingerprint, compare_copy, fingerprint};
+pub use isolation::Isolation;
 pub use pauses::Pauses;

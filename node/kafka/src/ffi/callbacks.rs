@@ -23,6 +23,8 @@ use crate::text::release::{ApiVersions, VERSIONS_LINE};
 /// State written by librdkafka callbacks and read by the client. librdkafka holds a pointer to it.
 #[derive(Debug)]
 pub(super) struct CallbackState {
+    /// The comma-separated bootstrap brokers, which identify the cluster.
+    pub(super) bootstrap: String,
     pub(super) requests: RequestTracker,
     pub(super) brokers: BrokerThreads,
     /// Offset of the last delivered marked record, or -1 if there is none.
@@ -42,8 +44,9 @@ pub(super) struct CallbackState {
 }
 
 impl CallbackState {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(bootstrap: &str) -> Self {
         Self {
+            bootstrap: bootstrap.to_owned(),
             requests: RequestTracker::default(),
             brokers: BrokerThreads::default(),
             marked_offset: AtomicI64::new(-1),
@@ -215,7 +218,7 @@ mod tests {
     #[test]
     fn authentication_error_persists_until_login_succeeds() {
         const API_VERSIONS: i16 = 18;
-        let state = CallbackState::new();
+        let state = CallbackState::new("k1:9092");
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
             state.requests.sent(api_key);

@@ -41,8 +41,9 @@ unsafe impl Sync for Client {}
 impl Client {
     /// Creates a client, which connects in the background.
     pub(crate) fn new(kind: Kind, properties: &Properties) -> Result<Self, KafkaError> {
-        let bootstrap_brokers = c_string(properties.get("bootstrap.servers").unwrap_or_default())?;
-        let state = Arc::new(CallbackState::new());
+        let bootstrap = properties.get("bootstrap.servers").unwrap_or_default();
+        let bootstrap_brokers = c_string(bootstrap)?;
+        let state = Arc::new(CallbackState::new(bootstrap));
         let native = create_handle(kind, properties, &state)?;
         let detects_release = properties.get("debug").is_some_and(|it| it.contains("feature"));
         Ok(Self { native, bootstrap_brokers, detects_release, state })

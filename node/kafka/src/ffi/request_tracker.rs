@@ -1,14 +1,19 @@
 //! Tracks a client's requests through librdkafka interceptors. Counts EndTxn and Metadata requests,
-//! and records how long each broker has had a response outstanding.
+//! and records how long each broker has had a response outstanding. Also breaks the connections of
+//! a client that a drill has isolated.
 
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int, c_void};
+use std::mem::ManuallyDrop;
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::FromRawFd;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
+use tidewire_node_core::drill::Isolation;
 
 use super::callbacks::callback_state;
 use super::{lock, sys};
@@ -137,7 +142,7 @@ pub(super) unsafe fn install_interceptors(rk: *mut sys::rd_kafka_t, opaque: *mut
 /// Called on a broker thread once a request is fully written to the socket.
 unsafe extern "C" fn on_request_sent(
     _rk: *mut sys::rd_kafka_t,
-    _socket: c_int,
+    socket: c_int,
     _broker: *const c_char,
     _broker_id: i32,
     api_key: i16,
@@ -147,7 +152,14 @@ unsafe extern "C" fn on_request_sent(
     opaque: *mut c_void,
 ) -> Resp {
     // SAFETY: `opaque` is the address given at installation.
-    unsafe { callback_state(opaque) }.requests.sent(api_key);
+    let state = unsafe { callback_state(opaque) };
+    state.requests.sent(api_key);
+    // A new connection gets no further than its ApiVersions request.
+    if socket >= 0 && Isolation::cuts(&state.bootstrap) {
+        // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
+        let socket = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(socket) });
+        drop(socket.shutdown(Shutdown::Both));
+    }
     Resp::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 

@@ -153,6 +153,15 @@ impl Topics {
         self.cluster(timeout).map(|cluster| count(cluster.addresses.len()))
     }
 
+    /// Returns the advertised `host:port` of each broker.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::count_brokers`].
+    pub fn broker_addresses(&self, timeout: Duration) -> Result<Vec<String>, Fault> {
+        self.cluster(timeout).map(|cluster| cluster.addresses)
+    }
+
     /// Returns the cluster ID and broker addresses.
     pub(crate) fn cluster(&self, timeout: Duration) -> Result<ClusterFacts, Fault> {
         self.client.cluster(timeout).map_err(|error| self.fault(&error))

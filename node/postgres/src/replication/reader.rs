@@ -14,7 +14,7 @@ use super::feedback::{Feedback, Progress, WriteHalf, send_status_updates};
 use super::frames::scan_frames;
 use super::read_half::ReadHalf;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
-use crate::transport::Transport;
+use crate::transport::{Transport, check_isolation};
 use crate::wire::Wire;
 
 /// Target maximum size of a batch.
@@ -99,6 +99,7 @@ impl StreamReader {
             }
         };
         filled.map_err(|error| self.read_error(&error))?;
+        check_isolation(&self.host)?;
         self.progress.mark_received();
         Ok(())
     }

@@ -1,0 +1,71 @@
+//! The work order that tests whether this node can reach a task's source and target. It only logs
+//! in, so it cannot disturb the shard's owner.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
+use tidewire_postgres::Source;
+use tidewire_proto::node::v1::{ProbeRoute, RouteProbed};
+use tidewire_shared::spec::PostgresSource;
+use tidewire_shared::{Fault, FaultKind, TaskSpec};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::copy::startup::source_settings;
+use crate::runtime::target::blocking;
+use crate::runtime::work_order::parse;
+
+/// A failover waits for two of these, so it is shorter than the timeouts of a running shard.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
+/// Expires before [`LOGIN_TIMEOUT`], because librdkafka's error names the cause.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for opening a TCP connection to one broker.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
+const APPLICATION_NAME: &str = "tidewire-probe";
+
+pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
+    let spec = parse(order.spec)?;
+    let source = async {
+        match &spec {
+            TaskSpec::PostgresToKafka(task) => postgres(&task.source).await.map(|()| Vec::new()),
+            TaskSpec::KafkaToKafka(task) => {
+                kafka(source_settings(task)?, FaultKind::SourceUnreachable).await
+            }
+        }
+    };
+    let target = Settings::new(spec.target(), spec.limits().record_bytes)?;
+    match tokio::join!(source, kafka(target, FaultKind::TargetUnreachable)) {
+        (Ok(source), Ok(target)) => {
+            Ok(RouteProbed { unreachable_brokers: [source, target].concat() })
+        }
+        // Another error of the source must not hide a lost route to the target.
+        (_, Err(fault)) if fault.kind == FaultKind::TargetUnreachable => Err(fault),
+        (Err(fault), _) | (_, Err(fault)) => Err(fault),
+    }
+}
+
+async fn postgres(spec: &PostgresSource) -> Result<(), Fault> {
+    let source = Source::new(spec, APPLICATION_NAME)?;
+    let no_response = |_| no_response(FaultKind::SourceUnreachable, &spec.hosts.join(","));
+    timeout(LOGIN_TIMEOUT, source.writable()).await.map_err(no_response)?.map(drop)
+}
+
+/// Returns the advertised brokers that accept no connection.
+async fn kafka(settings: Settings, unreachable: FaultKind) -> Result<Vec<String>, Fault> {
+    let no_response = no_response(unreachable, settings.brokers());
+    let brokers = blocking(move || Topics::new(&settings)?.broker_addresses(METADATA_TIMEOUT));
+    let brokers = timeout(LOGIN_TIMEOUT, brokers).await.map_err(|_| no_response)??;
+    let attempts = brokers.into_iter().map(|broker| async move {
+        // Metadata has IPv6 addresses without brackets.
+        let (host, port) = broker.rsplit_once(':')?;
+        let connected = timeout(BROKER_TIMEOUT, TcpStream::connect((host, port.parse().ok()?)));
+        (!matches!(connected.await, Ok(Ok(_)))).then_some(broker)
+    });
+    Ok(join_all(attempts).await.into_iter().flatten().collect())
+}
+
+fn no_response(kind: FaultKind, addresses: &str) -> Fault {
+    Fault::new(kind, addresses, format!("no response within {LOGIN_TIMEOUT:?}"))
+}
