@@ -11,7 +11,7 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::position::v1::SourceEnd;
 use tonic::Status;
 
-use super::context::{read, resolve};
+use super::context::{read, resolve, with_term};
 use super::error::{self, task_not_found, work_failed};
 use super::validate;
 use super::waive::RequestedWaivers;
@@ -72,11 +72,12 @@ pub(super) async fn source_end(
     let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-    let (spec, _) = state.apply_topic_holds(task.spec());
-    let spec = leader.resolve_spec(&Arc::new(spec)).map_err(|error| work_failed(&object, error))?;
+    let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
     let order = ReadSourceEnd { spec: Some(spec), task_id: id.to_string() };
     match leader.run_work(Work::ReadSourceEnd(order)).await {
-        Ok(Outcome::SourceEnd(end)) => Ok(end),
+        Ok(Outcome::SourceEnd(end)) => {
+            with_term(&leader, |term| super::view::awaited_end(&state, task, term, end))
+        }
         Ok(_) => Err(Status::internal("the node answered a different work order")),
         Err(error) => Err(work_failed(&object, error)),
     }

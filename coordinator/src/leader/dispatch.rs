@@ -112,6 +112,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 epoch: epoch.0,
                 spec: Some(vault.for_node(state, &held_spec)?),
                 paused_topics,
+                cut_over_topics: state.cut_over_topics(spec),
                 revision: *revision,
                 ordinal: *ordinal,
                 hint: hint.map(wire_hint),

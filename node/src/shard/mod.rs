@@ -49,6 +49,7 @@ impl Command {
             unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
             resumed_over: assign.resumed_over,
             paused_topics: assign.paused_topics,
+            cut_over_topics: assign.cut_over_topics,
             snapshot_requests: assign.snapshot_requests.into_iter().map(Into::into).collect(),
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))

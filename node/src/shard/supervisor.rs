@@ -78,7 +78,7 @@ impl Supervisor {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
         let meter = Meter::new(assignment.spec.name().clone(), report, log);
-        let copy = CopyState::new(assignment.paused_topics.clone());
+        let copy = CopyState::new(&assignment);
         Self { assignment, context, stop, meter, copy }
     }
 
@@ -89,7 +89,7 @@ impl Supervisor {
     pub(crate) async fn run(self) {
         tokio::select! {
             () = self.serve() => {}
-            () = end_offsets::monitor(&self.assignment.spec, &self.meter) => {}
+            () = end_offsets::monitor(&self.assignment.spec, &self.meter, &self.copy) => {}
         }
     }
 
