@@ -1,25 +1,27 @@
 //! SQL connections using `tokio-postgres` over this crate's transport.
 //!
-//! TLS is negotiated before `tokio-postgres` receives the socket, so SQL and replication
-//! connections handle it identically. The socket is passed as a "direct" TLS stream to enable SCRAM
-//! channel binding.
+//! TLS and the login are complete before `tokio-postgres` receives the socket, so that SQL and
+//! replication connections follow the same policy. `tokio-postgres` never has the password.
 
-use std::convert::Infallible;
-use std::future::{Ready, ready};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
-use tokio_postgres::config::{SslMode, SslNegotiation};
-use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+use tokio_postgres::config::SslMode;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Config, Row, Transaction};
+use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::row::Columns;
-use crate::session::{Host, Login, PIN_NLS_FORMATS, PINNED, Session, TIMEOUT_OPTIONS};
+use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
 use crate::transport::Transport;
+use crate::wire::{Purpose, Wire};
 
 /// Client-side statement timeout. Longer than the session's `statement_timeout`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
@@ -46,25 +48,13 @@ impl Sql {
         host: &Host,
         transport: Transport,
     ) -> Result<Self, Fault> {
-        let session = login.session(host);
-        let mut config = Config::new();
-        config
+        let Wire { transport, inbox, host: object, session, .. } =
+            Wire::log_in(login, host, transport, Purpose::Sql).await?;
+        let greeting = [LOGIN_ACCEPTED, &inbox[..]].concat().into();
+        let (client, connection) = Config::new()
             .user(&login.user)
-            .dbname(&login.database)
-            .application_name(&login.application_name)
-            .options(format!("{PINNED} {TIMEOUT_OPTIONS}"));
-        if let Some(password) = &login.password {
-            config.password(password.expose());
-        }
-        match &transport {
-            Transport::Plain(_) => config.ssl_mode(SslMode::Disable),
-            Transport::Tls(_) => {
-                config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct)
-            }
-        };
-        let object = host.to_string();
-        let (client, connection) = config
-            .connect_raw(transport, Encrypted)
+            .ssl_mode(SslMode::Disable)
+            .connect_raw(LoggedIn { transport, greeting, is_greeted: false }, NoTls)
             .await
             .map_err(|error| query_error(&error, &object, &session))?;
         tokio::spawn(async move {
@@ -183,21 +173,52 @@ fn timeout_error(host: &str) -> Fault {
     connection_error(host, format!("a query timed out after {QUERY_TIMEOUT:?}"))
 }
 
-/// A TLS connector that passes an already encrypted socket through.
-struct Encrypted;
+/// The messages AuthenticationOk and ReadyForQuery.
+const LOGIN_ACCEPTED: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
 
-impl TlsConnect<Transport> for Encrypted {
-    type Stream = Transport;
-    type Error = Infallible;
-    type Future = Ready<Result<Transport, Infallible>>;
+/// A session that has already logged in. `tokio-postgres` cannot skip its own login, so this discards
+/// its startup message and answers it locally.
+struct LoggedIn {
+    transport: Transport,
+    /// The unread part of that answer, and of what the server has sent since the real login.
+    greeting: Bytes,
+    /// Whether `tokio-postgres` has begun to read, which it does after its startup message.
+    is_greeted: bool,
+}
 
-    fn connect(self, stream: Transport) -> Self::Future {
-        ready(Ok(stream))
+impl AsyncRead for LoggedIn {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.greeting.is_empty() {
+            return Pin::new(&mut self.transport).poll_read(cx, buf);
+        }
+        self.is_greeted = true;
+        let length = self.greeting.len().min(buf.remaining());
+        buf.put_slice(&self.greeting.split_to(length));
+        Poll::Ready(Ok(()))
     }
 }
 
-impl TlsStream for Transport {
-    fn channel_binding(&self) -> ChannelBinding {
-        self.end_point().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+impl AsyncWrite for LoggedIn {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if !self.is_greeted {
+            return Poll::Ready(Ok(buf.len()));
+        }
+        Pin::new(&mut self.transport).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.transport).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.transport).poll_shutdown(cx)
     }
 }

@@ -36,9 +36,11 @@ pub async fn try_hosts(source: &Source) -> Vec<HostTest> {
 async fn try_host(source: &Source, host: &Host) -> HostTest {
     let started = Instant::now();
     let attempt = async {
-        let transport = Transport::open(host, &source.login.tls).await?;
-        let encrypted = matches!(transport, Transport::Tls(_));
-        let sql = Sql::open(&source.login, host, transport).await?;
+        let open = |host, transport: Transport| async move {
+            let encrypted = transport.is_encrypted();
+            Ok((Sql::open(&source.login, host, transport).await?, encrypted))
+        };
+        let (sql, encrypted) = source.session(host, open).await?;
         let version: String = sql.one("SHOW server_version", &[]).await?.value(0)?;
         Ok((sql.in_recovery(), version, encrypted))
     };

@@ -3,7 +3,7 @@
 //! Only the SQLSTATE and primary message are kept, because DETAIL and CONTEXT contain row values.
 //! The message is also dropped for classes 22 (data) and 23 (constraints).
 //!
-//! This is the only module that matches on the text of PostgreSQL, poolers or `tokio-postgres`. It
+//! This is the only module that matches on the text of PostgreSQL or poolers. It
 //! does so where one SQLSTATE has several causes. Other text falls back to the SQLSTATE's remedy.
 
 use std::io;
@@ -152,20 +152,10 @@ pub(crate) fn query_error(error: &tokio_postgres::Error, object: &str, session: 
             let source = std::error::Error::source(error);
             match source.and_then(|e| e.downcast_ref::<io::Error>()) {
                 Some(error) => io_error(error, session),
-                None => login_error(error, session),
+                None => connection_error(session, error),
             }
         }
     }
-}
-
-/// Detects client-side authentication errors, which `tokio-postgres` identifies only by their text.
-fn login_error(error: &tokio_postgres::Error, session: &str) -> Fault {
-    let text = error.to_string();
-    if text.starts_with("invalid configuration") || text.starts_with("authentication error") {
-        return Fault::new(FaultKind::SourceLogin, session, text)
-            .remedy("set source.password to the role's password");
-    }
-    connection_error(session, text)
 }
 
 /// Converts an I/O error. A TLS certificate or access alert means that the server rejected the

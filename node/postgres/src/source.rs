@@ -183,7 +183,7 @@ impl Source {
 
     /// Opens a session on `host`. With `prefer`, retries a rejected login without TLS, as libpq
     /// does, because pg_hba.conf may allow only that. Returns the first error if both are rejected.
-    async fn session<'a, S, F>(
+    pub(crate) async fn session<'a, S, F>(
         &'a self,
         host: &'a Host,
         open: impl Fn(&'a Host, Transport) -> F,

@@ -37,6 +37,17 @@ pub(crate) enum Received {
     CopyBoth,
 }
 
+/// What a session is opened for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Short statements, which `tokio-postgres` sends.
+    Sql,
+    /// Reading rows as text.
+    Rows,
+    /// Logical replication.
+    Replication,
+}
+
 /// A connection in request-response mode.
 #[derive(Debug)]
 pub(crate) struct Wire {
@@ -60,6 +71,27 @@ impl Session for Wire {
 }
 
 impl Wire {
+    /// Logs in, and sends nothing more.
+    pub(crate) async fn log_in(
+        login: &Login,
+        host: &Host,
+        transport: Transport,
+        purpose: Purpose,
+    ) -> Result<Self, Fault> {
+        let mut wire = Self {
+            transport,
+            inbox: BytesMut::new(),
+            host: host.to_string(),
+            session: login.session(host),
+            charset: None,
+            raw_text: false,
+            pid: 0,
+            in_recovery: false,
+        };
+        wire.pid = login::log_in(&mut wire, login, purpose).await?;
+        Ok(wire)
+    }
+
     /// Logs in, as a walsender if `replication` is set, and pins the text form of values.
     pub(crate) async fn open(
         login: &Login,
@@ -67,18 +99,9 @@ impl Wire {
         transport: Transport,
         replication: bool,
     ) -> Result<Self, Fault> {
-        let (session, host) = (login.session(host), host.to_string());
-        let mut wire = Self {
-            transport,
-            inbox: BytesMut::new(),
-            host: host.clone(),
-            session,
-            charset: None,
-            raw_text: false,
-            pid: 0,
-            in_recovery: false,
-        };
-        wire.pid = login::log_in(&mut wire, login, replication).await?;
+        let purpose = if replication { Purpose::Replication } else { Purpose::Rows };
+        let mut wire = Self::log_in(login, host, transport, purpose).await?;
+        let host = host.to_string();
         wire.query(&host, PIN_NLS_FORMATS).await?;
         let state = "SELECT pg_is_in_recovery(), current_setting('server_encoding')";
         let row = wire.query(&host, state).await?.pop().unwrap_or_default();

@@ -1,4 +1,6 @@
 //! Startup and authentication (PostgreSQL documentation, "Message Flow", "SASL Authentication").
+//!
+//! Every connection logs in here, and no other code sees the password.
 
 use bytes::BytesMut;
 use postgres_protocol::authentication::md5_hash;
@@ -10,26 +12,26 @@ use postgres_protocol::message::frontend;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
-use super::{Received, Wire};
+use super::{Purpose, Received, Wire};
 use crate::fault::{ServerError, protocol_error};
-use crate::session::{Login, PINNED};
+use crate::session::{Login, PINNED, TIMEOUT_OPTIONS};
 
-/// Logs in, for logical replication if `replication` is set, and returns the backend's process ID.
-pub(super) async fn log_in(
-    wire: &mut Wire,
-    login: &Login,
-    replication: bool,
-) -> Result<i32, Fault> {
+/// Logs in and returns the backend's process ID.
+pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> Result<i32, Fault> {
     let mut message = BytesMut::new();
+    let options = match purpose {
+        Purpose::Sql => format!("{PINNED} {TIMEOUT_OPTIONS}"),
+        Purpose::Rows | Purpose::Replication => PINNED.to_owned(),
+    };
     let parameters = [
         ("user", login.user.as_str()),
         ("database", login.database.as_str()),
         ("application_name", login.application_name.as_str()),
         ("client_encoding", "UTF8"),
-        ("options", PINNED),
+        ("options", options.as_str()),
     ];
-    let parameters =
-        parameters.into_iter().chain(replication.then_some(("replication", "database")));
+    let replication = (purpose == Purpose::Replication).then_some(("replication", "database"));
+    let parameters = parameters.into_iter().chain(replication);
     frontend::startup_message(parameters, &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
     wire.send(&message).await?;
