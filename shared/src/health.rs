@@ -1,4 +1,4 @@
-//! Task health, which summarizes a task's phase and the errors of its tables.
+//! Task health, which says whether a task delivers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// The task is synchronizing, and no table or topic has an error.
+    /// The task delivers, or is known to be idle.
     Healthy,
-    /// The task runs, but a table cannot be published or read, or a topic is blocked.
+    /// The task should run, but a known obstacle holds back some or all of its data.
     Degraded,
     /// The task or its precheck has failed.
     Failed,
-    /// The task is stopped, starting or retrying, or has no current report.
+    /// The task is stopped or starting, or has no current report.
     Unknown,
 }
 

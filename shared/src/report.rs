@@ -17,7 +17,7 @@ pub struct ShardReport {
     pub epoch: Epoch,
     /// Pipeline phase.
     pub phase: ShardPhase,
-    /// Why it is retrying or failed.
+    /// Why it is retrying or failed, or else the obstacle that holds back its data.
     pub fault: Option<Fault>,
     /// Set while retrying.
     pub retry: Option<RetryWindow>,
@@ -93,7 +93,7 @@ pub struct PartitionProgress {
     pub topic: String,
     /// Partition number.
     pub partition: u32,
-    /// The offset after the last known committed source record.
+    /// The last known high watermark of the source partition.
     pub source: i64,
     /// All records below this source offset are durable at the target.
     pub durable: i64,

@@ -66,6 +66,14 @@ pub(super) async fn until(
         if awaits_data && let Some(failure) = inactive_error(name, &task) {
             return Err(failure);
         }
+        if let Some(topic) = catch_up.held_back_topic(&task) {
+            let reason =
+                format!("cannot catch up: topic {topic} has records but is not being copied");
+            let remedy = format!(
+                "see `tidewire task get {name}`, or run `tidewire task resume {name} --topic {topic}`"
+            );
+            return Err(Failure::refused(format!("task {name}"), reason).remedy(remedy));
+        }
         if Instant::now() + POLL_INTERVAL >= deadline {
             return Err(timeout_error(name, &task, &tables, goal, catch_up.error()));
         }

@@ -55,8 +55,11 @@ fn topic_is_paused_rewound_and_resumed_while_others_continue() {
     kill_owner(&mut fixture).unwrap();
     write(&fixture.source, "orders", "orders", 5..8);
     until("the other topic is copied", || values(&fixture.target, "orders").len() == 8);
-    let status = task(&fixture, "get", &[]);
-    assert_eq!((&status["health"], &status["caughtUp"]), (&json!("healthy"), &json!(false)));
+    until("the waiting records are reported", || {
+        let status = task(&fixture, "get", &[]);
+        status["error"]["object"] == "source topic clicks"
+            && (&status["health"], &status["caughtUp"]) == (&json!("degraded"), &json!(false))
+    });
     assert_eq!(values(&fixture.target, "clicks").len(), 5);
     wait_for_sample(
         &fixture.cluster,
@@ -118,7 +121,7 @@ fn interrupted_cutover_of_one_topic_resumes_and_force_covers_a_dead_source() {
     until("the group is translated", || {
         !fixture.target.group_offsets("app", "clicks").unwrap().is_empty()
     });
-    assert_eq!(task(&fixture, "get", &[])["health"], "healthy");
+    until("the deleted topic is ignored", || task(&fixture, "get", &[])["health"] == "healthy");
 
     fixture.source.kill_broker(0);
     let refused = fixture.cluster.cli(&["task", "cutover", COPY]).unwrap();

@@ -119,8 +119,8 @@ fn lag(fixture: &CopyFixture) -> (i64, String) {
     (lags.sum(), task["error"].to_string())
 }
 
-/// Records behind an open transaction count as lag, but the task is caught up because they are not
-/// readable. With a frozen source broker, it must not report being caught up.
+/// Records behind an open transaction count as lag. Neither with them nor with a frozen source broker
+/// is the task caught up.
 #[test]
 #[ignore = "long"]
 fn status_reflects_open_transaction_and_frozen_source() {
@@ -135,7 +135,7 @@ fn status_reflects_open_transaction_and_frozen_source() {
     write(&fixture.source, "none", &["orders"]);
     until("the lag includes the records behind the open transaction", || lag(&fixture).0 == 11);
     let status = fixture.cluster.task(COPY).unwrap();
-    assert_eq!(status["caughtUp"], true, "no more records are readable: {status}");
+    assert_eq!(status["caughtUp"], false, "{status}");
     open.commit().unwrap();
     assert_eq!(fixture.prove(&["orders"], str::to_owned).unwrap(), 21);
 

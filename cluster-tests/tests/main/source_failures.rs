@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use postgres::Client;
 use tidewire_cluster_tests::{Fixture, kafka, postgres};
-use tidewire_testbed::process::{self, Signal};
+use tidewire_testbed::process::{self, Frozen, Signal};
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::postgres::StopMode;
 use tidewire_testbed::servers::{Postgres, PostgresOptions};
 
 use crate::source_options::until;
-use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster, hosts};
+use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster, hosts, wait_degraded, wait_healthy};
 
 pub(crate) fn dedicated_server(version: &str, settings: &[(&str, &str)]) -> Postgres {
     let setting = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
@@ -254,8 +254,7 @@ fn restore_from_backup_is_detected_after_wal_advances() {
 }
 
 #[test]
-#[ignore = "long"]
-fn logs_disconnected_standby_that_blocks_decoding() {
+fn disconnected_standby_that_blocks_decoding_degrades_the_task() {
     let server = dedicated_server(V17, &[]);
     let mut task = Task::start("awaited", &server);
     let mut standby = server.standby(free_port().unwrap()).unwrap();
@@ -268,9 +267,46 @@ fn logs_disconnected_standby_that_blocks_decoding() {
     until("the log names the disconnected standby", || {
         cluster().cli_ok(&["task", "logs", task.name]).unwrap().contains(message)
     });
+    let status = wait_degraded(task.name, message);
+    assert!(status["delayMs"].as_u64() > Some(0), "{status}");
     assert_eq!(task.read().len(), 10);
     standby.resume().unwrap();
     assert_eq!(task.verify_inserts(), 20);
+    wait_healthy(task.name);
+}
+
+/// The two tasks share the wait for the stall threshold.
+#[test]
+fn silent_walsender_degrades_its_task_but_a_long_transaction_does_not() {
+    let server = dedicated_server(V17, &[]);
+    let mut stalled = Task::start("stalled", &server);
+    let mut patient = Task::start("patient", &server);
+    patient.sql("BEGIN");
+    patient.insert(1..=5_000);
+    assert_eq!(stalled.verify_inserts(), 0);
+    let query = "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1::text::name";
+    let pid: i32 = stalled.client.query_one(query, &[&stalled.slot]).unwrap().get(0);
+    let idle = "SELECT 1 FROM pg_stat_activity WHERE pid = $1 AND wait_event_type = 'Client'";
+    let mut frozen = None;
+    until("the walsender is frozen while it waits", || {
+        frozen = None;
+        frozen = Some(Frozen::new(pid.try_into().unwrap()).unwrap());
+        !stalled.client.query(idle, &[&pid]).unwrap().is_empty()
+    });
+    let mut rows = 0;
+    until("the stall is reported", || {
+        // For the patient task, this is WAL of another database.
+        rows += 1;
+        stalled.insert(rows..=rows);
+        assert_ne!(cluster().task(patient.name).unwrap()["health"], "degraded");
+        cluster().task(stalled.name).unwrap()["health"] == "degraded"
+    });
+    wait_degraded(stalled.name, "has delivered nothing");
+    assert_eq!(stalled.read().len(), 0);
+    drop(frozen);
+    assert_eq!(stalled.verify_inserts(), usize::try_from(rows).unwrap());
+    wait_healthy(stalled.name);
+    wait_healthy(patient.name);
 }
 
 #[test]
@@ -630,6 +666,7 @@ fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
     assert_eq!(task.verify_inserts(), 2, "open sessions survive a password change");
     task.kill_walsender();
     task.wait_for_error("Retrying", &["rotated", "28P01"]);
+    assert_eq!(cluster().task(task.name).unwrap()["health"], "degraded");
     task.insert(3..=3);
     task.sql("ALTER ROLE rotated PASSWORD 'one'");
     assert_eq!(task.verify_inserts(), 3);

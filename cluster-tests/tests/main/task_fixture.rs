@@ -15,6 +15,8 @@ use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Kafka, Postgres};
 use tidewire_testbed::task::TaskDocument;
 
+use crate::source_options::until;
+
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The environment variable through which nodes receive the shared server's password.
@@ -28,6 +30,22 @@ pub(crate) fn cluster() -> &'static Cluster {
             ClusterOptions { coordinators: 1, nodes: 1, env, ..ClusterOptions::default() };
         Cluster::start(options).expect("the shared cluster starts")
     })
+}
+
+/// Waits until a task of the shared cluster is synchronizing but degraded by `cause`, and returns it.
+pub(crate) fn wait_degraded(name: &str, cause: &str) -> Value {
+    let mut task = Value::Null;
+    until(cause, || {
+        task = cluster().task(name).unwrap();
+        task["phase"] == "Synchronizing" && task["error"]["message"].to_string().contains(cause)
+    });
+    assert!(task["health"] == "degraded" && task["caughtUp"] == false, "{task}");
+    task
+}
+
+/// Waits until a task of the shared cluster is healthy.
+pub(crate) fn wait_healthy(name: &str) {
+    until("the task is healthy", || cluster().task(name).unwrap()["health"] == "healthy");
 }
 
 /// Adds hosts with the given local ports to a document's source.

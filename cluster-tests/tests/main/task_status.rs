@@ -11,9 +11,11 @@ use tidewire_testbed::process::{self, Frozen, Signal};
 use tidewire_testbed::task::{CopyDocument, TaskDocument};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
+use crate::copy_topic_changes::{values, write};
+use crate::prometheus::wait_for_sample;
 use crate::source_options::{start, until};
 use crate::target_failures::acl_broker;
-use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster};
+use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster, wait_degraded, wait_healthy};
 
 /// Starts a cluster of one coordinator and one node, with a task that has caught up.
 fn single_node_cluster(name: &str) -> Cluster {
@@ -41,6 +43,7 @@ fn await_outage(cluster: &Cluster, name: &str) -> Value {
     let task = cluster.task(name).unwrap();
     for status in [&task, &cluster.json(&["task", "list"]).unwrap()[0]] {
         assert_eq!(status["error"]["object"], "node node-1", "{status}");
+        assert_eq!(status["health"], "degraded", "{status}");
         assert_eq!(status["wal"]["state"], "stale", "{status}");
         assert_eq!(status["caughtUp"], false, "{status}");
         assert!(status["delayMs"].as_u64() > Some(3_000), "{status}");
@@ -136,4 +139,87 @@ fn wait_for_caught_up_returns_while_kafka_is_written_to_and_covers_new_topics() 
     writer.commit().unwrap();
     assert_eq!(records_when_caught_up(name).unwrap(), written_in_total + 1);
     cluster().cli_ok(&["task", "delete", name]).unwrap();
+}
+
+/// Starts a copy of the topics `NAME-a` and `NAME-b` that has delivered five records of each.
+fn two_topic_copy(name: &str) -> [String; 2] {
+    let topics = ["a", "b"].map(|suffix| format!("{name}-{suffix}"));
+    for topic in &topics {
+        kafka().create_topic(topic, 1, &[]).unwrap();
+        write(kafka(), topic, "early", 0..5);
+    }
+    let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());
+    let lines = &format!("shards: 1\ntopics: [{{match: ['{name}-*']}}]");
+    start(name, &CopyDocument { name, source, target, lines }.yaml(), &[]);
+    assert_eq!(records_when_caught_up(name).unwrap(), 10);
+    topics
+}
+
+fn lag<'a>(task: &'a Value, topic: &str) -> &'a Value {
+    &task["shards"][0]["position"]["partitions"][topic]["0"]["lag"]
+}
+
+fn exit_code_of_wait(name: &str, timeout: &str) -> i32 {
+    cluster().cli(&["task", "wait", name, "--for", "caught-up", "--timeout", timeout]).unwrap().code
+}
+
+#[test]
+fn open_transaction_degrades_a_copy_while_its_other_topic_flows() {
+    let name = "hung-copy";
+    let [hung, flowing] = two_topic_copy(name);
+    let load = CopyLoad::start(kafka(), &flowing, 1, 20).unwrap();
+    let mut writer = Writer::start(kafka(), "none", Some(name)).unwrap();
+    let mut plain = Writer::start(kafka(), "none", None).unwrap();
+    writer.begin().unwrap();
+    writer.send(&hung, &[ProducerRecord::value("undecided")]).unwrap();
+    plain.send(&hung, &vec![ProducerRecord::value("behind"); 50]).unwrap();
+    assert_eq!(exit_code_of_wait(name, "5s"), 6);
+    assert_eq!(
+        cluster().task(name).unwrap()["health"],
+        "healthy",
+        "the transaction is still short"
+    );
+
+    let task = wait_degraded(name, "open transaction at offset 5");
+    assert_eq!(lag(&task, &hung), 51, "{task}");
+    assert!(task["delayMs"].as_u64() >= Some(20_000), "{task}");
+    writer.commit().unwrap();
+    let written = load.finish().unwrap();
+    assert_eq!(records_when_caught_up(name).unwrap(), 61 + written);
+    wait_healthy(name);
+    cluster().cli_ok(&["task", "delete", name]).unwrap();
+}
+
+#[test]
+fn records_in_paused_or_cut_over_topics_degrade_a_copy() {
+    let name = "held-copy";
+    let [first, second] = two_topic_copy(name);
+    let run = |verb, options: &[&str]| {
+        cluster().cli_ok(&[&["task", verb, name], options].concat()).unwrap()
+    };
+    run("pause", &["--topic", &first, "--wait"]);
+    assert_eq!(exit_code_of_wait(name, "60s"), 0, "nothing waits in the paused topic");
+    wait_healthy(name);
+    write(kafka(), &first, "paused", 0..3);
+    assert_eq!(exit_code_of_wait(name, "60s"), 4);
+    assert_eq!(lag(&wait_degraded(name, "is paused"), &first), 3);
+    run("resume", &["--topic", &first]);
+    assert_eq!(records_when_caught_up(name).unwrap(), 13);
+
+    run("cutover", &[]);
+    cluster().wait(name, "Paused", TIMEOUT).unwrap();
+    run("resume", &["--wait"]);
+    assert_eq!(exit_code_of_wait(name, "60s"), 0);
+    write(kafka(), &second, "late", 0..50);
+    assert_eq!(exit_code_of_wait(name, "60s"), 4);
+    assert_eq!(lag(&wait_degraded(name, "is cut over"), &second), 50);
+    until("the delay grows", || cluster().task(name).unwrap()["delayMs"].as_u64() > Some(0));
+    assert!(run("get", &[]).contains("is cut over, and partition 0 has a lag of 50"));
+    wait_for_sample(cluster(), r#"tidewire_task_error{task="held-copy",kind="SourceState"} 1"#);
+    assert_eq!(values(acl_broker(), &second).len(), 5);
+
+    kafka().delete_topic(&second).unwrap();
+    wait_healthy(name);
+    assert_eq!(exit_code_of_wait(name, "60s"), 0);
+    run("delete", &[]);
 }

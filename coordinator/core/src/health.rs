@@ -38,11 +38,18 @@ pub(crate) struct ShardHealth {
     sampled_ms: u64,
     /// When the shard lost its last live owner.
     unowned_since_ms: Option<u64>,
+    /// Since when a live owner has left the shard out of its heartbeats.
+    unreported_since_ms: Option<u64>,
 }
 
 impl ShardHealth {
     fn new(now_ms: u64) -> Self {
-        Self { delay_ms: None, sampled_ms: now_ms, unowned_since_ms: None }
+        Self {
+            delay_ms: None,
+            sampled_ms: now_ms,
+            unowned_since_ms: None,
+            unreported_since_ms: None,
+        }
     }
 
     fn delay_at(self, now_ms: u64) -> u64 {
@@ -65,6 +72,9 @@ impl Observed {
             let mut health = self.health_of(&id, shard, now_ms);
             let unowned = task.may_run() && !self.has_live_owner(shard, now_ms);
             health.unowned_since_ms = unowned.then(|| health.unowned_since_ms.unwrap_or(now_ms));
+            let unreported = task.may_run() && !unowned && self.owner_report(&id, shard).is_none();
+            health.unreported_since_ms =
+                unreported.then(|| health.unreported_since_ms.unwrap_or(now_ms));
             (id, health)
         });
         self.health = updated.collect();
@@ -96,9 +106,12 @@ impl Observed {
     /// Whether the shard should run but has had no live owner for longer than a failover takes.
     #[must_use]
     pub fn is_stranded(&self, id: &ShardId) -> bool {
+        self.outlasts_failover(self.health.get(id).and_then(|health| health.unowned_since_ms))
+    }
+
+    fn outlasts_failover(&self, since_ms: Option<u64>) -> bool {
         let timeout_ms =
             self.timing.gone_after_silence_ms.saturating_add(self.timing.gone_after_close_ms);
-        let since_ms = self.health.get(id).and_then(|health| health.unowned_since_ms);
         since_ms.is_some_and(|since_ms| self.ticked_ms.saturating_sub(since_ms) >= timeout_ms)
     }
 
@@ -118,7 +131,7 @@ impl Observed {
         (report.phase == ShardPhase::Synchronizing).then_some(report)
     }
 
-    /// Explains why no node runs the shard, if it is stranded or its owner is gone.
+    /// Explains why no node runs the shard, if it is stranded, or its owner is gone or does not start it.
     #[must_use]
     pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
         let owner = shard.assignment().map(|owner| &owner.node);
@@ -130,6 +143,12 @@ impl Observed {
                 };
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
             return Some(fault.remedy("restart it, or start another node with free capacity"));
+        }
+        let unreported_since_ms = self.health.get(id).and_then(|it| it.unreported_since_ms);
+        if let Some(node) = owner.filter(|_| self.outlasts_failover(unreported_since_ms)) {
+            let message = format!("has not started shard {}", id.index);
+            let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
+            return Some(fault.remedy("check the logs of that node and of the leader"));
         }
         self.is_stranded(id).then(|| {
             let message = if self.has_live_node(now_ms) {

@@ -189,7 +189,7 @@ pub fn is_missing_resource(fault: &Fault) -> bool {
 ///
 /// Any other failure counts as no report until the Raft log records it. Before that, a client that
 /// saw `Failed` could not resume or rewind the task.
-fn reported_phase(report: &ShardObservation) -> Phase {
+pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
     match report.phase {
         ShardPhase::Initializing => Phase::Initializing,
         ShardPhase::Synchronizing => Phase::Synchronizing,

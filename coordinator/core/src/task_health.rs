@@ -1,14 +1,18 @@
-//! Derives a task's [`Health`] from its phase and the tables or topics that its owners report.
+//! The one rule for a task's [`Health`].
+//!
+//! A task that should run is degraded while an obstacle is known, whether it holds back a shard, a table
+//! or a topic. Otherwise it is healthy if live owners report that every shard streams. An owner that
+//! streams without delivering reports that as an obstacle itself.
 
 use std::collections::BTreeSet;
 
 use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
 
-use crate::lifecycle::phase_of;
-use crate::observed::Observed;
+use crate::lifecycle::{phase_of, reported_phase};
+use crate::observed::{Observed, ShardPhase};
 use crate::state::Task;
 
-/// The error that makes a task degraded.
+/// The error of a table or topic, which makes its task degraded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectFault {
     /// The error of one table or topic. It names that object and counts the others with errors.
@@ -46,16 +50,32 @@ impl Observed {
     pub fn task_health(&self, task: &Task, now_ms: u64) -> Health {
         match phase_of(task, self) {
             Phase::Failed | Phase::PrecheckFailed => Health::Failed,
-            _ if self.tables(task, now_ms).iter().any(|it| it.fault.is_some()) => Health::Degraded,
-            _ if self.topic_problems(task, now_ms).any(|it| it.blocked) => Health::Degraded,
-            Phase::Synchronizing if task.may_run() && self.is_streaming(task, now_ms) => {
-                Health::Healthy
-            }
+            _ if !task.may_run() => Health::Unknown,
+            _ if self.shard_fault(task, now_ms).is_some() => Health::Degraded,
+            _ if self.object_fault(task, now_ms).is_some() => Health::Degraded,
+            Phase::Synchronizing if self.is_streaming(task, now_ms) => Health::Healthy,
             _ => Health::Unknown,
         }
     }
 
-    /// Returns the most serious error of a degraded task.
+    /// Returns the most serious obstacle of any shard: it has no node, it retries, or its owner names
+    /// what holds it back.
+    #[must_use]
+    pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
+        let reported = || {
+            let reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
+            // A failure is shown together with the phase `Failed`, once it is in the Raft log.
+            let shown = reports.filter(|report| {
+                report.phase != ShardPhase::Failed || reported_phase(report) == Phase::Retrying
+            });
+            let faults = shown.filter_map(|report| Some((report.phase, report.fault.as_ref()?)));
+            let (_, fault) = faults.min_by_key(|(phase, _)| *phase == ShardPhase::Synchronizing)?;
+            Some(fault.clone())
+        };
+        task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms)).or_else(reported)
+    }
+
+    /// Returns the most serious error of any table or topic.
     #[must_use]
     pub fn object_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
         self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))

@@ -42,6 +42,17 @@ impl ClusterState {
         }
         (spec, paused)
     }
+
+    /// Returns the topics that are cut over and that the task's document still selects.
+    #[must_use]
+    pub fn cut_over_topics(&self, spec: &TaskSpec) -> Vec<String> {
+        let rules = spec.as_copy().map(|task| task.topics.as_slice()).unwrap_or_default();
+        let holds = self.topic_holds(spec.name()).iter();
+        let cut_over = holds.filter(|(topic, hold)| {
+            **hold == TopicHold::CutOver && rules.iter().any(|rule| rule.selects(topic))
+        });
+        cut_over.map(|(topic, _)| topic.clone()).collect()
+    }
 }
 
 impl Task {

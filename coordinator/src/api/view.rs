@@ -8,8 +8,9 @@ use tidewire_coordinator_core::{
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
+use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId};
+use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId, TopicHold};
 
 use super::rewind;
 use crate::clock;
@@ -19,10 +20,10 @@ use crate::leader::Term;
 /// every 500 ms.
 const STALE_REPORT_MS: u64 = 1_000;
 
-/// Adds the node's silence to the delay of a stale report and clears `caught_up`.
+/// Adds the node's silence to the delay of a stale report and clears `caught_up` and its rate.
 fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
     if silent_ms > STALE_REPORT_MS {
-        report.caught_up = false;
+        (report.caught_up, report.records_per_second) = (false, 0.0);
         report.delay_ms = report.delay_ms.saturating_add(silent_ms);
     }
     report
@@ -40,7 +41,6 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     if let Some(report) = report.as_mut().filter(|_| term.observed.is_stranded(id)) {
         report.set_phase(ShardPhase::Retrying);
         report.fault = term.observed.outage(id, shard, now_ms).map(Into::into);
-        report.records_per_second = 0.0;
         // The retry schedule ended with the node.
         (report.retrying_since_ms, report.retry_until_ms, report.next_attempt_ms) = (0, 0, 0);
     }
@@ -90,17 +90,10 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         report.caught_up &= report.snapshot_request >= snapshot_request;
     }
     let phase = phase_of(task, &term.observed);
-    // A failure is shown together with the phase `Failed`, once it is in the Raft log.
-    let is_pending =
-        |it: &ShardReport| it.phase() == ShardPhase::Failed && phase == Phase::Initializing;
-    let reports = shards.iter().flat_map(|shard| &shard.report);
-    let retrying = reports.filter(|it| !is_pending(it)).find_map(|it| it.fault.clone());
     let totals = term.activity.task_totals(task.id());
     // Report a lost slot only for paused tasks. A running task detects the loss itself, and may be
     // waiting for a standby that has the slot.
     let lost = || term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused).cloned();
-    let outage =
-        || task.shards().find_map(|(id, shard)| term.observed.outage(&id, shard, now.mono_ms));
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
     let withheld = || {
         let ids = task.shards().zip(&shards).filter(|(_, shard)| shard.report.is_none());
@@ -120,11 +113,10 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         error: task
             .explained_fault()
             .or_else(|| term.observed.awaited_upgrade(state, task, now.mono_ms))
-            .or_else(outage)
-            .map(Into::into)
-            .or(retrying)
-            .or_else(|| withheld().map(Into::into))
-            .or_else(|| lost().map(Into::into)),
+            .or_else(withheld)
+            .or_else(|| term.observed.shard_fault(task, now.mono_ms))
+            .or_else(lost)
+            .map(Into::into),
         precheck: task.precheck().cloned().map(Into::into),
         // Inline secrets are always redacted.
         spec: Some(task.spec().as_ref().clone().redacted().into()),
@@ -145,6 +137,27 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         shards,
         alerts: task_alerts(state, task, term),
     }
+}
+
+/// Keeps a cut-over partition in the end of a source only if a shard watches it and it has uncopied
+/// records. Nodes of release 0.2.0 watch none, and a wait for those would never end.
+pub(super) fn awaited_end(
+    state: &ClusterState,
+    task: &Task,
+    term: &Term,
+    mut end: SourceEnd,
+) -> SourceEnd {
+    let reports = task.shards().filter_map(|(id, it)| term.report(&it.assignment()?.node, &id));
+    let durable: HashMap<_, _> = reports
+        .flat_map(|report| &report.partitions)
+        .map(|it| ((it.topic.as_str(), it.partition), it.durable))
+        .collect();
+    let holds = state.topic_holds(task.name());
+    end.partitions.retain(|end| {
+        holds.get(&end.topic) != Some(&TopicHold::CutOver)
+            || durable.get(&(end.topic.as_str(), end.partition)).is_some_and(|it| *it < end.offset)
+    });
+    end
 }
 
 /// Returns what a user can do with a task in the reported `phase`.

@@ -8,7 +8,7 @@ use tidewire_coordinator_core::alert::facts;
 use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;
-use tidewire_shared::{Desired, Health, TableReport, TableState, TopicHold, TopicProblem};
+use tidewire_shared::{Desired, TableReport, TableState, TopicHold, TopicProblem};
 
 use crate::leader::Term;
 
@@ -24,7 +24,8 @@ pub(super) fn collect(
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
     let lost_slot = term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused);
-    if let Some(fault) = facts.fault.as_ref().or(lost_slot) {
+    let object_fault = facts.object_fault.as_ref().map(|it| &it.fault);
+    if let Some(fault) = facts.fault.as_ref().or(object_fault).or(lost_slot) {
         scrape.add(leader::TASK_ERROR, [name, &format!("{:?}", fault.kind)], true);
     }
     let delay = term.observed.delay(task, now).filter(|it| it.basis != DelayBasis::Unknown);
@@ -39,7 +40,8 @@ pub(super) fn collect(
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
     }
-    if matches!(facts.health, Health::Healthy | Health::Degraded) {
+    let is_streaming = task.may_run() && term.observed.is_streaming(task, now.mono_ms);
+    if is_streaming || object_fault.is_some() {
         match source {
             Some(_) => collect_tables(scrape, name, term.observed.tables(task, now.mono_ms)),
             None => collect_topics(scrape, name, term.observed.topic_problems(task, now.mono_ms)),

@@ -21,6 +21,7 @@ mod start;
 mod target_limits;
 mod tombstones;
 pub mod verify;
+mod waiting;
 
 pub use acls::{MissingAcls, TopicAcl, missing_acls};
 pub use blocks::Blocks;
@@ -46,6 +47,7 @@ pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};
 pub use tombstones::TombstoneWatch;
+pub use waiting::{PartitionEnds, WaitingRecords};
 
 #[cfg(test)]
 mod tests;

@@ -3,12 +3,14 @@
 //! * [`takeover`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
+//! * [`obstacles`]: what keeps a streaming shard from delivering.
 //! * [`throttle`]: rate limits.
 //! * [`memory`]: the memory budget of a node.
 
 pub mod leased;
 pub mod lineage;
 pub mod memory;
+pub mod obstacles;
 pub mod pacing;
 pub mod takeover;
 pub mod throttle;

@@ -43,16 +43,31 @@ pub async fn absent_standbys(sql: &Sql) -> Result<Vec<String>, Fault> {
     rows.iter().map(|row| row.value(0)).collect()
 }
 
-/// Whether the slot's walsender is busy, as opposed to idle or waiting for the client or another
-/// process.
+/// What the walsender of a slot is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Walsender {
+    /// It is absent, or waits for WAL, the client or another process.
+    Idle,
+    /// It waits for a lock that another session holds.
+    Locked,
+    /// It reads or decodes WAL.
+    Decoding,
+}
+
+/// Returns what the slot's walsender is doing.
 ///
 /// # Errors
 /// As [`fetch`].
-pub async fn is_walsender_busy(sql: &Sql, name: &str) -> Result<bool, Fault> {
-    const BUSY: &str = "SELECT 1 FROM pg_replication_slots s \
-         JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::text::name \
-         AND coalesce(a.wait_event_type, 'none') NOT IN ('Activity', 'Client', 'IPC')";
-    Ok(!sql.query_for(&object(name), BUSY, &[&name]).await?.is_empty())
+pub async fn walsender(sql: &Sql, name: &str) -> Result<Walsender, Fault> {
+    const WAIT: &str = "SELECT a.wait_event_type FROM pg_replication_slots s \
+         JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::text::name";
+    let rows = sql.query_for(&object(name), WAIT, &[&name]).await?;
+    let Some(row) = rows.first() else { return Ok(Walsender::Idle) };
+    Ok(match row.value::<Option<String>>(0)?.as_deref() {
+        Some("Activity" | "Client" | "IPC") => Walsender::Idle,
+        Some("Lock") => Walsender::Locked,
+        _ => Walsender::Decoding,
+    })
 }
 
 /// Builds the slot query, substituting constants for columns that the version does not have.

@@ -143,11 +143,16 @@ impl PostgresBatchWriter {
     fn accept(&mut self, batch: &EncodedBatch, writer: &mut Writer) -> Result<bool, Fault> {
         let end = &batch.end;
         self.progress.advance_slot_restart(self.source_end.borrow().slot_restart);
+        let has_advanced = end.lsn > self.received || end.filtered > 0;
         self.received = self.received.max(end.lsn);
         self.server_end = self.server_end.max(end.server_wal_end);
         let inside_before = self.progress.accepted().position().inside;
         let records = u64::try_from(batch.records.len()).unwrap_or(u64::MAX);
         let has_output = records > 0 || batch.tables.is_some();
+        // Output counts as progress only once it is committed.
+        if has_advanced && !has_output && writer.is_committed() {
+            self.meter.mark_progress();
+        }
         if !has_output && end.inside.is_some() && end.inside == inside_before {
             return Ok(false);
         }
@@ -249,6 +254,10 @@ impl BatchWriter for PostgresBatchWriter {
         self.report_caught_up(writer);
         self.pool.put(batch);
         Ok(BatchOutcome { bytes, rows, commit_now })
+    }
+
+    fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     fn backlog(&self) -> Backlog {

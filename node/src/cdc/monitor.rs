@@ -13,6 +13,8 @@ use tidewire_node_core::cdc::precheck::{
 };
 use tidewire_node_core::cdc::reconnect::restart_on_disk;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_node_core::delivery::obstacles::Side;
+use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
 use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass};
@@ -32,8 +34,11 @@ const OBJECTS_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the stream may stay at one LSN while the WAL advances. It is long because the server
 /// sends nothing while it decodes a transaction without published changes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
-/// How long the stream may be idle before the monitor checks for standbys that block it.
+/// How long the stream may make no progress before the monitor looks for the cause.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
+/// How long polls may fail before that is an obstacle. Without them, the shard cannot know whether
+/// it is caught up.
+const POLL_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
 /// The WAL page size is this value or a multiple of it.
 const WAL_PAGE_BYTES: u64 = 8 << 10;
 /// A stream that can advance towards the WAL end does so within this time.
@@ -71,7 +76,7 @@ pub(crate) struct SourceMonitor {
 }
 
 impl SourceMonitor {
-    /// Polls until the pipeline stops. Reconnects silently after connection errors, because the
+    /// Polls until the pipeline stops. Reconnects after connection errors, because the
     /// replication stream detects a source outage itself.
     pub(crate) async fn run(self) {
         let kill = self.kill.clone();
@@ -83,7 +88,6 @@ impl SourceMonitor {
             since: Instant::now(),
             slot: None,
             restart_may_regress: None,
-            logged_standbys: false,
         };
         tokio::select! {
             () = self.monitor_wal(&mut tracker) => {}
@@ -96,10 +100,22 @@ impl SourceMonitor {
     }
 
     async fn monitor_wal(&self, tracker: &mut WalTracker) {
-        let mut sql = None;
+        let (mut sql, mut polled_at) = (None, Instant::now());
+        self.meter.set_obstacle(Side::Source, None);
         loop {
             let result = self.poll_wal(&mut sql, tracker).await;
-            if self.trip_if_permanent(result, &mut sql) {
+            match &result {
+                Ok(obstacle) => {
+                    polled_at = Instant::now();
+                    self.meter.set_obstacle(Side::Source, obstacle.clone());
+                }
+                Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
+                    let message = format!("cannot read the end of the WAL: {}", fault.message);
+                    self.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault.clone() }));
+                }
+                Err(_) => {}
+            }
+            if self.trip_if_permanent(result.map(drop), &mut sql) {
                 return;
             }
             tokio::time::sleep(WAL_POLL_INTERVAL).await;
@@ -135,11 +151,12 @@ impl SourceMonitor {
         permanent
     }
 
+    /// Returns the obstacle that holds back the stream, if one is visible.
     async fn poll_wal(
         &self,
         open: &mut Option<Sql>,
         tracker: &mut WalTracker,
-    ) -> Result<(), Fault> {
+    ) -> Result<Option<Fault>, Fault> {
         let sql = self.source.reconnect(open).await?;
         let at_ms = now_ms();
         let end = server::facts(sql).await?.flush_lsn;
@@ -161,15 +178,10 @@ impl SourceMonitor {
         }
         self.check_stall(end, tracker);
         self.flush_partial_record(end).await;
-        let is_quiet =
-            self.feedback.waits_at().is_some() && tracker.since.elapsed() >= IDLE_THRESHOLD;
-        if is_quiet
-            && tracker.reached > Lsn::ZERO
-            && slot::is_walsender_busy(sql, &self.slot).await?
-        {
-            self.feedback.mark_server_busy();
+        if self.meter.quiet_time() < IDLE_THRESHOLD {
+            return Ok(None);
         }
-        self.check_standbys(sql, tracker).await
+        self.explain_silence(sql, tracker).await
     }
 
     /// Requests a heartbeat to flush a WAL record that appears to be partly written: the WAL ends
@@ -341,27 +353,48 @@ impl SourceMonitor {
         wal::slot_drop_reason(slot, &self.budget, retained, durable).map_or(Ok(()), Err)
     }
 
-    /// Warns about disconnected standbys in `synchronized_standby_slots` (PostgreSQL 17+), which
-    /// stall the stream without an error.
-    async fn check_standbys(&self, sql: &Sql, tracker: &mut WalTracker) -> Result<(), Fault> {
-        // The server waits for standbys only on failover slots.
-        let is_failover = tracker.slot.as_ref().is_some_and(|slot| slot.failover);
-        let is_waiting = is_failover && self.feedback.waits_at() == Some(tracker.reached);
-        if !is_waiting || tracker.since.elapsed() < IDLE_THRESHOLD {
-            tracker.logged_standbys = false;
-        } else if !tracker.logged_standbys {
-            let absent = slot::absent_standbys(sql).await?;
-            tracker.logged_standbys = !absent.is_empty();
-            if tracker.logged_standbys {
-                self.meter.log().notice(format!(
-                    "the server sends changes only after its standbys have received them, and {} \
-                     is not connected; reconnect the standby, or remove its slot from \
-                     synchronized_standby_slots",
-                    absent.join(", ")
+    /// Finds out why a stream that is not caught up makes no progress. Decoding counts as progress,
+    /// because the server may send nothing while it works through a large transaction.
+    async fn explain_silence(
+        &self,
+        sql: &Sql,
+        tracker: &WalTracker,
+    ) -> Result<Option<Fault>, Fault> {
+        let obstacle = |message: String, remedy: &str| {
+            let object = format!("slot {}", self.slot);
+            Some(Fault::new(FaultKind::SourceBusy, object, message).remedy(remedy))
+        };
+        match slot::walsender(sql, &self.slot).await? {
+            Walsender::Decoding if self.feedback.waits_at().is_some() => {
+                self.feedback.mark_server_busy();
+                self.meter.mark_progress();
+                return Ok(None);
+            }
+            Walsender::Locked => {
+                self.feedback.mark_server_busy();
+                return Ok(obstacle(
+                    "its walsender waits for a lock".to_owned(),
+                    "end the session that pg_blocking_pids() returns for the slot's active_pid",
                 ));
             }
+            Walsender::Decoding | Walsender::Idle => {}
         }
-        Ok(())
+        // The server (17+) waits for standbys only on failover slots, and reports no error meanwhile.
+        if !tracker.slot.as_ref().is_some_and(|slot| slot.failover) {
+            return Ok(None);
+        }
+        let absent = slot::absent_standbys(sql).await?;
+        if absent.is_empty() {
+            return Ok(None);
+        }
+        Ok(obstacle(
+            format!(
+                "the server sends changes only after its standbys have received them, and {} is not \
+                 connected",
+                absent.join(", ")
+            ),
+            "reconnect the standby, or remove its slot from synchronized_standby_slots",
+        ))
     }
 
     /// Fails a responsive stream that stays at one LSN while the WAL advances. Some PostgreSQL
@@ -401,8 +434,6 @@ struct WalTracker {
     /// Whether restart_lsn can move backwards after a promotion that keeps the timeline. `None`
     /// until checked.
     restart_may_regress: Option<bool>,
-    /// Whether disconnected standbys have been logged.
-    logged_standbys: bool,
 }
 
 /// State kept between checks of the publication and its tables.

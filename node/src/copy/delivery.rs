@@ -55,8 +55,8 @@ pub(crate) struct CopyBatchWriter {
     /// Slots that have not reached the end of their partition.
     behind: usize,
     behind_since: Option<Instant>,
-    /// The shard's blocked partitions, which are reported but not read.
-    blocked: Vec<PartitionProgress>,
+    /// The shard's blocked and held partitions, which are reported but not read.
+    unread: Vec<PartitionProgress>,
     checks: Checks,
     /// When the tombstone watch was last updated, in Unix milliseconds.
     watched_ms: i64,
@@ -106,7 +106,7 @@ impl CopyBatchWriter {
     pub(super) fn new(
         progress: CopyProgress,
         slots: Vec<PartitionSlot>,
-        blocked: Vec<PartitionProgress>,
+        unread: Vec<PartitionProgress>,
         checks: Checks,
         meter: Meter,
     ) -> Self {
@@ -118,7 +118,7 @@ impl CopyBatchWriter {
             slots,
             behind,
             behind_since,
-            blocked,
+            unread,
             checks,
             watched_ms: 0,
             stopped_by: None,
@@ -265,7 +265,7 @@ impl CopyBatchWriter {
             source: slot.end,
             durable: self.progress.durable(number).unwrap_or_default(),
         });
-        let mut partitions: Vec<_> = partitions.chain(self.blocked.iter().cloned()).collect();
+        let mut partitions: Vec<_> = partitions.chain(self.unread.iter().cloned()).collect();
         self.meter.update(|report| {
             // Keep later end offsets that were polled separately while the reader was blocked on
             // the target.
@@ -309,6 +309,10 @@ impl BatchWriter for CopyBatchWriter {
         self.watch_tombstones();
         self.report_caught_up(writer);
         Ok(outcome)
+    }
+
+    fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     fn backlog(&self) -> Backlog {

@@ -1,43 +1,60 @@
-//! Polls source end offsets while a copy shard is stalled. Its reader is then blocked or stopped,
-//! so the reported lag would otherwise miss new records.
+//! Polls the source's end offsets while records may be waiting that the pipeline does not see: it is
+//! stalled, leaves out partitions, or has stopped at an open transaction. Reports their lag, their
+//! age and the obstacle.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_node_core::copy::{PartitionEnds, WaitingRecords};
+use tidewire_node_core::delivery::obstacles::Side;
+use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_shared::report::{PartitionProgress, ShardReport};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, TaskSpec};
 
 use super::startup::source_settings;
+use super::state::CopyState;
+use crate::clock::ClockReading;
 use crate::runtime::meter::Meter;
+use crate::runtime::monitor::topic_check_interval;
 use crate::runtime::target::blocking;
 
-/// A shard that commits nothing during one interval counts as stalled.
+/// A shard or partition that commits nothing during one interval counts as stalled.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout of one offset request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Refreshes the shard's source end offsets whenever it is stalled or leaves out partitions. Never returns.
-pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter) {
+/// Polls whenever records may be waiting. Never returns.
+pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
     let (mut before, mut client) = (meter.report(), Client(None));
+    let mut waiting = WaitingRecords::default();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let now = meter.report();
-        if !is_stalled(&before, &now) && !meter.has_unread_partitions() {
+        let cut_over_topics = state.lock().cut_over_ids.len();
+        tokio::time::sleep(POLL_INTERVAL.max(topic_check_interval(cut_over_topics))).await;
+        let (now, cut_over_ids) = (meter.report(), state.lock().cut_over_ids.clone());
+        let has_unread = meter.has_unread_partitions() || !cut_over_ids.is_empty();
+        if has_unread || waiting.since_ms().is_some() || is_stalled(&before, &now) {
+            match poll(task, &mut client, now.partitions.clone(), cut_over_ids).await {
+                Ok(poll) => report(&poll, &mut waiting, meter, state),
+                Err(fault) => tracing::debug!(%fault, "could not fetch the source end offsets"),
+            }
+        } else {
             client = Client(None);
-        } else if let Err(fault) = refresh(task, &mut client, now.partitions.clone(), meter).await {
-            tracing::debug!(%fault, "could not fetch the source end offsets");
         }
         before = now;
     }
 }
 
-/// Returns whether a shard with a backlog committed nothing between two reports.
+/// Returns whether the shard, or one of its partitions, had a backlog but committed nothing between
+/// two reports.
 fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
-    !now.caught_up && !now.partitions.is_empty() && before.position == now.position
+    let mut partitions = before.partitions.iter().zip(&now.partitions);
+    (!now.caught_up && !now.partitions.is_empty() && before.position == now.position)
+        || partitions.any(|(old, new)| old.source > old.durable && old.durable == new.durable)
 }
 
 /// A source client that is dropped on a separate thread. librdkafka joins threads that may be
@@ -52,33 +69,94 @@ impl Drop for Client {
     }
 }
 
-async fn refresh(
+/// The answer of the source brokers.
+struct Poll {
+    /// The partitions as they were before the poll, with their new high watermarks.
+    partitions: Vec<PartitionProgress>,
+    /// The last stable offsets in the same order, or `None` where a broker gave none.
+    stable: Vec<Option<i64>>,
+    /// The cut-over topics that no longer exist, which is how a migration ends.
+    deleted: BTreeSet<String>,
+}
+
+async fn poll(
     task: &KafkaTask,
     client: &mut Client,
     mut partitions: Vec<PartitionProgress>,
-    meter: &Meter,
-) -> Result<(), Fault> {
+    cut_over_ids: BTreeMap<String, (i64, i64)>,
+) -> Result<Poll, Fault> {
     let topics = match &client.0 {
         Some(topics) => Arc::clone(topics),
         None => Arc::clone(client.0.insert(Arc::new(Topics::new(&source_settings(task)?)?))),
     };
-    let observed = blocking(move || {
-        let requested: Vec<_> =
-            partitions.iter().map(|it| (it.topic.as_str(), it.partition)).collect();
-        let ends = topics.offsets(
-            &requested,
-            OffsetSpec::Latest(Isolation::Committed),
-            REQUEST_TIMEOUT,
-        )?;
-        for (partition, end) in partitions.iter_mut().zip(ends) {
-            // The partition may have been deleted; the next startup reports that.
-            partition.source = end.ok().flatten().unwrap_or(partition.source);
+    blocking(move || {
+        let deleted = deleted_topics(&topics, &cut_over_ids)?;
+        let exists = |partition: &PartitionProgress| !deleted.contains(&partition.topic);
+        // The order must stay that of the report, so deleted topics are skipped instead of removed.
+        let existing = partitions.iter().filter(|partition| exists(partition));
+        let requested: Vec<_> = existing.map(|it| (it.topic.as_str(), it.partition)).collect();
+        let fetch = |isolation| {
+            let offsets =
+                topics.offsets(&requested, OffsetSpec::Latest(isolation), REQUEST_TIMEOUT);
+            // A partition may have been deleted; the next startup reports that.
+            offsets.map(|offsets| offsets.into_iter().map(|offset| offset.ok().flatten()))
+        };
+        let mut ends = fetch(Isolation::Uncommitted)?.zip(fetch(Isolation::Committed)?);
+        let mut stable = Vec::with_capacity(partitions.len());
+        for partition in &mut partitions {
+            let (high, stable_end) =
+                exists(partition).then(|| ends.next()).flatten().unwrap_or_default();
+            partition.source = high.unwrap_or(partition.source);
+            stable.push(stable_end);
         }
-        Ok(partitions)
+        Ok(Poll { partitions, stable, deleted })
+    })
+    .await
+}
+
+/// Returns the topics that are gone, recreated, or no longer visible to the task's user.
+fn deleted_topics(
+    topics: &Topics,
+    ids: &BTreeMap<String, (i64, i64)>,
+) -> Result<BTreeSet<String>, Fault> {
+    if ids.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let names: Vec<_> = ids.keys().map(String::as_str).collect();
+    let found = topics.identify(&names, REQUEST_TIMEOUT)?.into_iter().zip(ids.values());
+    let deleted = found.filter(|((_, topic), id)| match topic {
+        Ok(Some(topic)) => topic_ids_differ(**id, topic.id),
+        Ok(None) | Err(_) => true,
     });
-    let observed = observed.await?;
-    meter.update(|report| merge_end_offsets(&mut report.partitions, &observed));
-    Ok(())
+    Ok(deleted.map(|((name, _), _)| name).collect())
+}
+
+fn report(poll: &Poll, waiting: &mut WaitingRecords, meter: &Meter, state: &CopyState) {
+    meter.update(|report| {
+        merge_end_offsets(&mut report.partitions, &poll.partitions);
+        let deleted = report.partitions.iter_mut().filter(|it| poll.deleted.contains(&it.topic));
+        deleted.for_each(|partition| partition.source = partition.durable);
+    });
+    let state = state.lock();
+    // A blocked partition is already reported with its own error.
+    let blocks: BTreeSet<_> = state.blocks.reported().map(|it| (&it.topic, it.partition)).collect();
+    let is_blocked = |PartitionProgress { topic, partition, .. }: &PartitionProgress| {
+        blocks.contains(&(topic, None)) || blocks.contains(&(topic, Some(*partition)))
+    };
+    let answers = poll.partitions.iter().zip(&poll.stable);
+    let ends = answers.filter(|(progress, _)| !is_blocked(progress)).filter_map(|(at, stable)| {
+        Some(PartitionEnds {
+            topic: &at.topic,
+            partition: at.partition,
+            durable: at.durable,
+            stable: (*stable)?,
+            high: at.source,
+            hold: state.holds.get(&at.topic).copied(),
+        })
+    });
+    let (ends, now) = (ends.collect::<Vec<_>>(), ClockReading::now().monotonic_ms);
+    meter.set_obstacle(Side::Source, waiting.observe(&ends, meter.is_pipeline_caught_up(), now));
+    meter.set_waiting_since(waiting.since_ms());
 }
 
 /// Raises each partition's end offset to the observed one if that is later.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::copy::{Blocks, Layout};
-use tidewire_shared::{Fault, TopicProblem};
+use tidewire_shared::{Fault, TopicHold, TopicProblem};
 
+use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
 
 /// Every heartbeat carries the warnings.
@@ -19,6 +20,10 @@ pub(crate) struct CopyState(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(super) blocks: Blocks,
+    /// The topics that are not read on request.
+    pub(super) holds: BTreeMap<String, TopicHold>,
+    /// The recorded IDs of the cut-over topics in which the shard has partitions.
+    pub(super) cut_over_ids: BTreeMap<String, (i64, i64)>,
     /// The latest layout. Absent until the shard has a position, because a topic that is blocked on
     /// the first start would lose its configured start offsets.
     pub(super) layout: Option<Layout>,
@@ -32,8 +37,13 @@ pub(crate) struct State {
 }
 
 impl CopyState {
-    pub(crate) fn new(paused_topics: Vec<String>) -> Self {
-        Self(Arc::new(Mutex::new(State { blocks: Blocks::new(paused_topics), ..State::default() })))
+    pub(crate) fn new(assignment: &Assignment) -> Self {
+        let Assignment { paused_topics, cut_over_topics, .. } = assignment;
+        let paused = paused_topics.iter().map(|topic| (topic.clone(), TopicHold::Paused));
+        let cut_over = cut_over_topics.iter().map(|topic| (topic.clone(), TopicHold::CutOver));
+        let (blocks, holds) =
+            (Blocks::new(paused_topics.clone()), paused.chain(cut_over).collect());
+        Self(Arc::new(Mutex::new(State { blocks, holds, ..State::default() })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {

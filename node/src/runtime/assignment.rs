@@ -29,6 +29,8 @@ pub(crate) struct Assignment {
     pub(crate) snapshot_requests: Vec<SnapshotRequest>,
     /// Source topics that the shard keeps but does not read.
     pub(crate) paused_topics: Vec<String>,
+    /// Source topics that `spec` excludes because they are cut over.
+    pub(crate) cut_over_topics: Vec<String>,
     /// The cluster state to record with each position. `None` for a stopped shard.
     pub(crate) lineage: Option<Lineage>,
     /// The time of the last change in the backup that the cluster was restored from, or 0.

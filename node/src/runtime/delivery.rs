@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 
 use super::kill::KillSwitch;
 use super::memory;
+use super::meter::Meter;
 use super::positions::StoredPosition;
 use super::sink::{Outgoing, Sink};
 use crate::fault_point;
@@ -41,6 +42,9 @@ pub(crate) trait BatchWriter: Send + 'static {
         batch: Self::Batch,
         writer: &mut Writer,
     ) -> Result<BatchOutcome, Fault>;
+
+    /// Returns the meter of the shard.
+    fn meter(&self) -> &Meter;
 
     /// Returns how far delivery lags behind the source.
     fn backlog(&self) -> Backlog;
@@ -286,6 +290,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         if wait.is_zero() || kill.is_tripped() {
             return Ok(false);
         }
+        self.batch_writer.meter().mark_progress();
         if !self.must_defer_commit()? {
             self.commit()?;
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_metrics::Latency;
+use tidewire_node_core::delivery::obstacles::{Obstacles, Side};
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, TaskName};
 
@@ -44,6 +45,9 @@ struct State {
     has_unread_partitions: bool,
     /// The source time up to which the blocked partitions are complete.
     blocked_as_of: Option<i64>,
+    /// Since when records have been known to wait in a source partition.
+    waiting_since: Option<i64>,
+    obstacles: Obstacles,
 }
 
 /// The start of the current window for measuring records per second.
@@ -87,6 +91,8 @@ impl Meter {
             rate,
             has_unread_partitions: false,
             blocked_as_of: None,
+            waiting_since: None,
+            obstacles: Obstacles::default(),
         };
         Self { state: Arc::new(Mutex::new(state)), log, task, commit_latency: Latency::default() }
     }
@@ -110,14 +116,25 @@ impl Meter {
         &self.commit_latency
     }
 
-    /// Returns a snapshot of the report with the current delay and rate.
+    /// Returns a snapshot of the report with the current delay, rate and obstacle.
     pub(crate) fn report(&self) -> ShardReport {
+        self.report_at(ClockReading::now().monotonic_ms)
+    }
+
+    fn report_at(&self, now: i64) -> ShardReport {
         let mut state = self.state();
         state.advance_rate();
         let mut report = state.report.clone();
-        report.caught_up &= state.source_responsive;
-        let now = ClockReading::now().monotonic_ms;
+        if report.phase == ShardPhase::Synchronizing {
+            report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
+        }
+        report.caught_up &= state.source_responsive && !state.obstacles.is_stalled(now);
         report.delay_ms = if report.caught_up { 0 } else { state.delay_ms(now) };
+        if report.partitions.iter().any(|partition| partition.source > partition.durable) {
+            let waited_ms = state.waiting_since.map_or(0, |since| now - since);
+            report.delay_ms = report.delay_ms.max(u64::try_from(waited_ms).unwrap_or(0));
+            report.caught_up = false;
+        }
         // The delay is that of changes, which a snapshot does not hold back.
         report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
         report.caught_up &= !state.has_unread_partitions;
@@ -140,6 +157,12 @@ impl Meter {
             (has_any, as_of.or(state.blocked_as_of));
     }
 
+    /// Records since when records have waited in a source partition, on the monotonic clock. The delay
+    /// is at least their age, however recent the records of other partitions are.
+    pub(crate) fn set_waiting_since(&self, since: Option<i64>) {
+        self.state().waiting_since = since;
+    }
+
     /// Returns whether the pipeline leaves out partitions.
     pub(crate) fn has_unread_partitions(&self) -> bool {
         self.state().has_unread_partitions
@@ -158,11 +181,23 @@ impl Meter {
     /// Records that everything committed before `ms` (Unix milliseconds) is durable. This bounds
     /// the delay regardless of the age of the last record.
     pub(crate) fn complete_until(&self, ms: i64) {
-        let until = ClockReading::now().to_monotonic(ms);
+        let now = ClockReading::now();
         let mut state = self.state();
         if state.source_responsive {
-            state.complete_until = state.complete_until.max(Some(until));
+            state.complete_until = state.complete_until.max(Some(now.to_monotonic(ms)));
+            state.obstacles.on_progress(now.monotonic_ms);
         }
+    }
+
+    /// Records that the shard is not stalled, although it commits nothing and is not caught up.
+    pub(crate) fn mark_progress(&self) {
+        self.state().obstacles.on_progress(ClockReading::now().monotonic_ms);
+    }
+
+    /// Returns how long the shard has neither made progress nor been caught up.
+    pub(crate) fn quiet_time(&self) -> Duration {
+        let quiet_ms = self.state().obstacles.quiet_ms(ClockReading::now().monotonic_ms);
+        Duration::from_millis(u64::try_from(quiet_ms).unwrap_or(0))
     }
 
     /// Records whether the source is responding. If it is not, it may have unread data, so the
@@ -198,18 +233,21 @@ impl Meter {
     /// Marks the shard as streaming and clears its error.
     pub(crate) fn set_synchronizing(&self) {
         let mut state = self.state();
-        state.streaming_since.get_or_insert_with(|| ClockReading::now().monotonic_ms);
+        let now = ClockReading::now().monotonic_ms;
+        state.streaming_since.get_or_insert(now);
+        state.obstacles.on_streaming(now);
         let report = &mut state.report;
         report.phase = ShardPhase::Synchronizing;
         report.fault = None;
         report.retry = None;
     }
 
-    /// Sets or clears a transient error that blocks a streaming pipeline but has not stopped it.
-    pub(crate) fn set_blocked_by(&self, fault: Option<Fault>) {
-        let mut state = self.state();
-        if state.report.phase == ShardPhase::Synchronizing {
-            state.report.fault = fault;
+    /// Sets or clears what holds back the data of a streaming pipeline without stopping it. The task
+    /// is degraded meanwhile. Logs the obstacle only when its object changes.
+    pub(crate) fn set_obstacle(&self, side: Side, fault: Option<Fault>) {
+        let is_new = self.state().obstacles.set(side, fault.clone());
+        if let Some(fault) = fault.filter(|_| is_new) {
+            self.log.warn(&fault.of_task(&self.task), "waiting");
         }
     }
 
@@ -224,7 +262,7 @@ impl Meter {
     /// Adds the error that was blocking the pipeline to a `TargetBusy` error, which is usually just
     /// a timeout.
     pub(crate) fn with_blocking_cause(&self, fault: Fault) -> Fault {
-        match &self.state().report.fault {
+        match self.state().obstacles.at(Side::Target) {
             Some(cause) if fault.kind == FaultKind::TargetBusy => {
                 let message =
                     format!("{}; meanwhile: {}: {}", fault.message, cause.object, cause.message);
@@ -236,6 +274,7 @@ impl Meter {
 
     /// Marks the shard as retrying because of this error.
     pub(crate) fn set_retrying(&self, fault: Fault) {
+        self.state().obstacles.on_error(fault.clone());
         self.update(|report| {
             report.phase = ShardPhase::Retrying;
             report.fault = Some(fault);
@@ -266,6 +305,7 @@ impl Meter {
         state.report.counters += commit.counters;
         let last_commit = commit.last_commit_ms.map(|ms| ClockReading::now().to_monotonic(ms));
         state.last_commit = last_commit.or(state.last_commit);
+        state.obstacles.on_progress(ClockReading::now().monotonic_ms);
         state.advance_rate();
     }
 }
@@ -300,7 +340,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::report::ShardPhase;
+    use tidewire_node_core::delivery::obstacles::STALL_THRESHOLD_MS;
+    use tidewire_shared::report::PartitionProgress;
     use tidewire_shared::{Epoch, Lsn, ShardId};
 
     use super::*;
@@ -404,19 +445,42 @@ mod tests {
     fn blocking_error_is_reported_without_replacing_retry_error() {
         let meter = meter();
         let unreachable = || Some(Fault::new(FaultKind::TargetUnreachable, "k1:9092", "refused"));
-        meter.set_blocked_by(unreachable());
+        meter.set_obstacle(Side::Target, unreachable());
         assert_eq!(meter.report().fault, unreachable());
         // The blocking error is added only to `TargetBusy` errors.
         let ended =
             |kind| meter.with_blocking_cause(Fault::new(kind, "producer", "timed out")).kind;
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetUnreachable);
         assert_eq!(ended(FaultKind::SourceBusy), FaultKind::SourceBusy);
-        meter.set_blocked_by(None);
+        meter.set_obstacle(Side::Target, None);
         assert_eq!(meter.report().fault, None);
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetBusy);
         meter.update(|report| (report.phase, report.fault) = (ShardPhase::Retrying, unreachable()));
-        meter.set_blocked_by(None);
+        meter.set_obstacle(Side::Target, None);
         assert_eq!(meter.report().fault, unreachable());
+    }
+
+    #[test]
+    fn caught_up_flag_of_a_hung_pipeline_expires() {
+        let meter = meter();
+        meter.update(|report| report.caught_up = true);
+        meter.complete_until(now_ms());
+        assert_eq!(meter.report().fault, None);
+        let later = meter.report_at(ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
+        assert!(later.fault.is_some() && !later.caught_up && later.delay_ms > 0, "{later:?}");
+    }
+
+    #[test]
+    fn waiting_records_count_although_the_pipeline_is_caught_up() {
+        let meter = meter();
+        let partition =
+            PartitionProgress { topic: "orders".to_owned(), partition: 0, source: 55, durable: 5 };
+        meter.update(|report| (report.caught_up, report.partitions) = (true, vec![partition]));
+        meter.set_waiting_since(Some(ClockReading::now().monotonic_ms - 60_000));
+        let report = meter.report();
+        assert!(!report.caught_up && report.delay_ms >= 60_000, "{report:?}");
+        meter.update(|report| report.partitions[0].durable = 55);
+        assert_eq!((meter.report().caught_up, meter.report().delay_ms), (true, 0));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use tidewire_kafka::{TopicIdentity, topics};
+use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_node_core::delivery::takeover::PinPolicy;
 use tidewire_shared::RetryClass;
 
@@ -53,11 +54,11 @@ impl TargetMonitor {
                 }
                 // The producer has a longer timeout. Until it expires, report what the task is
                 // waiting for.
-                Err(fault) => self.meter.set_blocked_by(Some(fault)),
+                Err(fault) => self.meter.set_obstacle(Side::Target, Some(fault)),
                 // Restart to pin the topic's new state. The target of a copy task is expected to
                 // grow with its source.
                 Ok(true) if self.policy != PinPolicy::Mirrored => return self.kill.rebuild(),
-                Ok(_) => self.meter.set_blocked_by(None),
+                Ok(_) => self.meter.set_obstacle(Side::Target, None),
             }
         }
     }

@@ -22,6 +22,7 @@ pub(crate) fn stopped_assignment(
         resumed_over: Vec::new(),
         snapshot_requests: Vec::new(),
         paused_topics: Vec::new(),
+        cut_over_topics: Vec::new(),
         lineage: None,
         backup_at_ms: 0,
         unstarted_tasks: Vec::new(),

@@ -1,8 +1,8 @@
 //! Reads the current end of a task's source, which `task wait --for caught-up` waits for.
 //!
-//! Both sources can acknowledge a commit shortly before it is readable: PostgreSQL with
-//! `synchronous_commit = off`, and Kafka until it has written the transaction markers. The readable end
-//! therefore gets a bounded time to reach the written end. What remains is held by open transactions.
+//! PostgreSQL can acknowledge a commit shortly before it is readable, with `synchronous_commit = off`,
+//! so the readable end gets a bounded time to reach the written end. For Kafka the end is the high
+//! watermark, because committed records can lie behind an open transaction.
 
 use std::time::{Duration, Instant};
 
@@ -83,8 +83,8 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let layout = Layout::new(&task.topics, &topics.list_basic(REQUEST_TIMEOUT)?, (0, 1))?;
     let partitions: Vec<_> =
         layout.partitions().map(|it| (it.copied.source.name.as_str(), it.partition)).collect();
-    let (stable, _) = stable_ends(&topics, &partitions)?;
-    let ends = partitions.iter().zip(stable).map(|(&(topic, partition), offset)| PartitionEnd {
+    let high = offsets(&topics, &partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+    let ends = partitions.iter().zip(high).map(|(&(topic, partition), offset)| PartitionEnd {
         topic: topic.to_owned(),
         partition,
         offset,

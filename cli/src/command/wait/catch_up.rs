@@ -11,7 +11,7 @@ use tidewire_client::{Admin, Client};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::ShardReport;
-use tidewire_shared::Phase;
+use tidewire_shared::{Phase, TopicHold};
 use tonic::Response;
 
 /// Each attempt to read the end opens a connection to the source.
@@ -80,6 +80,17 @@ impl CatchUp {
             Err(error) => unavailable(error),
         });
         false
+    }
+
+    /// Returns a paused or cut-over topic that is behind the target, which waiting cannot change.
+    pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
+        let Some(Target::End(end)) = &self.target else { return None };
+        let holds = [TopicHold::Paused, TopicHold::CutOver].map(TopicHold::as_str);
+        let is_held =
+            |topic| task.held_topics.get(topic).is_some_and(|it| holds.contains(&it.as_str()));
+        let mut partitions = end.partitions.iter().zip(lags(task, end));
+        let (partition, _) = partitions.find(|(it, lag)| *lag > 0 && is_held(&it.topic))?;
+        (task.phase == Phase::Synchronizing.as_str()).then_some(partition.topic.as_str())
     }
 
     /// Why the end of the source could not be read.

@@ -57,7 +57,13 @@ pub struct TaskObservation {
 impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
         let Facts { phase, delay_ms, wal_bytes, fault, object_fault, .. } = facts;
-        let fault = fault.or_else(|| object_fault.map(|it| it.fault));
+        let fault = match object_fault {
+            // This is the error for which an alert on the phase `Failed` fires.
+            Some(object) if object.counts_as_failure && phase == Phase::Synchronizing => {
+                Some(object.fault)
+            }
+            object => fault.or_else(|| object.map(|it| it.fault)),
+        };
         Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
     }
 }

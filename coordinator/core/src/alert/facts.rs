@@ -24,8 +24,8 @@ pub struct Facts {
     pub phase_is_known: bool,
     /// The health shown to users.
     pub health: Health,
-    /// Whether the task should run but has no current report of its tables, which may have errors.
-    pub awaits_tables: bool,
+    /// Whether the task should run but has no current report, which may show an obstacle.
+    pub awaits_report: bool,
     /// Lower bound on the replication delay in milliseconds. `None` if the task is not expected to
     /// keep up.
     pub delay_ms: Option<u64>,
@@ -34,9 +34,9 @@ pub struct Facts {
     /// Bytes of WAL retained at the source. `None` if not measured yet or if the source is not
     /// PostgreSQL.
     pub wal_bytes: Option<u64>,
-    /// Why the task is retrying, has failed or did not start.
+    /// Why a shard is held back, or why the task has failed or did not start.
     pub fault: Option<Fault>,
-    /// Why the task is degraded.
+    /// Why a table or topic is held back.
     pub object_fault: Option<ObjectFault>,
 }
 
@@ -62,22 +62,18 @@ pub fn facts(
     now: Now,
 ) -> Facts {
     let delay = observed.delay(task, now);
-    let outage = || task.shards().find_map(|(id, shard)| observed.outage(&id, shard, now.mono_ms));
-    let reported =
-        || task.shards().find_map(|(id, shard)| observed.owner_report(&id, shard)?.fault.clone());
     let health = observed.task_health(task, now.mono_ms);
     Facts {
         phase: phase_of(task, observed),
         phase_is_known: phase_is_known(task, observed),
         health,
-        awaits_tables: health == Health::Unknown && task.may_run(),
+        awaits_report: health == Health::Unknown && task.may_run(),
         delay_ms: delay.map(|delay| delay.ms),
         delay_is_exact: delay.is_none_or(|delay| delay.basis == DelayBasis::Measured),
         wal_bytes: wal_bytes(task, observed, idle_wal),
         fault: task
             .explained_fault()
-            .or_else(outage)
-            .or_else(reported)
+            .or_else(|| observed.shard_fault(task, now.mono_ms))
             .or_else(|| precheck_error(task)),
         object_fault: observed.object_fault(task, now.mono_ms),
     }
@@ -115,9 +111,12 @@ pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
     };
     let health = match when.health.as_slice() {
         [] => Some(true),
-        values if values.contains(&facts.health) => facts.phase_is_known.then_some(true),
-        // A restart or an outage does not show that a table's error is gone.
-        values if facts.awaits_tables && values.contains(&Health::Degraded) => None,
+        // The obstacle of one shard counts, whatever the others have yet to report.
+        values if values.contains(&facts.health) => {
+            (facts.phase_is_known || facts.health == Health::Degraded).then_some(true)
+        }
+        // A restart or a failover does not show that an obstacle is gone.
+        values if facts.awaits_report && values.contains(&Health::Degraded) => None,
         _ => facts.phase_is_known.then_some(false),
     };
     let lagging = when.delay_above.map_or(Some(true), |above| match facts.delay_ms {
@@ -158,7 +157,7 @@ mod tests {
             phase,
             phase_is_known,
             health: Health::Unknown,
-            awaits_tables: false,
+            awaits_report: false,
             delay_ms,
             delay_is_exact,
             wal_bytes: None,

@@ -11,7 +11,7 @@ use tidewire_coordinator_core::alert::{
 };
 use tidewire_coordinator_core::{
     Command, CommandKind, Message, MessageKind, Outcome, PushStatus, Rejection, RejectionCode,
-    TaskAction, apply,
+    ShardPhase, TaskAction, apply,
 };
 use tidewire_shared::alert::When;
 use tidewire_shared::channel::ChannelTransport;
@@ -19,7 +19,8 @@ use tidewire_shared::connection::REDACTED;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{
-    AlertName, AlertRule, Channel, FaultKind, Health, NodeName, Period, Phase, SecretRef, TaskSpec,
+    AlertName, AlertRule, Channel, Fault, FaultKind, Health, NodeName, Period, Phase, SecretRef,
+    TaskSpec,
 };
 
 use crate::sample;
@@ -82,12 +83,16 @@ impl Fixture {
     fn run_seconds(&mut self, count: u32) {
         for _ in 0..count {
             self.cluster.steps(10);
-            let Cluster { state, observed, now, .. } = &self.cluster;
-            let transitions =
-                self.evaluator.evaluate(state, (observed, &BTreeMap::new()), *now, CLEAR_MS);
-            if !transitions.is_empty() {
-                self.cluster.propose(CommandKind::MoveAlerts { moves: transitions });
-            }
+            self.evaluate();
+        }
+    }
+
+    fn evaluate(&mut self) {
+        let Cluster { state, observed, now, .. } = &self.cluster;
+        let transitions =
+            self.evaluator.evaluate(state, (observed, &BTreeMap::new()), *now, CLEAR_MS);
+        if !transitions.is_empty() {
+            self.cluster.propose(CommandKind::MoveAlerts { moves: transitions });
         }
     }
 
@@ -109,6 +114,24 @@ impl Fixture {
         for (_, fault) in process.shards.values_mut() {
             *fault = Some(FaultKind::SourceState);
         }
+    }
+
+    /// Replaces the owner's last heartbeat, or empties it, for `seconds` without running the cluster.
+    fn report(&mut self, status: Option<(ShardPhase, FaultKind)>, seconds: u32) {
+        let (owner, id) = (self.owner(), sample::shard(0));
+        let Cluster { state, observed, now, processes, .. } = &mut self.cluster;
+        let last = observed.owner_report(&id, state.shard(&id).expect("the shard")).cloned();
+        let report = last.zip(status).map(|(mut report, (phase, kind))| {
+            (report.phase, report.fault) = (phase, Some(Fault::new(kind, "source", "is stuck")));
+            (id, report)
+        });
+        for _ in 0..seconds * 2 {
+            now.mono_ms += 500;
+            let shards = report.clone().into_iter().collect();
+            observed.heartbeat(&owner, processes[&owner].instance, shards, now.mono_ms);
+            observed.tick(state, now.mono_ms);
+        }
+        self.evaluate();
     }
 
     fn resume(&mut self) {
@@ -195,6 +218,40 @@ fn degraded_rule_keeps_firing_until_a_report_shows_no_error() {
     fixture.cluster.join(sample::node(0));
     fixture.run_seconds(40);
     assert_eq!(fixture.kinds(), ["fired", "resolved"]);
+}
+
+#[test]
+fn every_obstacle_fires_a_degraded_rule_with_its_cause_but_no_failed_rule() {
+    type Obstruct = fn(&mut Fixture);
+    let obstacles: [(Obstruct, FaultKind); 4] = [
+        (
+            |it| it.report(Some((ShardPhase::Retrying, FaultKind::SourceLogin)), 1),
+            FaultKind::SourceLogin,
+        ),
+        (
+            |it| it.report(Some((ShardPhase::Synchronizing, FaultKind::SourceBusy)), 1),
+            FaultKind::SourceBusy,
+        ),
+        (|it| it.report(None, 10), FaultKind::NodeState),
+        (
+            |it| {
+                (0..2).for_each(|node| it.cluster.kill(&sample::node(node)));
+                it.run_seconds(10);
+            },
+            FaultKind::NodeState,
+        ),
+    ];
+    for (obstruct, kind) in obstacles {
+        let mut degraded = rule(None, &[], 0, 0);
+        degraded.when.health = vec![Health::Degraded, Health::Failed];
+        for (rule, causes) in [(degraded, vec![kind]), (rule(None, &[Phase::Failed], 0, 0), vec![])]
+        {
+            let mut fixture = Fixture::running(rule);
+            obstruct(&mut fixture);
+            let faults = fixture.messages().into_iter().map(|it| it.seen.clone()?.fault);
+            assert_eq!(faults.map(|it| it.expect("a cause").kind).collect::<Vec<_>>(), causes);
+        }
+    }
 }
 
 #[test]

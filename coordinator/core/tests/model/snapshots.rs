@@ -168,6 +168,7 @@ fn task_is_healthy_only_with_a_current_report_without_table_errors() {
     act(&mut cluster, TaskAction::Resume);
     cluster.with(0, |process| process.frozen = true);
     cluster.until("the report is outdated", |it| health(it) == Health::Unknown);
+    cluster.until("the node is gone", |it| health(it) == Health::Degraded);
     cluster.with(0, |process| process.frozen = false);
     cluster.until("a report", |it| health(it) == Health::Healthy);
     cluster.fail(0, FaultKind::SourceState);

@@ -53,6 +53,8 @@ fn cutover_completes_only_for_topics_that_stayed_stopped() {
         (selects("clicks"), selects("orders"), paused),
         (false, true, vec!["orders".to_owned()])
     );
+    assert_eq!(cluster.state.cut_over_topics(&spec), ["clicks"]);
+    assert!(cluster.state.cut_over_topics(&held).is_empty(), "the document no longer selects it");
 
     cluster.propose(CommandKind::SetDesired { task: cluster.task(0), action: TaskAction::Delete });
     cluster.until("the task is removed", |it| it.state.tasks().next().is_none());

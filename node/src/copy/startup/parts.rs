@@ -13,7 +13,7 @@ use tidewire_node_core::copy::{
 use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_shared::spec::{BadCopyRecord, Compression, KafkaTask, Limits};
-use tidewire_shared::{Fault, KafkaPosition, PartitionProgress};
+use tidewire_shared::{Fault, KafkaPosition, PartitionProgress, TopicHold};
 
 use super::Clients;
 use crate::clock::now_ms;
@@ -75,10 +75,9 @@ impl PipelineBuilder<'_> {
             "copying {count} partitions of {} topics",
             checks.admission.topics.len()
         ));
-        let blocked = self.blocked_partitions();
-        self.meter.set_unread_partitions(!blocked.is_empty(), self.blocked_as_of_ms());
+        let unread = self.unread_partitions();
         let batch_writer =
-            CopyBatchWriter::new(progress, slots, blocked, checks, self.meter.clone());
+            CopyBatchWriter::new(progress, slots, unread, checks, self.meter.clone());
         let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
         let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
         let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
@@ -170,22 +169,32 @@ impl PipelineBuilder<'_> {
         blocked.map(|topic| topic.complete_at_ms).filter(|ms| *ms > 0).min()
     }
 
-    /// Returns the recorded offsets of blocked and paused partitions, so that their lag is still reported.
-    fn blocked_partitions(&self) -> Vec<PartitionProgress> {
-        let mut blocked = Vec::new();
+    /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag is still
+    /// reported, and has their end offsets polled.
+    fn unread_partitions(&self) -> Vec<PartitionProgress> {
+        let (mut unread, mut has_blocked) = (Vec::new(), false);
         for (topic, recorded) in &self.start.claim.position.topics {
-            let partitions = recorded
-                .partitions
-                .iter()
-                .filter(|(it, _)| self.layout.is_blocked(topic, Some(**it)));
-            blocked.extend(partitions.map(|(partition, at)| PartitionProgress {
-                topic: topic.clone(),
-                partition: *partition,
-                source: at.next,
-                durable: at.next,
-            }));
+            let state = &mut *self.state.lock();
+            let is_cut_over = state.holds.get(topic) == Some(&TopicHold::CutOver);
+            for (&partition, at) in &recorded.partitions {
+                if is_cut_over && self.layout.owns(topic, partition) {
+                    state.cut_over_ids.insert(topic.clone(), recorded.id);
+                } else if self.layout.is_blocked(topic, Some(partition)) {
+                    has_blocked = true;
+                } else {
+                    continue;
+                }
+                let topic = topic.clone();
+                unread.push(PartitionProgress {
+                    topic,
+                    partition,
+                    source: at.next,
+                    durable: at.next,
+                });
+            }
         }
-        blocked
+        self.meter.set_unread_partitions(has_blocked, self.blocked_as_of_ms());
+        unread
     }
 
     /// Detects each source topic's compression codec if the task is configured to keep it.
@@ -219,7 +228,7 @@ impl PipelineBuilder<'_> {
         let slots = starts.map(|(start, facts)| {
             let copied = self.layout.find(&start.topic).ok_or_else(step_out_of_order)?;
             let target = numbers.get(copied.target.as_str()).ok_or_else(step_out_of_order)?;
-            Ok(PartitionSlot::new(&start.topic, start.partition, *target, facts.end))
+            Ok(PartitionSlot::new(&start.topic, start.partition, *target, facts.high))
         });
         slots.collect()
     }

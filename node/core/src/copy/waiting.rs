@@ -1,0 +1,171 @@
+//! Finds source partitions in which records wait to be copied, and names the cause.
+//!
+//! The pipeline cannot see these records: it does not read held topics, and its consumer stops at the
+//! last stable offset. Other partitions may flow meanwhile, so each partition has its own clock. All
+//! times are monotonic milliseconds.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{Fault, FaultKind, TopicHold};
+
+/// A partition that is read may stay at one offset for this long, as it does during an ordinary
+/// transaction.
+const PATIENCE_MS: i64 = 20_000;
+
+/// The offsets of a source partition at one poll.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionEnds<'a> {
+    /// Source topic.
+    pub topic: &'a str,
+    /// Partition number.
+    pub partition: u32,
+    /// All records below this offset are durable at the target.
+    pub durable: i64,
+    /// The last stable offset.
+    pub stable: i64,
+    /// The high watermark.
+    pub high: i64,
+    /// Why the topic is not read, if it is held.
+    pub hold: Option<TopicHold>,
+}
+
+/// The partitions of one shard that have uncopied records.
+#[derive(Debug, Default)]
+pub struct WaitingRecords(BTreeMap<(String, u32), Wait>);
+
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    durable: i64,
+    /// When the partition was first seen at `durable` with records behind it.
+    since_ms: i64,
+    /// Whether the pipeline had nothing to do although the partition was overdue. Otherwise the
+    /// partition may just be waiting for its turn in a backlog.
+    is_passed_over: bool,
+}
+
+impl WaitingRecords {
+    /// Records a poll, and returns the obstacle of the partition that has waited longest.
+    pub fn observe(
+        &mut self,
+        partitions: &[PartitionEnds<'_>],
+        is_pipeline_idle: bool,
+        now_ms: i64,
+    ) -> Option<Fault> {
+        let before = std::mem::take(&mut self.0);
+        let mut obstructed = Vec::new();
+        for ends in partitions.iter().filter(|ends| ends.high > ends.durable) {
+            let key = (ends.topic.to_owned(), ends.partition);
+            let new = Wait { durable: ends.durable, since_ms: now_ms, is_passed_over: false };
+            let mut wait = *before.get(&key).filter(|it| it.durable == new.durable).unwrap_or(&new);
+            let is_overdue = now_ms - wait.since_ms >= PATIENCE_MS;
+            wait.is_passed_over |= is_overdue && is_pipeline_idle;
+            if ends.hold.is_some() || wait.is_passed_over || (is_overdue && ends.is_at_stable_end())
+            {
+                obstructed.push((wait.since_ms, ends));
+            }
+            self.0.insert(key, wait);
+        }
+        let (_, longest) = obstructed.iter().min_by_key(|(since_ms, _)| since_ms)?;
+        let mut fault = longest.obstacle();
+        if let count @ 2.. = obstructed.len() {
+            fault.message = format!("{} (records wait in {count} partitions)", fault.message);
+        }
+        Some(fault)
+    }
+
+    /// Returns since when the oldest records have been known to wait.
+    #[must_use]
+    pub fn since_ms(&self) -> Option<i64> {
+        self.0.values().map(|wait| wait.since_ms).min()
+    }
+}
+
+impl PartitionEnds<'_> {
+    fn is_at_stable_end(&self) -> bool {
+        self.durable >= self.stable
+    }
+
+    fn obstacle(&self) -> Fault {
+        let Self { topic, partition, durable, stable, .. } = self;
+        let lag = self.high - durable;
+        let resume = format!("`tidewire task resume <task> --topic {topic}`");
+        let held = |state| {
+            let message = format!("is {state}, and partition {partition} has a lag of {lag}");
+            Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
+        };
+        let stuck = |message| {
+            let object = format!("source topic {topic}, partition {partition}");
+            Fault::new(FaultKind::SourceBusy, object, message)
+        };
+        match self.hold {
+            Some(TopicHold::CutOver) => held("cut over").remedy(format!(
+                "move its producers to the target; then copy the records with {resume} and repeat \
+                 the cutover, or give them up by removing the topic from the task"
+            )),
+            Some(TopicHold::Paused | TopicHold::CuttingOver) => {
+                held("paused").remedy(format!("to copy the records, run {resume}"))
+            }
+            None if self.is_at_stable_end() => stuck(format!(
+                "has an open transaction at offset {stable}, which holds back {lag} offsets"
+            ))
+            .remedy(
+                "make its producer commit or abort; if the producer is gone, use \
+                 `kafka-transactions.sh find-hanging` and `abort`",
+            ),
+            None => stuck(format!("delivers no records at offset {durable}, with a lag of {lag}"))
+                .remedy("check the partition's leader; to reconnect, pause and resume the task"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ends(durable: i64, stable: i64, high: i64) -> PartitionEnds<'static> {
+        PartitionEnds { topic: "orders", partition: 0, durable, stable, high, hold: None }
+    }
+
+    #[test]
+    fn only_a_transaction_that_stays_open_is_an_obstacle() {
+        let mut waiting = WaitingRecords::default();
+        // Some transaction is open at every poll, but each one ends in time.
+        for poll in 0..20 {
+            let offset = poll / 2 * 10;
+            let partitions = [ends(offset, offset, offset + 5)];
+            assert_eq!(waiting.observe(&partitions, true, poll * PATIENCE_MS / 2), None);
+        }
+        let since_ms = waiting.since_ms().unwrap();
+        let flowing = PartitionEnds { partition: 1, ..ends(7, 9, 9) };
+        let fault =
+            waiting.observe(&[flowing, ends(90, 90, 141)], false, 20 * PATIENCE_MS).unwrap();
+        assert_eq!(
+            fault.to_string(),
+            "source topic orders, partition 0: has an open transaction at offset 90, which holds \
+             back 51 offsets"
+        );
+        assert_eq!(waiting.since_ms(), Some(since_ms));
+        assert_eq!(waiting.observe(&[ends(142, 142, 142)], true, 21 * PATIENCE_MS), None);
+        assert_eq!(waiting.since_ms(), None);
+    }
+
+    #[test]
+    fn readable_records_are_an_obstacle_only_if_no_backlog_explains_them() {
+        let (mut waiting, partitions) = (WaitingRecords::default(), [ends(3, 50, 60)]);
+        assert_eq!(waiting.observe(&partitions, true, 0), None);
+        assert_eq!(waiting.observe(&partitions, false, 10 * PATIENCE_MS), None);
+        assert!(waiting.observe(&partitions, true, 11 * PATIENCE_MS).is_some());
+        assert!(waiting.observe(&partitions, false, 12 * PATIENCE_MS).is_some(), "no flapping");
+    }
+
+    #[test]
+    fn held_topic_is_an_obstacle_as_soon_as_it_has_records() {
+        for hold in TopicHold::ALL.map(Some) {
+            let observe = |high| {
+                let partitions = [PartitionEnds { hold, ..ends(5, high, high) }];
+                WaitingRecords::default().observe(&partitions, true, 0).map(|it| it.kind)
+            };
+            assert_eq!((observe(5), observe(55)), (None, Some(FaultKind::SourceState)));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Decides what keeps a streaming shard from delivering.
+//!
+//! Monitors name the obstacles that they can see. Without one, a shard that has neither made progress
+//! nor been found idle for [`STALL_THRESHOLD_MS`] is stalled, whatever the cause. All times are
+//! monotonic milliseconds.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{Fault, FaultKind};
+
+/// Longer than a commit interval, and than the 15 s for which PostgreSQL can leave the last WAL
+/// record of an open transaction partly flushed.
+pub const STALL_THRESHOLD_MS: i64 = 30_000;
+
+/// The side that a monitor watches. An obstacle at the target is reported first, because it also
+/// stops the reading of the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Side {
+    /// The target brokers and topics.
+    Target,
+    /// The PostgreSQL server, or the source brokers and topics.
+    Source,
+}
+
+/// The obstacles of one shard.
+#[derive(Debug, Default)]
+pub struct Obstacles {
+    named: BTreeMap<Side, Fault>,
+    /// `None` until the shard streams.
+    progressed_ms: Option<i64>,
+    /// The error that ended an earlier pipeline, if there has been no progress since.
+    unrecovered: Option<Fault>,
+}
+
+impl Obstacles {
+    /// Sets or clears the obstacle at one side. Returns whether it names a new object.
+    pub fn set(&mut self, side: Side, fault: Option<Fault>) -> bool {
+        let before = self.named.remove(&side);
+        let Some(fault) = fault else { return false };
+        let is_new = before.is_none_or(|before| before.object != fault.object);
+        self.named.insert(side, fault);
+        is_new
+    }
+
+    /// Returns the obstacle that a monitor has named at one side.
+    #[must_use]
+    pub fn at(&self, side: Side) -> Option<&Fault> {
+        self.named.get(&side)
+    }
+
+    /// Records that the shard has advanced, is idle, or waits for a good reason such as a rate limit.
+    pub fn on_progress(&mut self, now_ms: i64) {
+        (self.progressed_ms, self.unrecovered) = (Some(now_ms), None);
+    }
+
+    /// Records the error that ended a pipeline.
+    pub fn on_error(&mut self, fault: Fault) {
+        self.unrecovered = Some(fault);
+    }
+
+    /// Records that a pipeline has started. After an error that is no progress, or else a shard
+    /// whose every pipeline starts and then fails would never count as stalled.
+    pub fn on_streaming(&mut self, now_ms: i64) {
+        self.named.remove(&Side::Target);
+        if self.unrecovered.is_none() || self.progressed_ms.is_none() {
+            self.on_progress(now_ms);
+        }
+    }
+
+    /// Returns the time since the last progress.
+    #[must_use]
+    pub fn quiet_ms(&self, now_ms: i64) -> i64 {
+        self.progressed_ms.map_or(0, |then_ms| now_ms - then_ms)
+    }
+
+    /// Whether the shard has made no progress for [`STALL_THRESHOLD_MS`].
+    #[must_use]
+    pub fn is_stalled(&self, now_ms: i64) -> bool {
+        self.quiet_ms(now_ms) >= STALL_THRESHOLD_MS
+    }
+
+    /// Returns the obstacle to report.
+    #[must_use]
+    pub fn current(&self, now_ms: i64) -> Option<Fault> {
+        let stall = || self.is_stalled(now_ms).then(|| self.stall(now_ms));
+        self.named.values().next().cloned().or_else(stall)
+    }
+
+    fn stall(&self, now_ms: i64) -> Fault {
+        let seconds = self.quiet_ms(now_ms) / 1_000;
+        let message = format!("is not caught up, and has delivered nothing for {seconds} s");
+        match &self.unrecovered {
+            Some(error) => {
+                Fault::new(error.kind, "stream", format!("{message}; its last error was: {error}"))
+                    .remedy(&error.remedy)
+            }
+            None => Fault::new(FaultKind::SourceBusy, "stream", message).remedy(
+                "check `tidewire task logs <task>`, the source's own log and the network; to \
+                 reconnect, pause and resume the task",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn streaming() -> Obstacles {
+        let mut obstacles = Obstacles::default();
+        assert_eq!(obstacles.current(i64::MAX), None, "startup is no stall");
+        obstacles.on_streaming(0);
+        obstacles
+    }
+
+    #[test]
+    fn shard_without_progress_is_stalled_until_it_progresses() {
+        let mut obstacles = streaming();
+        assert_eq!(obstacles.current(STALL_THRESHOLD_MS - 1), None);
+        assert_eq!(obstacles.current(STALL_THRESHOLD_MS).unwrap().kind, FaultKind::SourceBusy);
+        obstacles.on_progress(STALL_THRESHOLD_MS);
+        assert_eq!(obstacles.current(2 * STALL_THRESHOLD_MS - 1), None);
+    }
+
+    #[test]
+    fn named_obstacle_is_reported_at_once_and_replaces_the_stall() {
+        let mut obstacles = streaming();
+        let fault = |object| Some(Fault::new(FaultKind::SourceBusy, object, "waits"));
+        assert!(obstacles.set(Side::Source, fault("slot")));
+        assert!(!obstacles.set(Side::Source, fault("slot")));
+        assert_eq!(obstacles.current(0), fault("slot"));
+        assert_eq!(obstacles.current(STALL_THRESHOLD_MS), fault("slot"));
+        obstacles.set(Side::Target, fault("broker"));
+        assert_eq!(obstacles.current(0), fault("broker"));
+        obstacles.set(Side::Target, None);
+        assert_eq!(obstacles.current(0), fault("slot"));
+    }
+
+    #[test]
+    fn pipelines_that_start_and_fail_do_not_hide_a_stall() {
+        let mut obstacles = streaming();
+        obstacles.on_error(Fault::new(FaultKind::TargetBusy, "topic", "has too few replicas"));
+        obstacles.on_streaming(STALL_THRESHOLD_MS);
+        assert_eq!(obstacles.current(STALL_THRESHOLD_MS).unwrap().kind, FaultKind::TargetBusy);
+        obstacles.on_progress(STALL_THRESHOLD_MS);
+        assert_eq!(obstacles.current(STALL_THRESHOLD_MS), None);
+    }
+}
