@@ -275,12 +275,18 @@ fn disconnected_standby_that_blocks_decoding_degrades_the_task() {
     wait_healthy(task.name);
 }
 
-/// The two tasks share the wait for the stall threshold.
+/// The three tasks share the wait for the stall threshold.
 #[test]
-fn silent_walsender_degrades_its_task_but_a_long_transaction_does_not() {
+fn silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_not() {
     let server = dedicated_server(V17, &[]);
     let mut stalled = Task::start("stalled", &server);
     let mut patient = Task::start("patient", &server);
+    let limit = |yaml| format!("{yaml}limits: {{bytesPerSecond: 1KiB}}\n");
+    let mut limited = Task::with("limited", &server, TABLE, limit);
+    // The first row uses up the allowance of several minutes.
+    limited.sql("INSERT INTO t VALUES (0, repeat('x', 500000))");
+    until("the large row is delivered", || limited.read().len() == 1);
+    limited.insert(1..=1);
     patient.sql("BEGIN");
     patient.insert(1..=5_000);
     assert_eq!(stalled.verify_inserts(), 0);
@@ -298,11 +304,14 @@ fn silent_walsender_degrades_its_task_but_a_long_transaction_does_not() {
         // For the patient task, this is WAL of another database.
         rows += 1;
         stalled.insert(rows..=rows);
-        assert_ne!(cluster().task(patient.name).unwrap()["health"], "degraded");
+        for name in [patient.name, limited.name] {
+            assert_ne!(cluster().task(name).unwrap()["health"], "degraded", "{name}");
+        }
         cluster().task(stalled.name).unwrap()["health"] == "degraded"
     });
     wait_degraded(stalled.name, "has delivered nothing");
-    assert_eq!(stalled.read().len(), 0);
+    assert_eq!((stalled.read().len(), limited.read().len()), (0, 1));
+    wait_healthy(limited.name);
     drop(frozen);
     assert_eq!(stalled.verify_inserts(), usize::try_from(rows).unwrap());
     wait_healthy(stalled.name);
