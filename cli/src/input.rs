@@ -5,7 +5,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use tidewire_client::Failure;
-use tidewire_document::{ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems};
+use tidewire_document::{
+    ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems, Settings,
+};
 use tidewire_shared::{ByteSize, Channel, Connection, TaskSpec};
 
 use crate::output::{Format, warn};
@@ -43,21 +45,31 @@ fn document<T>(
     Ok(value)
 }
 
-/// Reads and parses `file`. The object of each problem is `FILE:LINE:COLUMN: PATH`.
+/// Reads and parses `file`.
 pub(crate) fn parse<T>(
     file: &Path,
     parser: impl Fn(&str) -> Result<T, Problems>,
 ) -> Result<T, Failure> {
-    parser(&read_text(file)?).map_err(|problems| {
-        let failures = problems.iter().map(|problem| {
-            let object = match problem.location() {
-                location if location.is_empty() => file.display().to_string(),
-                location => format!("{}:{location}", file.display()),
-            };
-            Failure::invalid(object, &problem.problem).remedy(&problem.remedy)
-        });
-        Failure::all(failures).expect("Problems is never empty")
-    })
+    parser(&read_text(file)?).map_err(|problems| failure(file, &problems))
+}
+
+/// Reads a server configuration or profiles, and logs the warnings.
+pub(crate) fn settings(file: &Path) -> Result<Settings, Failure> {
+    let settings = parse(file, Settings::parse)?;
+    settings.warnings.iter().for_each(|warning| tracing::warn!("{}:{warning}", file.display()));
+    Ok(settings)
+}
+
+/// Converts the problems of a file. The object of each is `FILE:LINE:COLUMN: PATH`.
+pub(crate) fn failure(file: &Path, problems: &Problems) -> Failure {
+    let failures = problems.iter().map(|problem| {
+        let object = match problem.location() {
+            location if location.is_empty() => file.display().to_string(),
+            location => format!("{}:{location}", file.display()),
+        };
+        Failure::invalid(object, &problem.problem).remedy(&problem.remedy)
+    });
+    Failure::all(failures).expect("Problems is never empty")
 }
 
 /// Returns `path` itself or, for a directory, its visible YAML and JSON files sorted by name.

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use figment::Figment;
-use figment::providers::{Format, Yaml};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidewire_client::Failure;
+use tidewire_document::SettingsError;
 
 use crate::target::{Target, variable};
 use crate::{input, private_file};
@@ -70,17 +69,12 @@ pub(crate) fn resolve(flags: &Target, profile_flag: Option<&str>) -> Result<Targ
 
 /// Parses the profile file or a single profile. Errors quote no lines, which may contain tokens.
 pub(crate) fn parse<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
-    Figment::from(Yaml::string(&input::read_text(file)?)).extract().map_err(|error| {
-        let reason = match error.kind {
-            figment::error::Kind::UnknownField(..) => error.kind.to_string(),
-            _ if error.path.is_empty() => match error.kind.to_string().rsplit_once(" at line ") {
-                Some((_, position)) => format!("has invalid YAML at line {position}"),
-                None => "is not a YAML mapping".to_owned(),
-            },
-            _ => format!("{} has the wrong type", error.path.join(".")),
-        };
-        Failure::invalid(file.display().to_string(), reason)
-            .remedy("correct the file, or move it away and run `tidewire profile set`")
+    input::settings(file)?.read().map_err(|error| match error {
+        SettingsError::Invalid(problems) => input::failure(file, &problems),
+        SettingsError::Missing(key) => {
+            Failure::invalid(file.display().to_string(), format!("has no key `{key}`"))
+                .remedy("correct the file, or move it away and run `tidewire profile set`")
+        }
     })
 }
 

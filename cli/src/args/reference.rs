@@ -73,6 +73,9 @@ fn server_configuration_reference_is_current() {
          `--config FILE` reads the keys from a YAML file, and rejects unknown ones. An environment variable \
          overrides the file, and a\nflag overrides both. In flags and variables, separate list items with \
          commas and write a peer as `NAME=HOST:PORT`.\n\n\
+         The file has the size and nesting limits of a document. Numbers and booleans may be quoted, and a list \
+         may be one string\nwith commas. A key without a value counts as omitted. If a key is repeated, the last \
+         one applies and a warning is logged.\n\n\
          See also [Deployment](../guides/deployment.md) and the [log options](cli.md#global-options).\n",
         &settings::<tidewire_coordinator::Config>(
             "coordinator",

@@ -357,6 +357,24 @@ fn invalid_server_settings_are_rejected() {
 }
 
 #[test]
+fn server_configuration_has_the_limits_and_messages_of_documents() {
+    let aliases: String = (1..40).map(|n| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
+    for (text, expected) in [
+        ("[".repeat(200_000), "is too complex"),
+        (format!("join: {}", "[".repeat(200_000)), "is too complex"),
+        (format!("a0: &a0 x\n{aliases}"), "is too complex"),
+        ("name:\u{a0}n1\nhttpListen: 'a:1'\n".to_owned(), ":1:1: contains a no-break space"),
+        ("name: n1\nalowDrills: true\n".to_owned(), "did you mean `allowDrills`?"),
+    ] {
+        let file = document(&text);
+        for server in ["coordinator", "node"] {
+            let output = tidewire(&[server, "--config", file.path().to_str().expect("a path")]);
+            assert!(code(&output) == 2 && stderr(&output).contains(expected), "{output:?}");
+        }
+    }
+}
+
+#[test]
 fn cluster_status_has_stable_keys() {
     let endpoint = format!("http://{}", coordinator::serve());
     let output = tidewire(&["cluster", "status", "-o", "json", "--endpoint", &endpoint]);

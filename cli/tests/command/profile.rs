@@ -75,9 +75,11 @@ fn profiles_are_stored_privately_selected_and_deleted() {
         shell.json("profile list"),
         json!([{"name": "a", "current": false, "endpoints": [url], "ca": null, "hasToken": true}])
     );
-    for (text, location) in
-        [("profiles: {a: s3cret}", "profiles.a"), ("profiles:\n\ts3cret", "line 2")]
-    {
+    for (text, location) in [
+        ("profiles: {a: s3cret}", "profiles.a"),
+        (&*"[".repeat(200_000), "is too complex"),
+        ("profiles:\n\ts3cret", "profiles.yaml:2:"),
+    ] {
         fs::write(shell.path("config/profiles.yaml"), text).unwrap();
         assert!(!shell.fails("profile list", 2, location).contains("s3cret"));
     }

@@ -35,7 +35,7 @@ impl Report {
     }
 }
 
-static ABSENT: Node = Node { data: Data::Null, position: (0, 0), key_position: (0, 0) };
+static ABSENT: Node = Node { data: Data::Null, position: (0, 0), key_position: (0, 0), span: None };
 
 /// A value and its path. An absent value has the position of the section that lacks it.
 #[derive(Clone)]

@@ -5,7 +5,8 @@
 //! tree, `read` checks the tree against the schema of those types and converts it to their stored
 //! JSON, and serde builds the spec. `explain` converts in the other direction. `rules` holds what
 //! a schema cannot express. A spec from another source is validated by explaining it and reading
-//! the result, so both paths apply the same rules.
+//! the result, so both paths apply the same rules. `settings` reads server configuration and CLI
+//! profiles with the same parser.
 
 mod cursor;
 mod explain;
@@ -17,6 +18,7 @@ mod read;
 mod registry;
 mod rules;
 mod schema;
+mod settings;
 mod yaml;
 
 #[cfg(test)]
@@ -35,6 +37,7 @@ use kind::{Family, read_document};
 pub use problem::{Problem, Problems};
 pub use rules::{parse_table_reference, quote_identifier};
 pub use schema::{schema, schema_of};
+pub use settings::{Settings, SettingsError};
 pub use yaml::MAX_BYTES;
 
 /// What a document defines.

@@ -15,6 +15,8 @@ pub(crate) struct Node {
     pub(crate) position: (u64, u64),
     /// The position of the value's key, if it is in a mapping.
     pub(crate) key_position: (u64, u64),
+    /// Offset and length in bytes of the text that defines the value, if there is one.
+    pub(crate) span: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Default)]
@@ -143,7 +145,8 @@ fn position<T>(value: &Spanned<T>) -> (u64, u64) {
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let data = Spanned::<Data>::deserialize(deserializer)?;
-        Ok(Self { position: position(&data), ..data.value.into() })
+        let span = data.defined.span().byte_offset().zip(data.defined.span().byte_len());
+        Ok(Self { position: position(&data), span, ..data.value.into() })
     }
 }
 

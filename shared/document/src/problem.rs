@@ -49,6 +49,13 @@ impl Problem {
         ))
     }
 
+    /// Returns a problem if `text` contains a no-break space, which YAML does not count as a space.
+    pub(crate) fn no_break_space(text: &str) -> Option<Self> {
+        text.contains('\u{a0}').then(|| {
+            Self::new("contains a no-break space (U+00A0)", "replace it with a normal space")
+        })
+    }
+
     /// Formats `LINE:COLUMN: PATH`, omitting unknown parts.
     #[must_use]
     pub fn location(&self) -> String {

@@ -57,7 +57,7 @@ fn accepts(schema: &Value, at: &Cursor<'_>) -> bool {
     leaves(schema).iter().any(|leaf| strings(&leaf["type"]).contains(&at.node.json_type()))
 }
 
-fn describe(json_type: &str) -> &'static str {
+pub(crate) fn describe(json_type: &str) -> &'static str {
     match json_type {
         "null" => "an empty value",
         "boolean" => "a boolean",

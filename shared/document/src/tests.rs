@@ -14,6 +14,7 @@ mod connections;
 mod input;
 mod reference;
 mod refusals;
+mod settings;
 mod specs;
 
 const PLAIN: &str = "\

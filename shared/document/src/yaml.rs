@@ -15,12 +15,7 @@ const MAX_EXPANDED_BYTES: usize = 4 * MAX_BYTES;
 
 /// Returns the documents that are not empty. There is at least one.
 pub(crate) fn parse(text: &str) -> Result<Vec<Node>, Problem> {
-    if text.len() > MAX_BYTES {
-        return Err(Problem::new("is larger than 1MiB", "split it into several files"));
-    }
-    let text = text.trim_start_matches('\u{feff}');
-    let documents: Vec<Node> = serde_saphyr::from_str_multiple_with_options(text, options())
-        .map_err(|error| syntax_problem(text, &error))?;
+    let documents = documents(text.trim_start_matches('\u{feff}'), options())?;
     if documents.is_empty() {
         let remedy = "add a document; `tidewire task explain --help` shows one";
         return Err(Problem::new("is empty", remedy));
@@ -28,7 +23,16 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Node>, Problem> {
     Ok(documents)
 }
 
-fn options() -> Options {
+/// Returns the documents that are not empty, of a text without a byte order mark.
+pub(crate) fn documents(text: &str, options: Options) -> Result<Vec<Node>, Problem> {
+    if text.len() > MAX_BYTES {
+        return Err(Problem::new("is larger than 1MiB", "split it into several files"));
+    }
+    serde_saphyr::from_str_multiple_with_options(text, options)
+        .map_err(|error| syntax_problem(text, &error))
+}
+
+pub(crate) fn options() -> Options {
     let mut budget = Budget::default();
     budget.max_depth = MAX_DEPTH;
     budget.max_documents = MAX_DOCUMENTS;
@@ -77,10 +81,8 @@ fn pasted_markup(text: &str, error_line: u64) -> Option<Problem> {
     near.find_map(|(number, line)| {
         let problem = if line.starts_with("```") {
             Problem::new("is a Markdown code fence", "remove the line")
-        } else if line.contains('\u{a0}') {
-            Problem::new("contains a no-break space (U+00A0)", "replace it with a normal space")
         } else {
-            return None;
+            Problem::no_break_space(line)?
         };
         Some(problem.at((number, 1)))
     })

@@ -1,0 +1,198 @@
+//! Reads server configuration files and CLI profiles with the document parser.
+//!
+//! These have serde types but no schema. The type that asks for a value decides how it is read, so
+//! `capacity: "5"` is a number and `name: 007` is text.
+
+mod reader;
+
+use std::collections::HashSet;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
+
+use self::reader::{Reader, Stop, scalar_text};
+use crate::cursor::{Cursor, Report};
+use crate::node::{Data, Node};
+use crate::{Problem, Problems, yaml};
+
+/// Maximum number of comments that get their missing space. Each takes another pass over the text.
+const MAX_REPAIRS: usize = 64;
+
+/// A mapping of settings. Keys are addressed by dotted paths, such as `tls.ca`.
+pub struct Settings {
+    root: Node,
+    text: String,
+    /// Parts of the text that have no effect.
+    pub warnings: Vec<Problem>,
+}
+
+/// Settings do not fit their type.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SettingsError {
+    /// A required key has no value.
+    Missing(&'static str),
+    /// A key or value is invalid. A value that did not come from the text has line 0.
+    Invalid(Problems),
+}
+
+impl Settings {
+    /// Parses YAML or JSON text. An empty text has no settings.
+    ///
+    /// # Errors
+    /// The text is malformed, exceeds the limits of a document, or is not one mapping.
+    pub fn parse(text: &str) -> Result<Self, Problems> {
+        let mut text = text.trim_start_matches('\u{feff}').to_owned();
+        let mut documents = parse_leniently(&mut text)?;
+        let repeated = documents_with(&text, DuplicateKeyPolicy::Error).err().map(|problem| {
+            let remedy = "remove the earlier one, which is ignored";
+            Problem { remedy: remedy.to_owned(), ..problem }
+        });
+        if let Some(second) = documents.get(1) {
+            let problem = Problem::new("contains more than one document", "remove the `---` line");
+            return Err(problem.at(second.position).into());
+        }
+        let Some(mut root) = documents.pop() else { return Ok(Self::default()) };
+        if !matches!(root.data, Data::Map(_)) {
+            let cause = root.text().and_then(Problem::no_break_space);
+            let problem = Problem::new("is not a mapping", "write one `key: value` on each line");
+            return Err(cause.unwrap_or(problem).at(root.position).into());
+        }
+        remove_repeated(&mut root);
+        let mut warnings = Vec::from_iter(repeated);
+        warn_of_joined_values(&root, &mut warnings);
+        // A value without a position takes that of its section, which would be the first line.
+        Ok(Self { root: Node { position: (0, 0), ..root }, text, warnings })
+    }
+
+    /// Returns whether a top-level key is present, with or without a value.
+    #[must_use]
+    pub fn contains(&self, key: &str) -> bool {
+        self.root.entries().iter().any(|(name, _)| name == key)
+    }
+
+    /// Returns the value at `path`, unless it is absent, a list or a mapping.
+    #[must_use]
+    pub fn text(&self, path: &str) -> Option<&str> {
+        scalar_text(path.split('.').try_fold(&self.root, Node::get)?, &self.text)
+    }
+
+    /// Sets the value at `path`.
+    pub fn set(&mut self, path: &str, value: &Value) {
+        self.root.set(path, Node::of(value));
+    }
+
+    /// Lays `overrides` over these settings, section by section. In both, a key without a value
+    /// counts as omitted, and so does a section that has only such keys. The entries of the mapping
+    /// `verbatim` are exempt, so that a missing value there is an error.
+    pub fn merge(&mut self, overrides: &Value, verbatim: &str) {
+        let mut overrides = Node::of(overrides);
+        remove_unset(&mut self.root, verbatim);
+        remove_unset(&mut overrides, verbatim);
+        merge(&mut self.root, &overrides);
+    }
+
+    /// Converts the settings to their type.
+    ///
+    /// # Errors
+    /// The first key that is missing, unknown or invalid.
+    pub fn read<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
+        let report = Report::default();
+        let reader = Reader { at: Cursor::root(&self.root, &report), source: &self.text };
+        match reader.located(T::deserialize) {
+            Err(Stop::Missing(key)) => Err(SettingsError::Missing(key)),
+            result => report.finish(result.ok()).map_err(SettingsError::Invalid),
+        }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { root: Data::Map(Vec::new()).into(), text: String::new(), warnings: Vec::new() }
+    }
+}
+
+/// Omits the text, which may contain tokens.
+impl std::fmt::Debug for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Settings").finish_non_exhaustive()
+    }
+}
+
+/// Also accepts what earlier releases did, although it is not valid YAML: a repeated key, and a
+/// comment directly after a quote or bracket.
+fn parse_leniently(text: &mut String) -> Result<Vec<Node>, Problem> {
+    let mut repairs = 0..MAX_REPAIRS;
+    loop {
+        let problem = match documents_with(text, DuplicateKeyPolicy::LastWins) {
+            Ok(documents) => return Ok(documents),
+            Err(problem) => problem,
+        };
+        match (joined_comment(text, &problem), repairs.next()) {
+            (Some(offset), Some(_)) => text.insert(offset, ' '),
+            _ => return Err(problem),
+        }
+    }
+}
+
+fn documents_with(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Vec<Node>, Problem> {
+    let mut options = yaml::options();
+    options.duplicate_keys = duplicates;
+    // `1e999` is a valid name.
+    options.non_finite_float_policy = NonFiniteFloatPolicy::PassThrough;
+    yaml::documents(text, options)
+}
+
+/// Returns the offset of the problem, if a comment starts there without a space before it.
+fn joined_comment(text: &str, problem: &Problem) -> Option<usize> {
+    let index = |number: u64| usize::try_from(number.checked_sub(1)?).ok();
+    let start: usize = text.split_inclusive('\n').take(index(problem.line)?).map(str::len).sum();
+    let (offset, _) = text.get(start..)?.char_indices().nth(index(problem.column)?)?;
+    let (before, after) = text.split_at(start + offset);
+    (after.starts_with('#') && !before.ends_with(char::is_whitespace)).then_some(before.len())
+}
+
+/// Keeps the last entry of each key.
+fn remove_repeated(node: &mut Node) {
+    let Data::Map(entries) = &mut node.data else { return };
+    let mut seen = HashSet::new();
+    entries.reverse();
+    entries.retain(|(key, _)| seen.insert(key.clone()));
+    entries.reverse();
+    entries.iter_mut().for_each(|(_, value)| remove_repeated(value));
+}
+
+/// Between braces, YAML reads `lease:5s` as a key without a value.
+fn warn_of_joined_values(node: &Node, warnings: &mut Vec<Problem>) {
+    for (key, value) in node.entries() {
+        if value.is_null() && key.contains(':') {
+            let problem =
+                Problem::new("has no value and is ignored", "put a space after the colon");
+            warnings.push(Problem::no_break_space(key).unwrap_or(problem).at(value.key_position));
+        }
+        warn_of_joined_values(value, warnings);
+    }
+}
+
+fn remove_unset(node: &mut Node, verbatim: &str) {
+    let Data::Map(entries) = &mut node.data else { return };
+    entries.retain_mut(|(key, value)| match value.data {
+        Data::Null => false,
+        Data::Map(_) if key != verbatim => {
+            remove_unset(value, verbatim);
+            !value.is_empty()
+        }
+        _ => true,
+    });
+}
+
+fn merge(node: &mut Node, overrides: &Node) {
+    if !matches!((&node.data, &overrides.data), (Data::Map(_), Data::Map(_))) {
+        return node.clone_from(overrides);
+    }
+    for (key, value) in overrides.entries() {
+        let mut merged = node.get(key).cloned().unwrap_or_default();
+        merge(&mut merged, value);
+        node.splice(key, [(key.clone(), merged)]);
+    }
+}
