@@ -2,6 +2,8 @@
 
 mod task;
 
+use std::sync::atomic::Ordering;
+
 use tidewire_coordinator_core::{ClusterState, NodeState, Now, node_state, phase_of};
 use tidewire_metrics::catalog::{coordinator, leader};
 use tidewire_metrics::{Listener, Scrape, Source};
@@ -41,6 +43,7 @@ impl Source for CoordinatorStatus {
         let StartupState::Member(member) = self.0.borrow().clone() else { return };
         let leads = member.quorum_term().is_some();
         scrape.add(coordinator::RAFT_IS_LEADER, [], leads);
+        scrape.add(coordinator::FAILED_LOGINS, [], member.failed_logins.load(Ordering::Relaxed));
         collect_raft(scrape, member.handle());
         // Without a quorum, another leader may be exporting newer values.
         if !leads {
@@ -51,6 +54,10 @@ impl Source for CoordinatorStatus {
             scrape.add(leader::RAFT_MEMBER_LAG, [&peer.name], peer.lag);
         }
         let state = member.handle().state();
+        for token in state.tokens().iter().filter(|token| !token.role.is_join()) {
+            let expiry = token.expires_at_ms.map(|at_ms| at_ms / 1_000);
+            scrape.add(leader::TOKEN_EXPIRY, [token.name.as_str()], expiry);
+        }
         if let Some(term) = member.lock().as_ref() {
             collect_counts(scrape, &state, term, clock::now());
         }
@@ -68,6 +75,7 @@ fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
     scrape.add(coordinator::RAFT_TERM, [], raft.current_term);
     scrape.add(coordinator::RAFT_LAST_LOG_INDEX, [], raft.last_log_index);
     scrape.add(coordinator::RAFT_APPLIED_INDEX, [], raft.last_applied.map(|it| it.index));
+    scrape.add_histogram(coordinator::RAFT_FSYNC_DURATION, [], handle.fsync_latency());
     let state = handle.state();
     // A new member knows neither value until it has received the start of the log.
     if state.cluster_id().is_some() {

@@ -5,6 +5,7 @@
 //! be too new to have been replicated, so only the leader can declare it invalid.
 
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -103,6 +104,9 @@ impl Verifier {
 
     /// Counts and logs a failed login. Returns `false` if the client is over the limit.
     fn count_failure(&self, client: IpAddr, refusal: &Status) -> bool {
+        if let Ok(member) = self.context.leader() {
+            member.failed_logins.fetch_add(1, Ordering::Relaxed);
+        }
         let number = self.failed_logins().record(client, clock::mono_ms());
         match number {
             Some(1) => tracing::warn!(%client, reason = refusal.message(), "login failed"),

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, WriteTransaction,
 };
+use tidewire_metrics::Latency;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
 
@@ -89,9 +90,10 @@ impl Disk {
         change: impl FnOnce(&WriteTransaction) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let (done, result) = oneshot::channel();
+        let fsyncs = self.health.fsyncs.clone();
         let job: Job = Box::new(move |database| {
             // The write takes effect even if the caller has stopped waiting.
-            drop(done.send(transact(database, durability, change)));
+            drop(done.send(transact(database, durability, &fsyncs, change)));
         });
         let write = async {
             self.jobs.send(job).await.map_err(|_| "the database writer thread has stopped")?;
@@ -119,13 +121,18 @@ impl Disk {
 fn transact<T>(
     database: &Database,
     durability: Durability,
+    fsyncs: &Latency,
     change: impl FnOnce(&WriteTransaction) -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
     let mut transaction = database.begin_write()?;
     transaction.set_durability(durability)?;
     transaction.set_two_phase_commit(true);
     let value = change(&transaction)?;
+    let start = Instant::now();
     transaction.commit()?;
+    if matches!(durability, Durability::Immediate) {
+        fsyncs.observe(start.elapsed());
+    }
     Ok(value)
 }
 

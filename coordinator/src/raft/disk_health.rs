@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_metrics::Latency;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
@@ -29,11 +30,14 @@ enum Condition {
 pub(super) struct DiskHealth {
     path: Arc<Path>,
     condition: watch::Sender<Condition>,
+    /// Durations of durable commits.
+    pub(super) fsyncs: Latency,
 }
 
 impl DiskHealth {
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.into(), condition: watch::Sender::new(Condition::Working) }
+        let condition = watch::Sender::new(Condition::Working);
+        Self { path: path.into(), condition, fsyncs: Latency::default() }
     }
 
     /// Waits for a write and records how it ends.

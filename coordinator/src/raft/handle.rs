@@ -190,6 +190,11 @@ impl Handle {
         self.log_health.fault().or_else(|| self.snapshot_health.fault())
     }
 
+    /// Returns the durations of durable writes to the Raft log.
+    pub(crate) fn fsync_latency(&self) -> &tidewire_metrics::Latency {
+        &self.log_health.fsyncs
+    }
+
     /// Returns a receiver for the Raft metrics.
     pub(crate) fn watch_raft(&self) -> watch::Receiver<Metrics> {
         self.raft.metrics()

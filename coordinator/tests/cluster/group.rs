@@ -232,6 +232,15 @@ impl Group {
         self.running.insert(name, Running { runtime, stop, ended });
     }
 
+    /// Restarts an initial member with an HTTP listener, and returns the listener's address.
+    pub(crate) async fn restart_with_metrics(&mut self, name: &str) -> String {
+        let address = free_address();
+        self.stop(name).await;
+        self.run(Config { http_listen: Some(address.clone()), ..self.config(name) });
+        self.settled(self.running.len()).await;
+        address
+    }
+
     /// Stops a coordinator gracefully, like SIGTERM.
     pub(crate) async fn stop(&mut self, name: &str) {
         let Running { runtime, stop, ended } = self.running.remove(name).expect("running");
@@ -360,6 +369,14 @@ where
         );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Returns the value of a series at a coordinator's HTTP listener, if it is exported.
+pub(crate) fn metric(address: &str, series: &str) -> Option<f64> {
+    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
+    let response = agent.get(format!("http://{address}/metrics")).call().expect("a response");
+    let text = response.into_body().read_to_string().expect("text");
+    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Returns a minimal CDC task wrapped in a `TaskSpec`.

@@ -62,6 +62,10 @@ catalog! {
         READY: GAUGE "tidewire_ready" [];
         /// Unix time at which the loaded `member` or `ca` certificate expires. Absent without TLS.
         CERTIFICATE_EXPIRY: GAUGE "tidewire_certificate_expiry_timestamp_seconds" [certificate];
+        /// User and system CPU time that the process has used.
+        PROCESS_CPU: COUNTER "process_cpu_seconds_total" [];
+        /// Resident memory of the process. Only on Linux.
+        PROCESS_MEMORY: GAUGE "process_resident_memory_bytes" [];
     }
 
     /// Exported by every coordinator that has joined a cluster.
@@ -78,6 +82,10 @@ catalog! {
         RAFT_VOTERS: GAUGE "tidewire_raft_voters" [];
         /// The cluster version, which `cluster finalize-upgrade` raises.
         CLUSTER_VERSION: GAUGE "tidewire_cluster_version" [];
+        /// Duration of durable commits to the Raft log. Each includes two calls of fsync.
+        RAFT_FSYNC_DURATION: HISTOGRAM "tidewire_raft_fsync_duration_seconds" [];
+        /// Calls that this coordinator refused for a malformed, unknown, revoked or expired token.
+        FAILED_LOGINS: COUNTER "tidewire_failed_logins_total" [];
     }
 
     /// Exported only by the leader, and only while it has a quorum. The counters cover the whole life
@@ -87,6 +95,10 @@ catalog! {
         RAFT_MEMBER_UP: GAUGE "tidewire_raft_member_up" [member];
         /// Log entries that the coordinator has not yet acknowledged.
         RAFT_MEMBER_LAG: GAUGE "tidewire_raft_member_lag_entries" [member];
+        /// Unix time at which the API token expires. Absent for a token that never expires.
+        TOKEN_EXPIRY: GAUGE "tidewire_token_expiry_timestamp_seconds" [token];
+        /// Unix time of the latest backup. Absent until one is taken at cluster version 3 or later.
+        LAST_BACKUP: GAUGE "tidewire_last_backup_timestamp_seconds" [];
         /// Number of nodes that are `ready`, `silent`, `draining`, `drained` or `gone`.
         NODES: GAUGE "tidewire_nodes" [state];
         /// Number of tasks in each phase.

@@ -6,6 +6,7 @@
 
 pub mod catalog;
 mod listener;
+mod process;
 mod routes;
 mod scrape;
 

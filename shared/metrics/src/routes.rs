@@ -13,6 +13,7 @@ use tidewire_tls::{Credentials, Role};
 use tokio::sync::Semaphore;
 
 use crate::catalog::server;
+use crate::process;
 use crate::scrape::Scrape;
 
 /// A server's view of its own state. The methods read memory only.
@@ -87,6 +88,7 @@ impl Server {
         scrape.add(server::BUILD_INFO, [&role, &self.name, env!("CARGO_PKG_VERSION")], true);
         scrape.add(server::START_TIME, [], self.started);
         scrape.add(server::READY, [], self.source.readiness().is_ok());
+        process::collect(&mut scrape);
         if let Some(expiry) = self.credentials.as_ref().map(Credentials::expiry) {
             scrape.add(server::CERTIFICATE_EXPIRY, ["member"], expiry.certificate);
             scrape.add(server::CERTIFICATE_EXPIRY, ["ca"], expiry.ca);
