@@ -3,7 +3,8 @@
 use std::error::Error;
 
 use tidewire_proto::convert::detail_of;
-use tonic::metadata::MetadataValue;
+use tidewire_tls::ConnectionInfo;
+use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
@@ -13,7 +14,8 @@ use crate::auth::Caller;
 use crate::leader::Leader;
 use crate::raft::Handle;
 
-/// Metadata key that marks a forwarded call.
+/// Metadata key that marks a forwarded call. Its value is the client's IP address. A client cannot
+/// pass a value through a follower of any release, because a marked call is not forwarded.
 pub(crate) const RELAYED_METADATA: &str = "tidewire-relayed";
 
 /// Whether a call has effects, which decides whether it is safe to retry after a lost response.
@@ -50,11 +52,11 @@ where
         if let Caller::Bearer(bearer) = &caller {
             bearer.check(&state)?;
         }
-        let has_tls = raft.dialer().mode().is_some();
-        let leader = local.on_behalf_of(&caller.audit_name(request.metadata(), has_tls));
+        let leader = local.on_behalf_of(&caller.audit_name(&request, raft.dialer().mode()));
         return Box::pin(handle(leader, request.into_inner())).await.map(Response::new);
     }
-    let relayed = request.metadata_mut().insert(RELAYED_METADATA, MetadataValue::from_static("1"));
+    let client = client_address(&request).unwrap_or_else(|| MetadataValue::from_static("1"));
+    let relayed = request.metadata_mut().insert(RELAYED_METADATA, client);
     let leader = raft.leader().filter(|member| member.name != raft.identity().name);
     let (Some(leader), None) = (leader, relayed) else { return Err(error::no_leader(raft).await) };
     let channel = raft
@@ -66,6 +68,12 @@ where
         Err(status) => status,
     };
     Err(relay_failed(raft, &leader.address, access, status).await)
+}
+
+/// Returns `None` for a call that this coordinator makes itself.
+fn client_address<T>(request: &Request<T>) -> Option<AsciiMetadataValue> {
+    let connection = request.extensions().get::<ConnectionInfo>()?;
+    connection.remote.ip().to_canonical().to_string().parse().ok()
 }
 
 /// Converts the failure of a forwarded call to a status for the client.

@@ -1,19 +1,18 @@
 //! The identity of a caller, and the name under which the audit log records it.
 
+use std::net::IpAddr;
+
 use tidewire_coordinator_core::ClusterState;
 use tidewire_coordinator_core::token::{Token, TokenHash};
 use tidewire_proto::convert::CALLER_METADATA;
 use tidewire_shared::NodeName;
-use tidewire_tls::PeerIdentity;
-use tonic::metadata::MetadataMap;
+use tidewire_tls::{ConnectionInfo, PeerIdentity, Role, TlsMode};
 use tonic::{Request, Status};
 
-use crate::api::error;
+use crate::api::{RELAYED_METADATA, error};
 use crate::clock;
 
-/// Starts the audit name of a caller with a token, and of no other caller.
-const TOKEN_PREFIX: &str = "token:";
-/// Maximum length of a self-reported name, in characters.
+/// Maximum length of a self-reported name, which is ASCII.
 const CLAIMED_NAME_MAX: usize = 128;
 
 /// Who made a call that the authorization layer let through.
@@ -34,18 +33,23 @@ impl Caller {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
-    /// Returns the name to record in the audit log and in task histories.
-    pub(crate) fn audit_name(&self, metadata: &MetadataMap, has_tls: bool) -> String {
-        if let Self::Bearer(bearer) = self {
-            return format!("{TOKEN_PREFIX}{}", bearer.token.name);
-        }
-        let claimed = metadata.get(CALLER_METADATA).and_then(|name| name.to_str().ok());
-        let claimed: String = claimed.unwrap_or_default().chars().take(CLAIMED_NAME_MAX).collect();
-        // A plaintext cluster records plain names as release 0.1.0 did, but it may be secured later.
-        if has_tls || claimed.contains(':') {
-            format!("unauthenticated:{claimed}")
-        } else {
-            claimed
+    /// Returns the name to record in the audit log and in task histories. `mode` is this
+    /// coordinator's.
+    pub(crate) fn audit_name<T>(&self, request: &Request<T>, mode: Option<TlsMode>) -> String {
+        match self {
+            Self::Bearer(bearer) => format!("token:{}", bearer.token.name),
+            Self::Member(peer) => peer.to_string(),
+            Self::Anonymous => {
+                let text = |key| request.metadata().get(key).and_then(|it| it.to_str().ok());
+                let origin = (request.extensions().get())
+                    .map(|connection| origin(connection, text(RELAYED_METADATA), mode))
+                    .unwrap_or_default();
+                let claimed = text(CALLER_METADATA).unwrap_or_default();
+                match claimed.get(..CLAIMED_NAME_MAX).unwrap_or(claimed) {
+                    "" => format!("anonymous{origin}"),
+                    claimed => format!("anonymous{origin} ({claimed})"),
+                }
+            }
         }
     }
 
@@ -59,6 +63,23 @@ impl Caller {
             )),
             _ => Ok(()),
         }
+    }
+}
+
+/// Describes where a call comes from. `relayed` is the client's address according to a follower.
+///
+/// Only a coordinator's certificate proves that address. Where followers relay in plaintext, it is
+/// shown beside the address of the connection, which a client cannot choose.
+fn origin(connection: &ConnectionInfo, relayed: Option<&str>, mode: Option<TlsMode>) -> String {
+    let remote = connection.remote.ip().to_canonical();
+    let is_coordinator = connection.peer.as_ref().is_some_and(|it| it.role == Role::Coordinator);
+    let may_be_follower = !connection.tls && matches!(mode, None | Some(TlsMode::Allow));
+    match relayed.map(str::parse::<IpAddr>) {
+        Some(Ok(client)) if is_coordinator => format!("@{client}"),
+        Some(Ok(client)) if may_be_follower => format!("@{client} via {remote}"),
+        // Followers of release 0.2.0 report no address.
+        Some(_) => format!(" via {remote}"),
+        None => format!("@{remote}"),
     }
 }
 
@@ -101,5 +122,30 @@ impl Bearer {
         let command = if self.token.role.is_join() { "cluster join-token" } else { "token create" };
         let remedy = format!("ask an administrator for a new one from `tidewire {command}`");
         Err(error::unauthenticated(&format!("token {}", self.token.name), message, &remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_coordinator_certificate_vouches_for_a_relayed_address() {
+        let (client, prefer) = (Some("192.0.2.1"), Some(TlsMode::Prefer));
+        for (tls, role, relayed, mode, expected) in [
+            (false, None, None, None, "@10.0.0.2"),
+            (false, None, client, None, "@192.0.2.1 via 10.0.0.2"),
+            (false, None, client, Some(TlsMode::Allow), "@192.0.2.1 via 10.0.0.2"),
+            (false, None, Some("1"), None, " via 10.0.0.2"),
+            (true, Some(Role::Coordinator), client, prefer, "@192.0.2.1"),
+            (true, Some(Role::Coordinator), Some("1"), prefer, " via 10.0.0.2"),
+            (true, Some(Role::Node), client, prefer, " via 10.0.0.2"),
+            (true, None, client, Some(TlsMode::Allow), " via 10.0.0.2"),
+            (false, None, client, prefer, " via 10.0.0.2"),
+        ] {
+            let remote = "[::ffff:10.0.0.2]:5000".parse().expect("an address");
+            let peer = role.map(|role| PeerIdentity::new(role, "m1"));
+            assert_eq!(origin(&ConnectionInfo { remote, tls, peer }, relayed, mode), expected);
+        }
     }
 }

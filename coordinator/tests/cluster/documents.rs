@@ -102,7 +102,7 @@ async fn apply_text(
 async fn audited(group: &Group) -> Vec<String> {
     let log = group.client("c1").audit_log(pb::AuditLogRequest::default()).await.expect("log");
     let entries = log.into_inner().entries.into_iter();
-    entries.filter(|entry| entry.by == "ann").map(|entry| entry.object).collect()
+    entries.filter(|entry| entry.by.ends_with("(ann)")).map(|entry| entry.object).collect()
 }
 
 /// Returns the path of each problem, after checking that the status message lists it too.

@@ -88,7 +88,7 @@ async fn new_revision_is_prechecked_applied_and_attributed() {
     let history = history.into_inner();
     let newest = history.revisions.last().expect("a revision");
     assert_eq!((newest.number, newest.verdict.as_str()), (2, "taken"));
-    assert_eq!(newest.by, "ann@laptop", "also through a follower");
+    assert!(newest.by.ends_with(" (ann@laptop)"), "also through a follower: {}", newest.by);
     assert_eq!(newest.changes[0].new.as_deref(), Some("public.more"));
     assert_eq!(history.deeds[0].what, "start");
 

@@ -1,5 +1,7 @@
 //! Tests tokens over time: creation, revocation, expiry, failed logins, lost quorum and auditing.
 
+use std::time::UNIX_EPOCH;
+
 use tidewire_coordinator::{Config, generate_token, hash_token};
 use tidewire_proto::admin::v1::{
     AuditLogRequest, ListTasksRequest, SetSecretRequest, TaskLogsRequest,
@@ -14,7 +16,7 @@ use tidewire_tls::TlsMode;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::group::{Group, WAIT_TIMEOUT, eventually};
+use crate::group::{Group, WAIT_TIMEOUT, eventually, metric};
 
 /// A secure group and its first admin token.
 pub(crate) struct SecureGroup {
@@ -200,7 +202,7 @@ async fn transitional_modes_admit_anonymous_callers_but_check_tokens() {
     for mode in [TlsMode::Allow, TlsMode::Prefer] {
         let cluster = SecureGroup::start(1, mode).await;
         let (group, admin) = (&cluster.group, Some(cluster.admin.as_str()));
-        assert_eq!(audited_as(group, "c1", None, "ann").await, "unauthenticated:ann");
+        assert_eq!(audited_as(group, "c1", None, "ann").await, "anonymous@127.0.0.1 (ann)");
         assert_anonymous_callers_cannot_change_tokens(group).await;
         assert_eq!(audited_as(group, "c1", admin, "ann").await, "token:initial-admin");
         assert_eq!(cluster.login("c1", &generate_token()).await, "unauthenticated");
@@ -208,10 +210,65 @@ async fn transitional_modes_admit_anonymous_callers_but_check_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plaintext_cluster_ignores_tokens_and_marks_names_that_imitate_one() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    assert_eq!(audited_as(&group, "c1", Some("anything"), "ann@laptop").await, "ann@laptop");
-    assert_eq!(audited_as(&group, "c1", None, "token:ann").await, "unauthenticated:token:ann");
+async fn plaintext_cluster_ignores_tokens_and_audits_callers_as_anonymous() {
+    let group = Group::start(2);
+    let leader = group.settled(2).await;
+    let follower = group.names().into_iter().find(|name| *name != leader).expect("a follower");
+    for (at, token, claimed, expected) in [
+        (&leader, None, "", "anonymous@127.0.0.1"),
+        (&leader, Some("anything"), "ann@laptop", "anonymous@127.0.0.1 (ann@laptop)"),
+        (&leader, None, "token:ann", "anonymous@127.0.0.1 (token:ann)"),
+        (&follower, None, "", "anonymous@127.0.0.1 via 127.0.0.1"),
+    ] {
+        assert_eq!(audited_as(&group, at, token, claimed).await, expected);
+    }
     assert_anonymous_callers_cannot_change_tokens(&group).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_coordinator_can_report_the_address_of_a_client() {
+    let cluster = SecureGroup::start(2, TlsMode::Prefer).await;
+    let (group, follower) = (&cluster.group, cluster.follower());
+    assert_eq!(audited_as(group, &follower, None, "").await, "anonymous@127.0.0.1");
+    let claiming_an_address = async |at: &str| {
+        let change = SetSecretRequest { name: "s".into(), value: "v".into(), ..Default::default() };
+        let mut request = Request::new(change);
+        request.metadata_mut().insert("tidewire-relayed", "192.0.2.1".parse().expect("ASCII"));
+        admin_client(group.channel(at)).set_secret(request).await
+    };
+    claiming_an_address(&follower).await.expect_err("not relayed");
+    claiming_an_address(&cluster.leader).await.expect("set");
+    let log =
+        group.client(&follower).audit_log(AuditLogRequest { object: "secret s".into() }).await;
+    let entries = log.expect("the log").into_inner().entries;
+    assert_eq!(Vec::from_iter(entries.iter().map(|it| &it.by)), ["anonymous via 127.0.0.1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_show_failed_logins_token_expiry_fsyncs_and_the_process() {
+    let mut cluster = SecureGroup::start(1, TlsMode::Require).await;
+    cluster.create("ann", "viewer", "1h").await;
+    let http = cluster.group.restart_with_metrics("c1").await;
+    let expiry = |name| format!("tidewire_token_expiry_timestamp_seconds{{token=\"{name}\"}}");
+    let expires_at = eventually("the leader's metrics", async || metric(&http, &expiry("ann")));
+    let remaining = expires_at.await - UNIX_EPOCH.elapsed().expect("a time").as_secs_f64();
+    assert!((3_000.0..=3_600.0).contains(&remaining), "{remaining}");
+    assert_eq!(metric(&http, &expiry("initial-admin")), None);
+
+    assert_eq!(metric(&http, "tidewire_failed_logins_total"), Some(0.0));
+    // Logins over the limit count too.
+    for _ in 0..25 {
+        assert_ne!(cluster.login("c1", &generate_token()).await, "ok");
+    }
+    assert_eq!(cluster.login("c1", &cluster.admin).await, "ok");
+    assert_eq!(metric(&http, "tidewire_failed_logins_total"), Some(25.0));
+
+    let fsyncs = || metric(&http, "tidewire_raft_fsync_duration_seconds_count").expect("exported");
+    let before = fsyncs();
+    cluster.revoke("ann").await;
+    assert!(fsyncs() > before);
+    assert_eq!(metric(&http, &expiry("ann")), None);
+    assert!(metric(&http, "process_cpu_seconds_total") > Some(0.0));
+    let memory = metric(&http, "process_resident_memory_bytes").expect("exported");
+    assert!((1e7..1e11).contains(&memory), "{memory}");
 }
