@@ -144,7 +144,7 @@ pub(crate) enum Command {
     /// Run failover drills and show their reports.
     #[command(subcommand)]
     Drill(drill::DrillCommand),
-    /// Show the audit log: changes, rejected requests and task failures.
+    /// Show the audit log: changes, uses of secrets, reads of rows, rejected requests and task failures.
     #[command(after_help = "Examples:
   tidewire audit
   tidewire audit task orders

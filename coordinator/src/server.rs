@@ -169,6 +169,7 @@ async fn run_member(
     tasks.spawn(leader.clone().translate_offsets_back());
     tasks.spawn(leader.clone().record_indicators());
     tasks.spawn(leader.clone().replicate_activity());
+    tasks.spawn(leader.clone().log_audit_entries());
     tasks.spawn(leader.clone().run_drills());
     tasks.spawn(leader.clone().watch_alerts());
     tasks.spawn(leader.deliver_alerts());

@@ -10,6 +10,7 @@
 
 mod key;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -34,6 +35,8 @@ pub(crate) struct Vault {
     keys: Arc<Mutex<Keys>>,
     writes: Arc<tokio::sync::Mutex<()>>,
     allow_list: Arc<AllowList>,
+    /// The secrets that one API call has decrypted. `None` outside of a call.
+    decrypted: Option<Arc<Mutex<BTreeSet<SecretName>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +76,18 @@ impl Vault {
     /// Returns the files and variables that alert channels may name.
     pub(crate) fn allow_list(&self) -> &AllowList {
         &self.allow_list
+    }
+
+    /// Returns a clone for one API call, which remembers the secrets that it fills in. A filled
+    /// document no longer names them.
+    pub(crate) fn for_call(&self) -> Self {
+        Self { decrypted: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the secrets that this call has filled in so far.
+    pub(crate) fn decrypted(&self) -> BTreeSet<SecretName> {
+        let Some(names) = &self.decrypted else { return BTreeSet::new() };
+        names.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn keys(&self) -> MutexGuard<'_, Keys> {
@@ -179,6 +194,9 @@ impl Vault {
         for reference in references.into_iter().flatten() {
             let SecretRef::Stored(name) = reference else { continue };
             let sealed = state.secret(name).ok_or_else(|| fault(name, "it was deleted"))?;
+            if let Some(names) = &self.decrypted {
+                names.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone());
+            }
             *reference = SecretRef::Value(self.open(name, sealed.document())?);
         }
         Ok(())

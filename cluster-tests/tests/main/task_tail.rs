@@ -56,6 +56,15 @@ fn shows_and_follows_only_committed_rows() {
     let expected = (1..=1_100).map(|id| json!(id.to_string())).chain([Value::Null]);
     assert_eq!(ids.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     assert_eq!(cluster().logged("confidential").unwrap(), 0);
+    // All of these polls share one entry, which the coordinators also log.
+    let audit = cluster().json(&["audit", "task", name]).unwrap();
+    let is_tail = |entry: &&Value| entry["action"].as_str().unwrap().starts_with("tail");
+    let tails: Vec<_> = audit.as_array().unwrap().iter().filter(is_tail).collect();
+    let [entry] = tails[..] else { panic!("{audit}") };
+    let line =
+        format!("audit by={} object=\"task {name}\" action={}", entry["by"], entry["action"]);
+    let log = cluster().folder().join(format!("data/{}.log", cluster().leader().unwrap().name));
+    assert!(std::fs::read_to_string(log).unwrap().contains(&line), "{line}");
 
     acl_broker().allow_only(name, &["Describe", "DescribeConfigs", "Write"]).unwrap();
     crate::copy_options::until("the ACL applies", || tail(name, &[]).code != 0);

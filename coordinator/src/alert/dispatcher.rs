@@ -17,7 +17,7 @@ use super::pacing::{Pacer, merge, merges};
 use super::retry::{RetryClass, with_retries};
 use super::send::{DeliveryError, send_to_channel};
 use crate::clock;
-use crate::leader::Leader;
+use crate::leader::{Access, Leader};
 
 /// Maximum time between two checks of the outbox.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -138,6 +138,10 @@ impl Leader {
         let mut channel = channel.clone();
         let filled = self.vault().fill(&self.handle().state(), channel.secrets_mut());
         filled.map_err(DeliveryError::secret_unavailable)?;
+        let audited = self.audit(Access::of_channel("test", channel.clone())).await;
+        audited.map_err(|error| {
+            DeliveryError::transient(format!("not sent, because it could not be audited: {error}"))
+        })?;
         send_to_channel(&channel, self.vault().allow_list().clone(), notification, pacer).await
     }
 

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::error;
 use crate::clock;
-use crate::leader::{Leader, Term};
+use crate::leader::{Access, Leader, Term};
 
 /// The startup state of this coordinator.
 #[derive(Clone, Debug)]
@@ -90,6 +90,11 @@ pub(crate) async fn propose(
     kind: CommandKind,
     object: &str,
 ) -> Result<Outcome, Status> {
+    if let Some(access) = Access::of_command(&kind)
+        && leader.audit(access).await.is_err()
+    {
+        return Err(error::no_leader(leader.handle()).await);
+    }
     let reserved = leader.reserve_space(&request_id, &kind).await;
     let _permit = reserved.map_err(|it| error::invalid(object, &it.to_string(), it.remedy()))?;
     let command =

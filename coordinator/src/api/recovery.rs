@@ -57,11 +57,11 @@ async fn take_backup(
 ) -> Result<pb::BackupResponse, Status> {
     let state = leader.handle().state();
     let key = backup_key(leader.vault().key_in_use(&state), &request.key)?;
-    let (object, action) = ("cluster".to_owned(), format!("back up with key {}", key.id()));
-    let audit = CommandKind::RecordAction { object, action, refused: None };
-    // A backup must also be possible before an upgrade is finalized.
-    if state.check_version(&audit).is_ok() {
-        propose(&leader, request_id(String::new())?, audit, "backup").await?;
+    let action = format!("back up with key {}", key.id());
+    match leader.record_action("cluster", &action).await {
+        Ok(true) => {}
+        Ok(false) => tracing::info!(by = leader.caller(), object = "cluster", action, "access"),
+        Err(error) => return Err(error::propose_failed(leader.handle(), "backup", error).await),
     }
     let state = read(&leader).await?;
     let (cluster, taken_at_ms) = (leader.handle().identity().cluster.clone(), clock::wall_ms());

@@ -1,4 +1,4 @@
-//! Tests the handlers on specs that only release 0.1.0 could have stored.
+//! Tests the handlers at cluster version 1, and on specs that only release 0.1.0 could have stored.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::{connection, context, task};
 use crate::TimingConfig;
-use crate::leader::Leader;
+use crate::leader::{Leader, WorkError};
 use crate::raft::Identity;
 use crate::raft::start::{FIRST_ID, Stores};
 use crate::vault::Vault;
@@ -103,4 +103,22 @@ async fn stored_addresses_without_ports_can_be_applied_again() {
     let request =
         pb::ApplyConnectionRequest { connection: Some(stored.into()), ..Default::default() };
     assert_eq!(connection::apply(leader, request).await.expect("applied").outcome, "unchanged");
+}
+
+#[tokio::test]
+async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
+    let directory = tempfile::tempdir().expect("directory");
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_ansi(false);
+    let subscriber = subscriber.with_writer(log.reopen().expect("opened")).finish();
+    let _logging = tracing::subscriber::set_default(subscriber);
+    let leader = sole_leader(directory.path()).await.on_behalf_of("token:ann");
+    let spec = spec("orders", Period::from_secs(1));
+    for _ in 0..3 {
+        assert!(matches!(leader.run_precheck(&spec, None).await, Err(WorkError::NoNode)));
+    }
+    assert!(leader.handle().state().audit().all(|entry| entry.by.is_empty()));
+    let line = r#"by="token:ann" object="task orders" action="precheck: db1:5432, k1:9092""#;
+    let logged = std::fs::read_to_string(log.path()).expect("readable");
+    assert_eq!(logged.matches(line).count(), 1, "{logged}");
 }

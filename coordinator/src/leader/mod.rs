@@ -12,6 +12,7 @@
 //! ```
 
 mod activity;
+mod audit;
 mod cluster_id_check;
 mod dispatch;
 mod drill;
@@ -27,12 +28,14 @@ mod term;
 mod verify;
 mod work;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_coordinator_core::{Timing, may_renew};
 use tidewire_shared::NodeName;
 use tokio::sync::Notify;
 
+pub(crate) use audit::Access;
 pub(crate) use drill::DrillError;
 pub(crate) use limits::SizeError;
 pub(crate) use neighbours::target_topic_rules;
@@ -61,6 +64,9 @@ pub(crate) struct Leader {
     certificates: Arc<Reports>,
     /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
+    recent_accesses: Arc<audit::RecentAccesses>,
+    /// Number of calls with an invalid token that this coordinator has refused.
+    pub(crate) failed_logins: Arc<AtomicU64>,
     /// Whether a drill may kill this process.
     allow_drills: bool,
 }
@@ -77,13 +83,15 @@ impl Leader {
             used_space: Arc::default(),
             certificates: Arc::default(),
             caller: Arc::default(),
+            recent_accesses: Arc::default(),
+            failed_logins: Arc::default(),
             allow_drills: false,
         }
     }
 
     /// Returns a clone that attributes requests to `caller`.
     pub(crate) fn on_behalf_of(&self, caller: &str) -> Self {
-        Self { caller: Arc::from(caller), ..self.clone() }
+        Self { caller: Arc::from(caller), vault: self.vault.for_call(), ..self.clone() }
     }
 
     /// Returns the caller's name for the audit log, or an empty string.

@@ -297,6 +297,7 @@ impl Leader {
     /// Fails if this coordinator is not the leader, no connected node supports the order, or the
     /// work fails.
     pub(crate) async fn run_work(&self, work: Work) -> Result<Outcome, WorkError> {
+        self.audit_work(&work).await?;
         let feature = newest_feature(&work);
         let mut tried = BTreeSet::new();
         let mut local_error = None;
@@ -332,6 +333,7 @@ impl Leader {
         node: &NodeName,
         work: Work,
     ) -> Result<Outcome, WorkError> {
+        self.audit_work(&work).await?;
         let (call, response) = oneshot::channel();
         {
             let mut term = self.lock();

@@ -20,7 +20,7 @@ use crate::group::{Group, eventually, into_spec, postgres_task};
 use crate::node_client::NodeClient;
 use crate::receiver::Receiver;
 
-fn named(secret: &str) -> Option<task_pb::SecretRef> {
+pub(crate) fn named(secret: &str) -> Option<task_pb::SecretRef> {
     Some(task_pb::SecretRef { place: Some(task_pb::secret_ref::Place::Secret(secret.to_owned())) })
 }
 

@@ -1,0 +1,253 @@
+//! Audits what the cluster does with secrets, sources and targets on a caller's behalf.
+//!
+//! Handlers take no part in this. The entry is committed in the three places that every such call
+//! passes: before a work order goes to a node, before a notification goes to a channel, and before
+//! a document is proposed.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use sha2::{Digest, Sha256};
+use tidewire_coordinator_core::{AuditEntry, ClusterState, Command, CommandKind};
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
+
+use super::{Leader, WorkError};
+use crate::clock;
+use crate::raft::ProposeError;
+
+/// A repeated access gets a new entry after this time. `task tail` repeats its call several times
+/// a second, and must not push other entries out.
+const ENTRY_INTERVAL_MS: u64 = 3_600_000;
+/// A repeated access gets a new line in the coordinator's log after this time.
+const LOG_INTERVAL_MS: u64 = 60_000;
+/// Maximum number of accesses to remember. Forgetting one only repeats its entry.
+const RECENT_MAX: usize = 4_096;
+/// Maximum length of a replicated action, in characters. The caller chooses its hosts.
+const ACTION_CHARS_MAX: usize = 1_000;
+
+/// A use of a document's hosts and secrets.
+#[derive(Debug)]
+pub(crate) struct Access {
+    object: String,
+    verb: &'static str,
+    hosts: Vec<String>,
+    /// The secrets that the document refers to. Inline values have no name to show.
+    secrets: BTreeSet<String>,
+}
+
+impl Access {
+    /// Describes a command that stores a reference to a secret, which the cluster will then send to
+    /// the document's hosts.
+    pub(crate) fn of_command(command: &CommandKind) -> Option<Self> {
+        let access = match command {
+            CommandKind::CreateTask { spec, .. } | CommandKind::ModifyTask { spec, .. } => {
+                Self::of_task("store", spec.as_ref().clone())
+            }
+            CommandKind::ApplyConnection { connection } => {
+                Self::of_connection("store", connection.as_ref().clone())
+            }
+            CommandKind::ApplyChannel { channel } => {
+                Self::of_channel("store", channel.as_ref().clone())
+            }
+            _ => return None,
+        };
+        (!access.secrets.is_empty()).then_some(access)
+    }
+
+    /// Describes a work order. The match has no wildcard, so that a new order has to name its spec.
+    fn of_work(work: &Work) -> Option<Self> {
+        let (verb, spec) = match work {
+            Work::Test(order) | Work::Discover(order) => {
+                let verb = match (work, &order.table) {
+                    (Work::Test(_), _) => "test",
+                    (_, None) => "discover",
+                    (_, Some(_)) => "discover columns",
+                };
+                return Some(Self::of_connection(verb, order.connection.clone()?.try_into().ok()?));
+            }
+            Work::Precheck(order) => ("precheck", &order.spec),
+            Work::CleanUp(order) => ("clean up", &order.spec),
+            Work::WeighWal(order) => ("measure WAL", &order.spec),
+            Work::RewindLog(order) => ("access positions", &order.spec),
+            Work::RewindCopy(order) => ("access positions", &order.spec),
+            Work::ReadSourceEnd(order) => ("read end of source", &order.spec),
+            Work::Tail(order) => ("tail", &order.spec),
+            // The later orders of a verification only poll it.
+            Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
+            Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),
+            Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),
+            // The command that starts a drill is audited, and the leader runs it from there.
+            Work::Drill(_) => return None,
+        };
+        Some(Self::of_task(verb, spec.clone()?.try_into().ok()?))
+    }
+
+    fn of_task(verb: &'static str, mut spec: TaskSpec) -> Self {
+        let source = match &spec {
+            TaskSpec::PostgresToKafka(task) => &task.source.hosts,
+            TaskSpec::KafkaToKafka(task) => &task.source.brokers,
+        };
+        let hosts = source.iter().chain(&spec.target().brokers).cloned().collect();
+        let secrets = references(spec.secrets_mut().into_iter().flatten());
+        Self { object: format!("task {}", spec.name()), verb, hosts, secrets }
+    }
+
+    fn of_connection(verb: &'static str, mut connection: Connection) -> Self {
+        let (hosts, secrets) =
+            (connection.addresses().to_vec(), references(connection.secrets_mut()));
+        Self { object: format!("connection {}", connection.name), verb, hosts, secrets }
+    }
+
+    /// Describes a use of an alert channel. The path of a webhook's URL is secret, and is left out.
+    pub(crate) fn of_channel(verb: &'static str, mut channel: Channel) -> Self {
+        let (hosts, secrets) = (vec![channel.destination()], references(channel.secrets_mut()));
+        Self { object: format!("channel {}", channel.name), verb, hosts, secrets }
+    }
+
+    /// Returns the text of the entry, such as `test with secret shop: db1:5432`.
+    fn action(&self) -> String {
+        let (verb, hosts) = (self.verb, self.hosts.join(", "));
+        match Vec::from_iter(self.secrets.iter().map(String::as_str)).as_slice() {
+            [] => format!("{verb}: {hosts}"),
+            secrets => format!("{verb} with {}: {hosts}", secrets.join(", ")),
+        }
+    }
+}
+
+fn references<'d>(fields: impl IntoIterator<Item = Option<&'d mut SecretRef>>) -> BTreeSet<String> {
+    let named = fields.into_iter().flatten().filter(|field| !matches!(field, SecretRef::Value(_)));
+    named.map(|field| format!("{field:?}")).collect()
+}
+
+/// When each access was last recorded, keyed by a digest of its caller, object and action.
+#[derive(Debug, Default)]
+pub(super) struct RecentAccesses {
+    entries: Throttle<ENTRY_INTERVAL_MS>,
+    log_lines: Throttle<LOG_INTERVAL_MS>,
+}
+
+#[derive(Debug, Default)]
+struct Throttle<const INTERVAL_MS: u64>(Mutex<HashMap<String, u64>>);
+
+impl<const INTERVAL_MS: u64> Throttle<INTERVAL_MS> {
+    fn is_due(&self, key: &str, now_ms: u64) -> bool {
+        self.times().get(key).is_none_or(|last_ms| now_ms >= last_ms + INTERVAL_MS)
+    }
+
+    fn record(&self, key: &str, now_ms: u64) {
+        let mut times = self.times();
+        if times.len() >= RECENT_MAX {
+            times.clear();
+        }
+        times.insert(key.to_owned(), now_ms);
+    }
+
+    fn times(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Leader {
+    /// Audits a work order, if it runs on a caller's behalf.
+    pub(super) async fn audit_work(&self, work: &Work) -> Result<(), WorkError> {
+        let access = (!self.caller.is_empty()).then(|| Access::of_work(work)).flatten();
+        let Some(access) = access else { return Ok(()) };
+        // Either error means that no quorum follows this coordinator. Nothing has been sent.
+        self.audit(access).await.map_err(|_| WorkError::NotLeader)
+    }
+
+    /// Records an access by the caller, with the stored secrets that its call has decrypted. Does
+    /// nothing without a caller.
+    ///
+    /// # Errors
+    /// Fails if the entry is not known to be committed. The access must then not happen.
+    pub(crate) async fn audit(&self, mut access: Access) -> Result<(), ProposeError> {
+        if self.caller.is_empty() {
+            return Ok(());
+        }
+        access.secrets.extend(self.vault.decrypted().iter().map(|name| format!("secret {name}")));
+        let (by, object, action) = (self.caller(), access.object.as_str(), access.action());
+        let key = BASE64_STANDARD.encode(Sha256::digest(format!("{by}\n{object}\n{action}")));
+        let (RecentAccesses { entries, log_lines }, now_ms) =
+            (self.recent_accesses.as_ref(), clock::mono_ms());
+        if log_lines.is_due(&key, now_ms) {
+            tracing::info!(by, object, action, "access");
+            log_lines.record(&key, now_ms);
+        }
+        if entries.is_due(&key, now_ms) && self.record_action(object, &action).await? {
+            entries.record(&key, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Commits an audit entry for the caller. Returns `false` if the cluster version has no such
+    /// entries, so that the action stays possible before an upgrade is finalized.
+    ///
+    /// # Errors
+    /// Fails if the entry is not known to be committed.
+    pub(crate) async fn record_action(
+        &self,
+        object: &str,
+        action: &str,
+    ) -> Result<bool, ProposeError> {
+        let action = match action.char_indices().nth(ACTION_CHARS_MAX) {
+            Some((end, _)) => {
+                format!("{}… (the rest is in the leader's log)", action.split_at(end).0)
+            }
+            None => action.to_owned(),
+        };
+        let kind = CommandKind::RecordAction { object: object.to_owned(), action, refused: None };
+        if self.handle.state().check_version(&kind).is_err() {
+            return Ok(false);
+        }
+        let command = Command::internal(clock::wall_ms(), kind).requested_by(self.caller());
+        self.handle.propose(command).await.map(|_| true)
+    }
+
+    /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's
+    /// limit. Followers do so too, because a leader may fail between committing and logging.
+    pub(crate) async fn log_audit_entries(self) {
+        let (started_ms, mut states) = (clock::wall_ms(), self.handle.watch_state());
+        let mut last = None;
+        loop {
+            let state = Arc::clone(&states.borrow_and_update());
+            // Older entries come from replaying the Raft log.
+            for entry in entries_after(&state, last.as_ref()).filter(|it| it.at_ms >= started_ms) {
+                let AuditEntry { object, action, refused, .. } = entry;
+                let by = if entry.by.is_empty() { "cluster" } else { &entry.by };
+                tracing::info!(by, object, action, refused, "audit");
+            }
+            last = state.audit().last().cloned();
+            drop(state);
+            if states.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the entries that follow `last`, or all of them if it has been evicted.
+fn entries_after<'s>(
+    state: &'s ClusterState,
+    last: Option<&AuditEntry>,
+) -> impl Iterator<Item = &'s AuditEntry> + use<'s> {
+    let seen = state.audit().zip(1..).filter(|(entry, _)| Some(*entry) == last).last();
+    state.audit().skip(seen.map_or(0, |(_, count)| count))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeat_is_due_after_its_interval_and_memory_is_bounded() {
+        let throttle = Throttle::<100>::default();
+        throttle.record("tail", 5);
+        assert!(!throttle.is_due("tail", 104) && throttle.is_due("tail", 105));
+        assert!(throttle.is_due("verify", 6));
+        (0..5_000).for_each(|number| throttle.record(&number.to_string(), 6));
+        assert!(throttle.times().len() <= RECENT_MAX);
+    }
+}
