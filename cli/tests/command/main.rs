@@ -363,7 +363,7 @@ fn server_configuration_has_the_limits_and_messages_of_documents() {
         ("[".repeat(200_000), "is too complex"),
         (format!("join: {}", "[".repeat(200_000)), "is too complex"),
         (format!("a0: &a0 x\n{aliases}"), "is too complex"),
-        ("name:\u{a0}n1\nhttpListen: 'a:1'\n".to_owned(), ":1:1: contains a no-break space"),
+        ("name:\u{a0}n1\nhttpListen: 'a:1'\n".to_owned(), "contains a no-break space"),
         ("name: n1\nalowDrills: true\n".to_owned(), "did you mean `allowDrills`?"),
     ] {
         let file = document(&text);

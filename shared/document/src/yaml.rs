@@ -1,6 +1,7 @@
 //! Parses YAML, and therefore JSON, with bounded work and without quoting it in errors.
 
-use serde_saphyr::{Budget, Error, Options};
+use serde_saphyr::granit_parser::ErrorKind;
+use serde_saphyr::{Budget, Error, ExternalMessageSource, Options};
 
 use crate::Problem;
 use crate::node::Node;
@@ -51,7 +52,7 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     let position = error.location().map_or((0, 0), |at| (at.line(), at.column()));
     let message = error.to_string();
     // The parser flattens an error inside an alias to text, so its variant cannot be matched.
-    if message.contains("budget breached") {
+    if message.contains("budget breached") || has_too_many_brackets(error) {
         let remedy = format!(
             "use at most {MAX_DOCUMENTS} documents, {MAX_DEPTH} levels and {MAX_VALUES} values, \
              and fewer aliases"
@@ -73,6 +74,13 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     let located = variable.map(|problem| problem.at(position));
     let cause = located.or_else(|| pasted_markup(text, position.0));
     cause.unwrap_or_else(|| Problem::new(message, remedy).at(position))
+}
+
+/// The scanner reads ahead of the budget, and has its own limit on nested brackets.
+fn has_too_many_brackets(error: &Error) -> bool {
+    let Error::ExternalMessage { source, .. } = error else { return false };
+    let ExternalMessageSource::Parser(error) = source.as_ref() else { return false };
+    matches!(error.kind(), ErrorKind::RecursionLimitExceeded)
 }
 
 /// Finds what copying from a web page leaves behind. The parser may fail one line after the cause.

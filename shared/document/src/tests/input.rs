@@ -154,6 +154,7 @@ fn all_problems_are_reported_in_text_order() {
 fn work_and_output_are_bounded() {
     assert_refused(&" ".repeat(MAX_BYTES + 1), "is larger than 1MiB");
     assert_refused(&"a: 1\n---\n".repeat(1_100), "is too complex");
+    assert_refused(&"[".repeat(200_000), "is too complex");
     let long = "x".repeat(100_000);
     assert_refused(&format!("[&a {long}, {}]", "*a,".repeat(50)), "is too complex");
     let levels: String = (1..30).map(|n| format!("- &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
