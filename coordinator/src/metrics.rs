@@ -54,6 +54,7 @@ impl Source for CoordinatorStatus {
             scrape.add(leader::RAFT_MEMBER_LAG, [&peer.name], peer.lag);
         }
         let state = member.handle().state();
+        scrape.add(leader::LAST_BACKUP, [], state.last_backup_ms().map(|at_ms| at_ms / 1_000));
         for token in state.tokens().iter().filter(|token| !token.role.is_join()) {
             let expiry = token.expires_at_ms.map(|at_ms| at_ms / 1_000);
             scrape.add(leader::TOKEN_EXPIRY, [token.name.as_str()], expiry);

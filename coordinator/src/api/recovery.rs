@@ -4,7 +4,7 @@ use std::slice;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tidewire_coordinator_core::CommandKind;
+use tidewire_coordinator_core::{Command, CommandKind};
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::recovery::v1 as pb;
 use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
@@ -75,7 +75,21 @@ async fn take_backup(
             secrets_with_other_keys: unreadable_secrets(&state, slice::from_ref(&key)),
         })
     });
-    encoded.await.map_err(|error| Status::internal(error.to_string()))?
+    let backup = encoded.await.map_err(|error| Status::internal(error.to_string()))?;
+    if backup.is_ok() {
+        record_backup(leader.handle(), taken_at_ms).await;
+    }
+    backup
+}
+
+/// Stores the time of a backup for its metric. The backup is valid even if this fails.
+async fn record_backup(raft: &Handle, taken_at_ms: i64) {
+    let kind = CommandKind::RecordBackup { taken_at_ms };
+    if raft.state().check_version(&kind).is_ok()
+        && let Err(error) = raft.propose(Command::internal(clock::wall_ms(), kind)).await
+    {
+        tracing::warn!(%error, "could not record the time of a backup");
+    }
 }
 
 /// A cluster that has a key accepts no other, because the caller could then read inline passwords.

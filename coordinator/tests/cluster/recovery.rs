@@ -12,7 +12,7 @@ use tidewire_proto::recovery::v1::{
 use tidewire_shared::Fault;
 use tonic::{Code, Status};
 
-use crate::group::{Group, eventually};
+use crate::group::{Group, eventually, metric};
 use crate::node_client::NodeClient;
 
 impl Group {
@@ -234,4 +234,22 @@ async fn lag_of_a_member_that_is_down_counts_only_entries_that_it_can_miss() {
     let down = status.members.iter().find(|member| member.id == "c3").unwrap();
     assert!(status.committed_index > 1 << 40, "a restored log starts at a timestamp");
     assert!(!down.healthy && (1..100).contains(&down.lag), "{down:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_of_the_last_backup_outlives_a_restart_and_ignores_a_refused_one() {
+    const LAST_BACKUP: &str = "tidewire_last_backup_timestamp_seconds";
+    let mut group = Group::start(1);
+    group.settled(1).await;
+    let last_backup = async |http: &str| {
+        eventually("the leader's metrics", async || {
+            metric(http, r#"tidewire_nodes{state="ready"}"#)
+        })
+        .await;
+        metric(http, LAST_BACKUP)
+    };
+    group.back_up("c1", &new_key(&group.directory("chosen.key"))).await.expect_err("refused");
+    assert_eq!(last_backup(&group.restart_with_metrics("c1").await).await, None);
+    let seconds = group.back_up("c1", "").await.unwrap().taken_at_ms / 1_000;
+    assert_eq!(last_backup(&group.restart_with_metrics("c1").await).await, Some(seconds as f64));
 }
