@@ -21,7 +21,7 @@ impl CommandKind {
     fn newest_feature(&self) -> Option<Feature> {
         match self {
             Self::CreateTask { spec, .. } | Self::ModifyTask { spec, .. } => spec.newest_feature(),
-            Self::RecordDrill { .. } => Some(Feature::DRILLS),
+            Self::RecordDrill { drill } => Some(drill.plan.fault.feature()),
             Self::ApplyConnection { connection } => connection.newest_feature(),
             Self::Token { .. } => Some(Feature::TOKENS),
             Self::RecordAction { .. } => Some(Feature::RECORD_ACTION),

@@ -80,6 +80,7 @@ impl Access {
             Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),
             // The command that starts a drill is audited, and the leader runs it from there.
             Work::Drill(_) => return None,
+            Work::ProbeRoute(order) => ("probe", &order.spec),
         };
         Some(Self::of_task(verb, spec.clone()?.try_into().ok()?))
     }
