@@ -141,7 +141,7 @@ impl Context {
             Exit::Refused | Exit::PrecheckFailed => (StatusCode::CONFLICT, "Refused"),
             Exit::NotAllowed => (StatusCode::FORBIDDEN, "Not allowed"),
             Exit::Unreachable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
-            Exit::Failed => (StatusCode::BAD_GATEWAY, "Request failed"),
+            Exit::Failed | Exit::Removed => (StatusCode::BAD_GATEWAY, "Request failed"),
         };
         let retries = failure.exit == Exit::Unreachable && !self.is_post;
         match self.render(title, &ErrorPage { title, failure, retries }) {

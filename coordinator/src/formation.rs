@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::convert::{LEADER_METADATA, detail_of};
 use tidewire_proto::raft::v1::JoinRequest;
-use tidewire_proto::transport::raft_client;
+use tidewire_proto::transport::{raft_client, revocation_fault};
 use tidewire_shared::{ClusterId, Fault, FaultKind, version};
 use tidewire_tls::{Dialer, handshake_fault};
 use tonic::metadata::MetadataMap;
@@ -147,7 +147,7 @@ async fn try_join(
             }
             Code::AlreadyExists | Code::PermissionDenied | Code::Unauthenticated => {
                 return Err(Fault::new(
-                    FaultKind::Configuration,
+                    revocation_fault(&status).map_or(FaultKind::Configuration, |it| it.kind),
                     format!("coordinator {}", config.name),
                     status.message(),
                 )

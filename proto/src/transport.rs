@@ -24,7 +24,7 @@ pub const REVOKED_CODE: &str = "revoked";
 #[must_use]
 pub fn revocation_fault(status: &Status) -> Option<Fault> {
     let detail = detail_of(status).filter(|detail| detail.code == REVOKED_CODE)?;
-    Some(Fault::new(FaultKind::Configuration, detail.object, detail.message).remedy(detail.remedy))
+    Some(Fault::new(FaultKind::Fenced, detail.object, detail.message).remedy(detail.remedy))
 }
 
 /// Creates an admin API client that accepts messages up to [`MESSAGE_BYTES_MAX`].

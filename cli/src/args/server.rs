@@ -134,6 +134,10 @@ pub(crate) struct ProcessArgs {
     /// YAML configuration file; its keys are the flags in camelCase, and flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// Exit with code 8 instead of 2 once removed from the cluster or revoked, so that a supervisor
+    /// can tell that a restart will not help.
+    #[arg(long, env = "TIDEWIRE_DISTINCT_REMOVAL_CODE")]
+    pub(crate) distinct_removal_code: bool,
     /// Exit when stdin closes, which happens when the parent process dies.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

@@ -3,8 +3,9 @@
 mod config;
 mod enroll;
 
-use tidewire_client::Failure;
+use tidewire_client::{Exit, Failure};
 use tidewire_node::NodeConfig;
+use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::TlsMode;
 use tokio::runtime::Builder;
 
@@ -26,7 +27,8 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
             signals.recv().await;
             tracing::info!("shutdown requested");
         };
-        Ok(Box::pin(tidewire_coordinator::run(config, shutdown)).await?)
+        let result = Box::pin(tidewire_coordinator::run(config, shutdown)).await;
+        result.map_err(|fault| exit_failure(fault, &args.process))
     })
 }
 
@@ -41,7 +43,17 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
         endpoint.insert_str(0, if dials_tls { "https://" } else { "http://" });
     }
-    Ok(tidewire_node::run_blocking(config)?)
+    tidewire_node::run_blocking(config).map_err(|fault| exit_failure(fault, &args.process))
+}
+
+/// Converts the error that stopped a server. `Fenced` means that it was removed or revoked, for
+/// which release 0.2.0 exits with code 2.
+fn exit_failure(fault: Fault, args: &ProcessArgs) -> Failure {
+    if fault.kind != FaultKind::Fenced {
+        return fault.into();
+    }
+    let exit = if args.distinct_removal_code { Exit::Removed } else { Exit::Usage };
+    Failure { exit, ..Failure::invalid(fault.object, fault.message).remedy(fault.remedy) }
 }
 
 fn prepare_process(args: &ProcessArgs) -> Result<(), Failure> {

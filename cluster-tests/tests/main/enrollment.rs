@@ -138,6 +138,7 @@ fn plaintext_cluster_has_no_join_tokens() {
 /// Returns the exit code after which the shipped unit does not restart a server.
 fn final_exit_code(role: &str) -> i32 {
     let unit = read(&repository_path("docker/systemd"), &format!("tidewire-{role}.service"));
+    assert!(unit.contains("\nEnvironment=TIDEWIRE_DISTINCT_REMOVAL_CODE=true\n"), "{unit}");
     let code = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     code.expect("RestartPreventExitStatus").parse().unwrap()
 }
@@ -167,9 +168,10 @@ fn revoked_node_stays_down_until_it_enrolls_with_a_new_token() {
     let node = format!(
         "node --exit-with-parent --name n2 --cert-dir data/tls/n2 --coordinators {at} --join-token {token}"
     );
-    assert_exits(&cluster, &node, final_exit_code("node"), "its certificate was revoked");
+    let supervised = format!("{node} --distinct-removal-code");
+    assert_exits(&cluster, &supervised, final_exit_code("node"), "its certificate was revoked");
     assert_exits(&cluster, "cluster renew-cert --ca-dir data/admin data/tls/n2", 0, "");
-    assert_exits(&cluster, &node, final_exit_code("node"), "its certificate was revoked");
+    assert_exits(&cluster, &node, 2, "its certificate was revoked");
     let [dir, old] = ["data/tls/n2", "old"].map(|it| cluster.folder().join(it));
     fs::rename(dir, old).unwrap();
     wait_for("the removal", || cluster.cli_ok(&["nodes", "remove", "n2"]).is_ok());
@@ -201,7 +203,10 @@ fn removed_coordinator_stays_down_and_cannot_join_again_once_revoked() {
         }
     };
     let code = final_exit_code("coordinator");
+    assert_exits(&cluster, &format!("{line} --distinct-removal-code"), 2, "port is in use");
     assert_stops(&cluster, "c2", "cluster remove-member c2");
+    assert_exits(&cluster, &line, 2, "was removed from cluster");
+    let line = format!("{line} --distinct-removal-code");
     assert_exits(&cluster, &line, code, "was removed from cluster");
 
     // Its certificate is still valid. As the leader, it then has to hand over before its revocation.

@@ -27,6 +27,8 @@ pub enum Exit {
     /// Permission denied: the token is missing, invalid or expired, its role does not permit the
     /// command, or the TLS handshake failed.
     NotAllowed = 7,
+    /// A server that runs with `--distinct-removal-code` was removed from its cluster or revoked.
+    Removed = 8,
 }
 
 /// The error that ends a command or a request to the console.

@@ -64,9 +64,8 @@ impl Handle {
     /// known members.
     pub(crate) async fn stay_registered(&self, address: &str, seeds: &[&String]) -> Fault {
         let Identity { id, name, cluster } = &*self.identity;
-        let fault = |message: String| {
-            Fault::new(FaultKind::Configuration, format!("coordinator {name}"), message)
-        };
+        let fault =
+            |kind, message: String| Fault::new(kind, format!("coordinator {name}"), message);
         let mut period = tokio::time::interval(ANNOUNCE_INTERVAL);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut outage = Outage::default();
@@ -83,7 +82,7 @@ impl Handle {
             }
             match verdict {
                 Ok(AnnounceResponse { removed: true, .. }) => {
-                    return fault(format!("it was removed from cluster {cluster}")).remedy(
+                    return fault(FaultKind::Fenced, format!("it was removed from cluster {cluster}")).remedy(
                         "disable its service and delete its data directory; to add it again, start \
                          it with an empty data directory, --join ADDRESS and, if it had enrolled, a \
                          new join token",
@@ -91,7 +90,7 @@ impl Handle {
                 }
                 Err(status) if status.code() == Code::AlreadyExists => {
                     let detail = detail_of(&status).unwrap_or_default();
-                    return fault(detail.message).remedy(detail.remedy);
+                    return fault(FaultKind::Configuration, detail.message).remedy(detail.remedy);
                 }
                 Err(status) if moved && outage.fail(clock::mono_ms()).is_some() => tracing::warn!(
                     address,
