@@ -93,7 +93,8 @@ catalog! {
     mod leader "The leader" {
         /// 1 if the coordinator answers the leader's heartbeats, otherwise 0.
         RAFT_MEMBER_UP: GAUGE "tidewire_raft_member_up" [member];
-        /// Log entries that the coordinator has not yet acknowledged.
+        /// Log entries that the coordinator has not yet acknowledged. If it has not answered this
+        /// leader, the entries since the election.
         RAFT_MEMBER_LAG: GAUGE "tidewire_raft_member_lag_entries" [member];
         /// Unix time at which the API token expires. Absent for a token that never expires.
         TOKEN_EXPIRY: GAUGE "tidewire_token_expiry_timestamp_seconds" [token];
@@ -125,10 +126,10 @@ catalog! {
         /// The `warn` and `limit` thresholds of the WAL budget of a task that may retain WAL.
         TASK_WAL_BUDGET: GAUGE "tidewire_task_wal_budget_bytes" [task, threshold];
         /// Number of tables that are `waiting`, `snapshotting` or `streaming`. Only for PostgreSQL
-        /// sources, while the task is healthy or degraded.
+        /// sources, while live nodes report them.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
         /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for Kafka
-        /// sources, while the task is healthy or degraded.
+        /// sources, while live nodes report them.
         TASK_TOPIC_PROBLEMS: GAUGE "tidewire_task_topic_problems" [task, problem];
         /// Number of topics that are `paused`, `cutting_over` or `cut_over`. Only for Kafka sources.
         TASK_HELD_TOPICS: GAUGE "tidewire_task_held_topics" [task, state];
