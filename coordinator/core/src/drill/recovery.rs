@@ -9,6 +9,7 @@ use tidewire_shared::{NodeName, ShardId};
 
 use super::{Drill, DrillPlan, LeaderView, Takeover, Victim};
 use crate::liveness::NodeLiveness;
+use crate::observed::routes::is_unreachable;
 use crate::observed::{ShardObservation, ShardPhase};
 use crate::state::{Shard, Task};
 
@@ -79,7 +80,10 @@ impl Recovery {
         let is_wanted = |task: &Task| task.may_run() || task.failure().is_some();
         let others = plan.other_shards.iter();
         for id in others.filter(|id| view.state.task(&id.task).is_some_and(is_wanted)) {
-            view.streaming(id).ok_or_else(|| view.not_streaming(id))?;
+            let is_connected =
+                |it: &ShardObservation| !it.fault.as_ref().is_some_and(is_unreachable);
+            let streaming = view.streaming(id).filter(|(_, report)| is_connected(report));
+            streaming.ok_or_else(|| view.not_streaming(id))?;
         }
         let owners = Vec::from_iter(owners).join(", ");
         let detail = format!("reported as streaming on {owners} {streaming_ms} ms after the fault");

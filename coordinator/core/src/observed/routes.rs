@@ -71,7 +71,7 @@ fn obstacle(node: &ProbeResult, witness: &ProbeResult) -> Option<String> {
     }
 }
 
-fn is_unreachable(fault: &Fault) -> bool {
+pub(crate) fn is_unreachable(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::TargetUnreachable)
 }
 

@@ -119,17 +119,18 @@ fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
 fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<Action> {
     let probes = plan.observed.routes.probes.get(&route);
     let number = probes.map_or(0, |it| it.rounds) + 1;
-    // Tasks take turns, so that one with invalid credentials cannot block the others.
-    let task = match number.checked_rem(stalled.len()) {
-        Some(turn) => stalled.get(turn)?.task,
-        None => plan.state.task(&probes?.task).filter(|it| Route::of(it.spec()) == route)?,
-    };
+    let mut witnesses = probes.map(|it| unconfirmed(it, stalled)).unwrap_or_default();
+    // Tasks take turns, so that one with invalid credentials cannot block the others. A confirmation
+    // repeats the task with which its witnesses connected.
+    let previous = probes.and_then(|it| plan.state.task(&it.task));
+    let previous = previous.filter(|task| Route::of(task.spec()) == route);
+    let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);
+    let task = if witnesses.is_empty() { next().or(previous) } else { previous.or_else(next) }?;
     let is_capable = |node: &&NodeName| can_probe(plan, node) && plan.supports(node, task.spec());
     let spare = plan.candidates().iter().filter(|it| it.load < it.capacity);
     let spare: Vec<_> = spare.map(|it| &it.node).filter(is_capable).collect();
     let mut suspects = owners(stalled);
     suspects.retain(|owner| spare.iter().any(|node| node != owner));
-    let mut witnesses = probes.map(|it| unconfirmed(it, stalled)).unwrap_or_default();
     let has_connected = |owner: &&NodeName| probes.is_some_and(|it| it.has_connected(owner));
     if witnesses.is_empty() && !suspects.iter().all(has_connected) {
         let others: Vec<_> = spare.into_iter().filter(|node| !suspects.contains(node)).collect();

@@ -157,9 +157,10 @@ impl<'r> Plan<'r> {
             return Some(ready.clone());
         }
         let fallback = || {
-            let anywhere = BTreeSet::new();
-            let no_other = !self.has_untried_node(spec, avoided);
-            no_other.then(|| choose(capable(), id, &anywhere)).flatten()
+            let (failed_on, anywhere) = (self.failed_on(id, shard), BTreeSet::new());
+            let least_bad =
+                || choose(capable(), id, &failed_on).or_else(|| choose(capable(), id, &anywhere));
+            (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()
         };
         choose(capable(), id, avoided).or_else(fallback).cloned()
     }

@@ -156,7 +156,7 @@ impl OwnedShard<'_> {
                 "failed without reporting an error",
             )
         });
-        let mut tried = plan.avoided(&self.id, self.shard);
+        let mut tried = plan.failed_on(&self.id, self.shard);
         tried.insert(self.owner.node.clone());
         let last_node = !plan.has_untried_node(self.task.spec(), &tried);
         let recorded = is_crash(&fault) && self.shard.crashed_on().contains(&self.owner.node);

@@ -9,6 +9,7 @@ use tidewire_coordinator_core::drill::{
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Fault, FaultKind};
 
 use crate::isolation::{reachable, unreachable};
 use crate::sample;
@@ -203,4 +204,24 @@ fn killed_leader_is_replaced_by_a_new_process_even_in_the_same_term() {
     assert!(evidence(2, 1).unwrap().contains("before an election"));
     assert!(evidence(2, 2).unwrap().contains("leads in term 2"));
     assert!(evidence(1, 2).is_err(), "the same process was reelected");
+}
+
+#[test]
+fn obstacle_refuses_a_drill_and_a_lost_connection_of_another_task_delays_its_recovery() {
+    let mut cluster = streaming(2);
+    cluster.create_with(1, sample::copy("task-1", 2));
+    let other = cluster.task(1);
+    cluster.propose(CommandKind::SetDesired { task: other.clone(), action: TaskAction::Start });
+    cluster.steps(30);
+    let drill = planned(&cluster, HEALTHY, DrillFault::KillNode).unwrap();
+    cluster.obstacles.insert(other, Fault::new(FaultKind::TargetUnreachable, "kafka", "is down"));
+    cluster.kill(drill.plan.victim.node().unwrap());
+    cluster.steps(100);
+    let observed = Recovery::default().observe(&drill, view(&cluster), |_, _| true);
+    assert!(observed.as_ref().is_err_and(|it| it.contains("is down")), "{observed:?}");
+
+    cluster.obstacles.insert(cluster.task(0), Fault::new(FaultKind::SourceState, "t", "is paused"));
+    cluster.steps(10);
+    let refusal = planned(&cluster, HEALTHY, DrillFault::KillLeader).unwrap_err();
+    assert!(refusal.contains("is paused"), "{refusal}");
 }

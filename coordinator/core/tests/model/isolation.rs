@@ -214,3 +214,23 @@ fn nothing_is_probed_without_a_second_node_that_could_take_over() {
         assert!(rounds(&cluster).is_empty() && cluster.owners.len() == 1);
     }
 }
+
+#[test]
+fn task_with_a_wrong_password_does_not_keep_others_on_the_isolated_owner() {
+    let mut cluster = on_first_node(2, ["orders", "broken"].map(sample::spec));
+    cluster.rejected_logins.insert(cluster.task(1));
+    set_route(&mut cluster, 0, unreachable());
+    let elapsed_ms = cluster.until("it moves", |it| streams_on(it, 1));
+    assert!(elapsed_ms < 30_000, "{elapsed_ms}");
+}
+
+#[test]
+fn crash_soon_after_a_failover_tries_the_former_owner_before_a_quarantine() {
+    let mut cluster = one_task(2);
+    set_route(&mut cluster, 0, unreachable());
+    cluster.until("it moves", |it| streams_on(it, 1));
+    set_route(&mut cluster, 0, reachable());
+    cluster.steps(100);
+    cluster.fail(0, FaultKind::Internal);
+    cluster.until("it moves back", |it| streams_on(it, 0));
+}

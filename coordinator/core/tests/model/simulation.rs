@@ -72,6 +72,10 @@ pub(crate) struct Cluster {
     pub(crate) delay_ms: u64,
     /// The tables that every shard reports.
     pub(crate) tables: Vec<TableReport>,
+    /// The tasks whose login is rejected in a probe.
+    pub(crate) rejected_logins: BTreeSet<TaskId>,
+    /// What the streaming shards of a task report as their obstacle.
+    pub(crate) obstacles: BTreeMap<TaskId, Fault>,
     /// The time and description of every action that the leader executed.
     pub(crate) actions: Vec<(u64, String)>,
     /// The owner of every epoch issued so far.
@@ -93,6 +97,8 @@ impl Cluster {
             stalled: false,
             delay_ms: 0,
             tables: Vec::new(),
+            rejected_logins: BTreeSet::new(),
+            obstacles: BTreeMap::new(),
             actions: Vec::new(),
             owners: BTreeMap::new(),
         };
@@ -290,13 +296,17 @@ impl Cluster {
                 assert_eq!(process.instance, instance);
                 process.work.push((task, kind));
             }
-            Action::Probe { round, nodes, .. } => {
+            Action::Probe { round, nodes, task } => {
                 for node in nodes {
                     let process = self.processes.get_mut(&node).expect("the node exists");
                     let required = version::Feature::ISOLATION_FAILOVER.version;
                     assert!(required <= process.supported_version, "{node} is too old to probe");
                     let wait_ms = if process.is_cut_off() { PROBE_TIMEOUT_MS } else { 0 };
-                    process.probes.push((round, self.now.mono_ms + wait_ms, process.route.clone()));
+                    let mut result = process.route.clone();
+                    if result.is_ok() && self.rejected_logins.contains(&task) {
+                        result = Err(Fault::new(FaultKind::SourceLogin, "db", "wrong password"));
+                    }
+                    process.probes.push((round, self.now.mono_ms + wait_ms, result));
                 }
             }
         }
@@ -335,7 +345,8 @@ impl Cluster {
                         true => report(*epoch, *fault, 0, now_ms),
                         false => report(*epoch, *fault, self.serial, self.delay_ms),
                     };
-                    (id.clone(), ShardObservation { tables: self.tables.clone(), ..report })
+                    let fault = report.fault.or_else(|| self.obstacles.get(&id.task).cloned());
+                    (id.clone(), ShardObservation { tables: self.tables.clone(), fault, ..report })
                 })
                 .collect();
             self.observed.heartbeat(name, instance, shards, now_ms);
