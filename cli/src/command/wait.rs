@@ -67,8 +67,7 @@ pub(super) async fn until(
             return Err(failure);
         }
         if let Some(topic) = catch_up.held_back_topic(&task) {
-            let reason =
-                format!("cannot catch up: topic {topic} has records but is not being copied");
+            let reason = format!("cannot catch up: topic {topic} is cut over, but has new records");
             let remedy = format!(
                 "see `tidewire task get {name}`, or run `tidewire task resume {name} --topic {topic}`"
             );

@@ -201,7 +201,7 @@ fn records_in_paused_or_cut_over_topics_degrade_a_copy() {
     assert_eq!(exit_code_of_wait(name, "60s"), 0, "nothing waits in the paused topic");
     wait_healthy(name);
     write(kafka(), &first, "paused", 0..3);
-    assert_eq!(exit_code_of_wait(name, "60s"), 4);
+    assert_eq!(exit_code_of_wait(name, "3s"), 6);
     assert_eq!(lag(&wait_degraded(name, "is paused"), &first), 3);
     run("resume", &["--topic", &first]);
     assert_eq!(records_when_caught_up(name).unwrap(), 13);

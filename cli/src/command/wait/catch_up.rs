@@ -82,12 +82,11 @@ impl CatchUp {
         false
     }
 
-    /// Returns a paused or cut-over topic that is behind the target, which waiting cannot change.
+    /// Returns a cut-over topic that is behind the target, which waiting cannot change.
     pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
         let Some(Target::End(end)) = &self.target else { return None };
-        let holds = [TopicHold::Paused, TopicHold::CutOver].map(TopicHold::as_str);
         let is_held =
-            |topic| task.held_topics.get(topic).is_some_and(|it| holds.contains(&it.as_str()));
+            |topic| task.held_topics.get(topic).is_some_and(|it| it == TopicHold::CutOver.as_str());
         let mut partitions = end.partitions.iter().zip(lags(task, end));
         let (partition, _) = partitions.find(|(it, lag)| *lag > 0 && is_held(&it.topic))?;
         (task.phase == Phase::Synchronizing.as_str()).then_some(partition.topic.as_str())
