@@ -1,5 +1,7 @@
 //! Lists member certificates and revocations, and decides what a revocation covers.
 
+use std::mem::discriminant;
+
 use tidewire_coordinator_core::revocation::MemberName;
 use tidewire_proto::membership::v1 as pb;
 use tidewire_tls::Role;
@@ -60,9 +62,16 @@ pub(super) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i6
             "secure the cluster first: see docs/guides/tls.md",
         ));
     };
-    let reported = leader.certificate_reports().remove(member).map(|it| it.certificate);
-    // Without a report, the leader's own certificate shows how the cluster was set up.
-    if reported.clone().unwrap_or_else(|| own.certificate()).identity.name.is_none() {
+    let mut reports = leader.certificate_reports();
+    let reported = reports.remove(member).map(|it| it.certificate);
+    // Without a report, the certificates of other members show how the cluster was set up.
+    let peers = reports.into_iter().filter(|(it, _)| discriminant(it) == discriminant(member));
+    let mut samples = peers.map(|(_, report)| report.certificate).chain([own.certificate()]);
+    let is_shared = match &reported {
+        Some(certificate) => certificate.identity.name.is_none(),
+        None => samples.any(|certificate| certificate.identity.name.is_none()),
+    };
+    if is_shared {
         return Err(error::refused(
             &member.to_string(),
             "the members of its role share a certificate, which is valid for any name",

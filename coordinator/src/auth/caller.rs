@@ -145,7 +145,10 @@ mod tests {
         ] {
             let remote = "[::ffff:10.0.0.2]:5000".parse().expect("an address");
             let peer = role.map(|role| PeerIdentity::new(role, "m1"));
-            assert_eq!(origin(&ConnectionInfo { remote, tls, peer }, relayed, mode), expected);
+            assert_eq!(
+                origin(&ConnectionInfo { certificate: None, remote, tls, peer }, relayed, mode),
+                expected
+            );
         }
     }
 }

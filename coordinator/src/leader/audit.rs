@@ -26,6 +26,9 @@ const LOG_INTERVAL_MS: u64 = 60_000;
 const RECENT_MAX: usize = 4_096;
 /// Maximum length of a replicated action, in characters. The caller chooses its hosts.
 const ACTION_CHARS_MAX: usize = 1_000;
+/// The only access that a viewer can cause. Its entry covers all of a caller's tasks, so that a
+/// viewer cannot push other entries out.
+const READ_SOURCE_END: &str = "read end of source";
 
 /// A use of a document's hosts and secrets.
 #[derive(Debug)]
@@ -72,7 +75,7 @@ impl Access {
             Work::WeighWal(order) => ("measure WAL", &order.spec),
             Work::RewindLog(order) => ("access positions", &order.spec),
             Work::RewindCopy(order) => ("access positions", &order.spec),
-            Work::ReadSourceEnd(order) => ("read end of source", &order.spec),
+            Work::ReadSourceEnd(order) => (READ_SOURCE_END, &order.spec),
             Work::Tail(order) => ("tail", &order.spec),
             // The later orders of a verification only poll it.
             Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
@@ -156,7 +159,7 @@ impl Leader {
         let access = (!self.caller.is_empty()).then(|| Access::of_work(work)).flatten();
         let Some(access) = access else { return Ok(()) };
         // Either error means that no quorum follows this coordinator. Nothing has been sent.
-        self.audit(access).await.map_err(|_| WorkError::NotLeader)
+        Box::pin(self.audit(access)).await.map_err(|_| WorkError::NotLeader)
     }
 
     /// Records an access by the caller, with the stored secrets that its call has decrypted. Does
@@ -177,6 +180,7 @@ impl Leader {
             tracing::info!(by, object, action, "access");
             log_lines.record(&key, now_ms);
         }
+        let key = if access.verb == READ_SOURCE_END { by.to_owned() } else { key };
         if entries.is_due(&key, now_ms) && self.record_action(object, &action).await? {
             entries.record(&key, now_ms);
         }

@@ -36,7 +36,8 @@ async fn wait_for_readiness(address: &str, expected: &str) {
 fn forward(from: &str, to: &str) -> AbortOnDropHandle<()> {
     let (from, to) = (from.to_owned(), to.to_owned());
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let (listener, mut connections) = (TcpListener::bind(from).await.unwrap(), JoinSet::new());
+        let (listener, mut connections) =
+            (TcpListener::bind(from).await.expect("bind"), JoinSet::new());
         while let Ok((mut client, _)) = listener.accept().await {
             let to = to.clone();
             connections.spawn(async move {
