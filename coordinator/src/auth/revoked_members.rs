@@ -44,8 +44,8 @@ pub(super) fn check(
         Role::Node => "",
     };
     let remedy = format!(
-        "disable its service; to admit it again, delete its certificate{data}, and start it with a \
-         new join token or a certificate from `tidewire cluster issue-cert`"
+        "disable its service; to admit it again, replace its certificate{data}: see \
+         docs/guides/enrollment.md#revoke-a-member"
     );
     Err(error::revoked(&object, &message, &remedy))
 }

@@ -55,8 +55,10 @@ impl SealKey {
     pub(crate) fn read_all(path: &Path) -> Result<Vec<Self>, Fault> {
         let text = fs::read_to_string(path).map_err(|error| error.to_string());
         text.and_then(|text| Self::parse_all(&text)).map_err(|reason| {
-            Fault::new(FaultKind::Configuration, format!("file {}", path.display()), reason)
-                .remedy(KEY_REMEDY)
+            let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+            Fault::new(FaultKind::Configuration, format!("file {}", path.display()), reason).remedy(
+                format!("use a copy of the cluster's key file; only if it has none, {KEY_REMEDY}"),
+            )
         })
     }
 

@@ -43,11 +43,14 @@ pub(crate) fn settings<T: DeserializeOwned>(
 fn read_file(file: &Path) -> Result<Settings, Failure> {
     let mut settings = input::settings(file)?;
     let Some(dir) = file.parent() else { return Ok(settings) };
-    // Release 0.1.0, which has no `tls` key, resolves this one against the working directory. A key
-    // file there must still be found after `tls` is added.
-    let only_in_working_dir = |path: &str| Path::new(path).exists() && !dir.join(path).exists();
-    let is_beside_file = settings.contains("tls")
-        && !settings.text("secretKeyFile").is_some_and(only_in_working_dir);
+    // Release 0.1.0, which has no `tls` key, resolves this one against the working directory. The
+    // key file must still be found after `tls` is added or removed.
+    let is_beside_file = settings.text("secretKeyFile").is_some_and(|path| {
+        match (dir.join(path).exists(), Path::new(path).exists()) {
+            (beside, in_working_dir) if beside != in_working_dir => beside,
+            _ => settings.contains("tls"),
+        }
+    });
     for key in CREDENTIAL_PATHS.into_iter().chain(is_beside_file.then_some("secretKeyFile")) {
         if let Some(path) = settings.text(key).map(|path| dir.join(path)) {
             settings.set(key, &to_value(key, &path)?);
@@ -94,6 +97,8 @@ mod tests {
         assert_eq!(secure.secret_key_file, Some(dir.path().join("s")));
         let plain = load("", &[]);
         assert_eq!((plain.tls, plain.secret_key_file), (None, Some("s".into())));
+        std::fs::write(dir.path().join("s"), "").unwrap();
+        assert_eq!(load("certDir: d", &[]).secret_key_file, Some(dir.path().join("s")));
     }
 
     #[test]

@@ -98,7 +98,10 @@ fn is_requested(
     let requested = dir.is_some() || token.is_some() || token_file.is_some();
     if requested && tls.is_some() {
         return Err(Failure::invalid("tls", "cannot be combined with a join token or certDir")
-            .remedy("remove --ca, --cert and --key to enroll, or remove the enrollment settings"));
+            .remedy(
+                "to enroll, remove the `tls` key from the configuration file, or the flags --ca, \
+                 --cert and --key; otherwise remove the enrollment settings",
+            ));
     }
     Ok(requested)
 }

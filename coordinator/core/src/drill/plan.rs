@@ -75,7 +75,9 @@ fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejecti
     let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
     let owned = |node: &Node| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
     let owner = view.state.nodes().min_by_key(|node| Reverse(owned(node)));
-    if let Some(obstacle) = view.observed.shard_fault(task, view.now.mono_ms).filter(|_| streams) {
+    if let Some(obstacle) =
+        view.observed.shard_fault(task, view.now.mono_ms).filter(|_| task.may_run())
+    {
         let message = format!("is degraded, so a drill could not measure it: {obstacle}");
         let remedy = obstacle.of_task(task.name()).remedy;
         return Err(refused(format_args!("task {}", task.name()), &message, &remedy));
