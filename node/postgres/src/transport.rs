@@ -61,6 +61,8 @@ impl Transport {
             Self::Tls(_) => true,
             Self::Plain(socket) => {
                 let local = |ip: IpAddr| ip.to_canonical().is_loopback();
+                #[cfg(test)]
+                let local = |ip| local(ip) && ip != tests::REMOTE;
                 socket.peer_addr().is_ok_and(|peer| local(peer.ip()))
             }
         }
@@ -213,3 +215,6 @@ impl AsyncWrite for Transport {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

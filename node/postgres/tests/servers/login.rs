@@ -1,21 +1,16 @@
 //! Tests for authentication methods and TLS modes on SQL and replication connections.
 
 use std::fs;
-use std::net::IpAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::streaming::until;
 use crate::support::{VERSIONS, server, spec, sql, text};
-use tidewire_postgres::snapshot::TableReader;
-use tidewire_postgres::{Source, discover};
+use tidewire_postgres::Source;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::{Authority, Identity};
 use tidewire_testbed::servers::postgres::Postgres;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 async fn log_in(spec: &PostgresSource) -> Result<(), Fault> {
     let source = Source::new(spec, "t")?;
@@ -62,62 +57,6 @@ async fn every_password_method_works() {
     require_auth(&server, "reject");
     let fault = log_in(&spec(&server)).await.expect_err("rejected");
     assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault}");
-}
-
-/// Listens on an address of this machine that is not a loopback address, so that it counts as remote.
-async fn remote_listener() -> TcpListener {
-    let output = Command::new("hostname").arg("-I").output().expect("hostname");
-    let addresses = String::from_utf8_lossy(&output.stdout);
-    let address = addresses.split_whitespace().next().expect("a network interface");
-    TcpListener::bind((address.parse::<IpAddr>().expect("an address"), 0)).await.expect("a port")
-}
-
-/// Accepts one client, declines TLS, asks for a cleartext password, and returns the client's answer.
-async fn ask_for_cleartext(listener: &TcpListener) -> Vec<u8> {
-    const SSL_REQUEST_BYTES: usize = 8;
-    let (mut client, _) = listener.accept().await.expect("a client");
-    loop {
-        let length = client.read_u32().await.expect("a length") as usize;
-        client.read_exact(&mut vec![0; length - 4]).await.expect("a startup packet");
-        if length != SSL_REQUEST_BYTES {
-            break;
-        }
-        client.write_all(b"N").await.expect("sent");
-    }
-    client.write_all(b"R\0\0\0\x08\0\0\0\x03").await.expect("sent");
-    let mut answer = Vec::new();
-    client.read_buf(&mut answer).await.expect("an answer or the end");
-    answer
-}
-
-#[tokio::test]
-async fn no_connection_sends_a_cleartext_password_to_a_remote_server_without_tls() {
-    let listener = remote_listener().await;
-    for mode in [TlsMode::Disable, TlsMode::Prefer] {
-        let mut spec = PostgresSource {
-            hosts: vec![listener.local_addr().expect("an address").to_string()],
-            database: "shop".to_owned(),
-            user: "tidewire".to_owned(),
-            password: Some(SecretRef::Value("hunter-two".to_owned())),
-            ..PostgresSource::default()
-        };
-        spec.tls.mode = mode;
-        let source = &Source::new(&spec, "t").expect("source");
-        for kind in ["test", "discover", "sql", "snapshot", "replication"] {
-            let log_in = async {
-                match kind {
-                    "test" => discover::try_hosts(source).await.remove(0).fault,
-                    "discover" => discover::discover(source).await.err(),
-                    "sql" => source.connect().await.err(),
-                    "snapshot" => TableReader::open(source, &[]).await.err(),
-                    _ => source.replicate().await.err(),
-                }
-            };
-            let (answer, fault) = tokio::join!(ask_for_cleartext(&listener), log_in);
-            assert_eq!(String::from_utf8_lossy(&answer), "", "{kind}, {mode:?}");
-            assert_eq!(fault.map(|it| it.kind), Some(FaultKind::SourceLogin), "{kind}, {mode:?}");
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,8 +194,6 @@ async fn certificate_login_works_and_errors_name_the_cause() {
     let mut prefer = spec(&server);
     prefer.tls.mode = TlsMode::Prefer;
     log_in(&prefer).await.expect("prefer falls back to plaintext if the TLS login is rejected");
-    let tested = discover::try_hosts(&Source::new(&prefer, "t").expect("source")).await.remove(0);
-    assert_eq!((tested.fault, tested.encrypted), (None, false), "a test logs in as a task does");
 
     let stale = authority.expired_server(&["127.0.0.1"]).expect("server");
     encrypt(&server, &authority, &stale);
