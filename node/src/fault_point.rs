@@ -6,6 +6,11 @@
 //! a known point in the code. `TIDEWIRE_FAULT_WISHES` is a comma-separated list of flags that force
 //! rare events to occur often.
 
+use std::time::Duration;
+
+/// The longest polling interval under the flag `short_intervals`.
+const SHORT_INTERVAL: Duration = Duration::from_millis(2_500);
+
 /// Blocks until released if a test has armed the point.
 #[cfg(feature = "fault-points")]
 pub(crate) fn reach(point: &str) {
@@ -19,7 +24,7 @@ pub(crate) fn reach(point: &str) {
     tracing::warn!(point, "paused at a fault point");
     let go = dir.join(format!("{point}.go"));
     while !go.exists() {
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(5));
     }
     tracing::warn!(point, "released from a fault point");
 }
@@ -38,4 +43,9 @@ pub(crate) fn is_enabled(flag: &str) -> bool {
 #[cfg(not(feature = "fault-points"))]
 pub(crate) fn is_enabled(_flag: &str) -> bool {
     false
+}
+
+/// Returns `interval`, or a shorter one if a test has set the flag `short_intervals`.
+pub(crate) fn interval(interval: Duration) -> Duration {
+    if is_enabled("short_intervals") { interval.min(SHORT_INTERVAL) } else { interval }
 }

@@ -24,6 +24,7 @@ use super::objects::SourceObjects;
 use super::snapshot::TableStatus;
 use super::wal;
 use crate::clock::now_ms;
+use crate::fault_point;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 
@@ -133,7 +134,7 @@ impl SourceMonitor {
             if self.trip_if_permanent(result, &mut sql) {
                 return;
             }
-            tokio::time::sleep(OBJECTS_POLL_INTERVAL).await;
+            tokio::time::sleep(fault_point::interval(OBJECTS_POLL_INTERVAL)).await;
         }
     }
 

@@ -33,7 +33,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
     let mut groups = GroupInspection::begin(&task, before.is_ok());
     if watch && before.is_ok() {
-        std::thread::sleep(WATCH_INTERVAL);
+        std::thread::sleep(fault_point::interval(WATCH_INTERVAL));
     }
     let copied = task.copied()?;
     if let Ok((_, layout)) = &before

@@ -17,7 +17,7 @@ use tidewire_shared::{Fault, RetryClass};
 
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
-use crate::task_log;
+use crate::{fault_point, task_log};
 
 pub(crate) use search::{ClusterClient, OffsetSearch, fingerprint};
 pub(crate) use translator::{GroupOutcome, GroupResults, Translator};
@@ -72,7 +72,8 @@ impl GroupSync {
         };
         // The last message for each group, and under the empty name for errors that concern all.
         let mut logged = BTreeMap::<String, String>::new();
-        while matches!(ended.recv_timeout(SYNC_INTERVAL), Err(RecvTimeoutError::Timeout)) {
+        let interval = fault_point::interval(SYNC_INTERVAL);
+        while matches!(ended.recv_timeout(interval), Err(RecvTimeoutError::Timeout)) {
             let results = translator.translate_all(&durable, &is_stopped);
             let results = results.unwrap_or_else(|fault| [(String::new(), Err(fault))].into());
             logged.retain(|group, _| results.contains_key(group) || results.contains_key(""));

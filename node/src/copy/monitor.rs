@@ -11,6 +11,7 @@ use tidewire_shared::{Fault, RetryClass};
 
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
+use crate::fault_point::interval;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
@@ -80,10 +81,10 @@ impl SourceTopicsMonitor {
     pub(crate) fn run(mut self) {
         let _guard = self.kill.guard("watch-source");
         let period = topic_check_interval(self.identity.expected.len());
-        let mut discovery_timer = Timer::every(DISCOVERY_INTERVAL);
+        let mut discovery_timer = Timer::every(interval(DISCOVERY_INTERVAL));
         // Synchronize at the first poll to record the baseline from which later removals are
         // detected.
-        let mut sync_timer = Timer::immediately_then_every(METADATA_SYNC_INTERVAL);
+        let mut sync_timer = Timer::immediately_then_every(interval(METADATA_SYNC_INTERVAL));
         let started = Instant::now();
         while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
             self.retry_blocks(started.elapsed());
@@ -105,7 +106,7 @@ impl SourceTopicsMonitor {
         }
         self.state.update(&self.meter, |state| {
             state.blocks.confirm();
-            if state.blocks.retry_interval().is_some_and(|interval| running >= interval) {
+            if state.blocks.retry_interval().is_some_and(|retry| running >= interval(retry)) {
                 state.blocks.retry();
                 self.kill.rebuild();
             }
