@@ -92,8 +92,8 @@ fn create_tables(servers: &Servers, cluster: &Cluster) -> Result<()> {
         db.user,
         db.password,
     );
-    let file = cluster.document("connections", &connections)?;
-    cluster.cli_ok(&["apply", "-f", &file.to_string_lossy()]).map(drop)
+    let file = cluster.document(connections)?;
+    cluster.cli_ok(&["apply", "-f", &file]).map(drop)
 }
 
 fn time_picker(browser: &Browser, cluster: &Cluster, timings: &mut Timings) -> Result<()> {

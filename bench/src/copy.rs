@@ -11,6 +11,7 @@ use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde::Deserialize;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::servers::mirror::{Mirror, MirrorTuning};
 
@@ -204,13 +205,8 @@ fn mirror(
 /// Measures the node that runs all shards of a task with default settings.
 fn task(source: &Kafka, target: &Kafka, records: u64) -> Result<Run> {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
-    let brokers = |kafka: &Kafka| format!("{{brokers: [\"{}\"]}}", kafka.bootstrap());
-    cluster.apply_and_start(&format!(
-        "apiVersion: tidewire/v1\nkind: kafka_to_kafka\nname: copy\nsource: {}\ntarget: {}\n\
-         topics: [{{match: [{TOPIC}]}}]\n",
-        brokers(source),
-        brokers(target)
-    ))?;
+    let document = Document::copy("copy", &source.bootstrap(), &target.bootstrap());
+    cluster.apply_and_start(document.with(&format!("topics: [{{match: [{TOPIC}]}}]")))?;
     let time = wait_until_copied(target, TOPIC, records, || Ok(()))?;
     cost(time, records, cluster.member("node-1")?.pid)
 }

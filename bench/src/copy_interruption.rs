@@ -10,11 +10,11 @@ use anyhow::{Result, anyhow, ensure};
 use jiff::Timestamp;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::document::Document;
 use tidewire_testbed::process::{Signal, signal};
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::shards::{ShardStatus, longest_gap, shards_of};
-use tidewire_testbed::task::CopyDocument;
 
 use crate::report::{ResultTable, median, step};
 
@@ -44,10 +44,7 @@ pub(crate) fn measure(rounds: usize) -> Result<ResultTable> {
         (Kafka::start(KafkaOptions::default())?, Kafka::start(KafkaOptions::default())?);
     source.create_topic(TOPIC, PARTITIONS, &[])?;
     let mut cluster = Cluster::start(ClusterOptions { nodes: NODES, ..ClusterOptions::default() })?;
-    let bootstraps = (source.bootstrap(), target.bootstrap());
-    let document =
-        CopyDocument { name: TASK, source: &bootstraps.0, target: &bootstraps.1, lines: "" };
-    cluster.apply_and_start(&document.yaml())?;
+    cluster.apply_and_start(Document::copy(TASK, &source.bootstrap(), &target.bootstrap()))?;
     cluster.wait(TASK, "caught-up", REBALANCE_TIMEOUT)?;
     let load = CopyLoad::start(&source, TOPIC, PARTITIONS, RECORDS_PER_SECOND)?;
     let mut gaps = Gaps::default();

@@ -8,6 +8,7 @@ use tidewire_kafka::topics::{NewTopic, Topics};
 use tidewire_shared::ByteSize;
 use tidewire_shared::spec::KafkaTarget;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
 use crate::copy::{self, RECORD_BYTES, TOPIC};
@@ -83,14 +84,8 @@ pub(crate) fn measure(topics: usize) -> Result<ResultTable> {
 impl Fixture {
     /// Writes a task document and returns its path.
     fn document(&self, name: &str, rule: &str) -> Result<String> {
-        let text = format!(
-            "apiVersion: tidewire/v1\nkind: kafka_to_kafka\nname: {name}\n\
-             source: {{brokers: [\"{}\"]}}\ntarget: {{brokers: [\"{}\"]}}\ntopics: [{rule}]\n",
-            self.source.bootstrap(),
-            self.target.bootstrap()
-        );
-        let path = self.cluster.document(name, &text)?;
-        path.to_str().map(str::to_owned).context("the path is not valid UTF-8")
+        let document = Document::copy(name, &self.source.bootstrap(), &self.target.bootstrap());
+        self.cluster.document(document.with(&format!("topics: [{rule}]")))
     }
 
     /// Measures the node's idle CPU use, in cores.

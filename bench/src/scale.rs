@@ -114,8 +114,8 @@ objects: [{{tables: [public.table_{number}], topic: topic-{number}}}]
         )
     };
     let documents: Vec<_> = numbers.clone().map(document).collect();
-    let file = cluster.document("tasks", &documents.join("---\n"))?;
-    cluster.cli_ok(&["apply", "-f", &file.to_string_lossy(), "--timeout", "2m"])?;
+    let file = cluster.document(documents.join("---\n"))?;
+    cluster.cli_ok(&["apply", "-f", &file, "--timeout", "2m"])?;
     // `task start` waits for the precheck, so several run at a time.
     numbers.collect::<Vec<_>>().chunks(10).try_for_each(|batch| {
         std::thread::scope(|scope| {

@@ -108,10 +108,9 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
         servers.kafka.create_topic(topic, 4, &[])?;
     }
     let live = with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
-    let objects = format!("{topic}\n  - tables: [public.live]\n    topic: {live_topic}");
-    let document = task::document(servers, &TASK).replace(&TASK.topic(), &objects);
-    let file = cluster.document("snapshot", &(document + "snapshot: {mode: initial}\n"))?;
-    cluster.cli_ok(&["task", "apply", "-f", &file.to_string_lossy(), "--start"])?;
+    let document = task::document(servers, &TASK).tables(&["public.live"], &live_topic);
+    let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial}}"));
+    cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
     let mut sql = servers.postgres.connect()?;
     while crate::backlog::walsender(&mut sql, "tidewire%")?.is_none() {
         std::thread::sleep(Duration::from_millis(5));

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::Kafka;
 
 use crate::Servers;
@@ -45,7 +46,7 @@ pub(crate) fn start(servers: &Servers, tasks: &[Task]) -> Result<Cluster> {
     let cluster = Cluster::start(options)?;
     for task in tasks {
         servers.kafka.create_topic(&task.topic(), 4, &[])?;
-        cluster.apply_and_start(&document(servers, task))?;
+        cluster.apply_and_start(document(servers, task))?;
         cluster.wait(&task.name(), "Synchronizing", Duration::from_secs(60))?;
     }
     Ok(cluster)
@@ -57,29 +58,13 @@ pub(crate) fn pause(cluster: &Cluster, task: &Task) -> Result<()> {
     cluster.wait(&task.name(), "Paused", Duration::from_secs(30))
 }
 
-pub(crate) fn document(servers: &Servers, task: &Task) -> String {
-    let postgres = servers.postgres.address();
+pub(crate) fn document(servers: &Servers, task: &Task) -> Document {
     let Task { format, delivery } = task;
-    let (name, topic) = (task.name(), task.topic());
-    format!(
-        "apiVersion: tidewire/v1\nkind: postgres_to_kafka\nname: {name}\n\
-         source:\n  hosts: [\"{}:{}\"]\n  database: {}\n  user: {}\n  password: {{value: {}}}\n\
-         target:\n  brokers: [{}]\n  compression: lz4\n\
-         objects:\n  - tables: [public.orders]\n    topic: {topic}\n\
-         format: {{type: {format}}}\npartition: by_primary_key\ndelivery: {delivery}\n",
-        postgres.host,
-        postgres.port,
-        postgres.database,
-        postgres.user,
-        postgres.password,
-        servers
-            .kafka
-            .bootstrap()
-            .split(',')
-            .map(|broker| format!("\"{broker}\""))
-            .collect::<Vec<_>>()
-            .join(", "),
-    )
+    Document::cdc(&task.name(), servers.postgres.address(), &servers.kafka.bootstrap())
+        .tables(&["public.orders"], &task.topic())
+        .format(format)
+        .without("source.tls")
+        .with(&format!("target.compression: lz4\ndelivery: {delivery}"))
 }
 
 /// Delivery counts as stalled after this long without progress.

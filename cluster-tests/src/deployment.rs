@@ -1,17 +1,16 @@
 //! Support for tests that deploy Tidewire on the hosts of a [`Network`], as the guides describe.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tidewire_testbed::network::{Host, Network};
-use tidewire_testbed::{cluster, process};
+use tidewire_testbed::{cluster, process, wait};
 
-use crate::fault_target::SETTLE_TIMEOUT;
-use crate::kafka;
+use crate::items;
+use crate::servers::kafka;
 
 /// Returns the location of a file of the repository.
 #[must_use]
@@ -64,15 +63,9 @@ pub fn as_user(host: &Host, id: &str) -> Command {
 /// Repeats `attempt` until it succeeds.
 ///
 /// # Errors
-/// Returns the last error after [`SETTLE_TIMEOUT`].
+/// Returns the last error after [`wait::TIMEOUT`].
 pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    loop {
-        match attempt() {
-            Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
-            result => return result,
-        }
-    }
+    wait::until("the attempt succeeds", || attempt().map(Some))
 }
 
 /// The CLI of a deployment. The function returns a `tidewire` command with admin credentials.
@@ -92,7 +85,7 @@ impl Cli<'_> {
     /// Repeats a command until its JSON output satisfies `condition`, and returns that output.
     ///
     /// # Errors
-    /// Fails with the last output after [`SETTLE_TIMEOUT`].
+    /// Fails with the last output after [`wait::TIMEOUT`].
     pub fn wait_for(&self, arguments: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         retry(|| {
             let output = serde_json::from_str(&self.run(&format!("{arguments} -o json"))?)?;
@@ -119,7 +112,7 @@ impl Cli<'_> {
     /// Waits until the task `orders` has delivered a record that contains `text`.
     ///
     /// # Errors
-    /// Fails after [`SETTLE_TIMEOUT`].
+    /// Fails after [`wait::TIMEOUT`].
     pub fn wait_for_record(&self, text: &str) -> Result<()> {
         retry(|| {
             let records = self.run("task tail orders")?;
@@ -127,9 +120,4 @@ impl Cli<'_> {
             Ok(())
         })
     }
-}
-
-/// Iterates over a JSON array. Any other value has no items.
-pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
 }

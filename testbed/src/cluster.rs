@@ -3,20 +3,22 @@
 mod members;
 
 use std::env;
+use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
+use tempfile::NamedTempFile;
 
 use crate::guard::{Guard, Scratch};
 use crate::json_lines::JsonLines;
 use crate::process::{self, Process, Signal};
 use crate::servers::first_free_port;
+use crate::wait;
 
 /// Options for [`Cluster::start`].
 #[derive(Clone, Debug)]
@@ -48,6 +50,14 @@ impl Default for ClusterOptions {
             coordinator_args: Vec::new(),
             node_args: Vec::new(),
         }
+    }
+}
+
+impl ClusterOptions {
+    /// A cluster of this size, with the other options at their defaults.
+    #[must_use]
+    pub fn of(coordinators: usize, nodes: usize) -> Self {
+        Self { coordinators, nodes, ..Self::default() }
     }
 }
 
@@ -150,10 +160,7 @@ impl Drop for Dev {
             drop(process::signal(*pid, Signal::CONT));
         }
         if process::signal(self.pid, Signal::INT).is_ok() {
-            let end = Instant::now() + STOP_GRACE;
-            while process::alive(self.pid) && Instant::now() < end {
-                thread::sleep(Duration::from_millis(20));
-            }
+            drop(wait::within(STOP_GRACE, "the cluster stops", || !process::alive(self.pid)));
         }
         drop(lines);
         for pid in self.members.iter().filter(|pid| is_member(**pid)) {
@@ -352,24 +359,23 @@ impl Cluster {
         serde_json::from_str(&text).with_context(|| format!("not JSON: {text}"))
     }
 
-    /// Writes a document to a file of the cluster's folder.
+    /// Writes a document to a new file in the cluster's folder, and returns its path.
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn document(&self, name: &str, yaml: &str) -> Result<PathBuf> {
-        let file = self.folder.path().join(format!("{name}.yaml"));
-        fs::write(&file, yaml)?;
-        Ok(file)
+    pub fn document(&self, document: impl Display) -> Result<String> {
+        let (_, file) = NamedTempFile::with_suffix_in(".yaml", self.folder())?.keep()?;
+        fs::write(&file, document.to_string())?;
+        Ok(file.display().to_string())
     }
 
     /// Applies a task document, starts the task, and waits until it is running.
     ///
     /// # Errors
     /// Fails if the command or the precheck fails.
-    pub fn apply_and_start(&self, yaml: &str) -> Result<()> {
-        let file = self.document("task", yaml)?;
-        let file = file.to_str().ok_or_else(|| anyhow!("the folder's name is not UTF-8"))?;
-        self.cli_ok(&["task", "apply", "-f", file, "--start", "--wait", "--timeout", "60s"])?;
+    pub fn apply_and_start(&self, document: impl Display) -> Result<()> {
+        let file = self.document(document)?;
+        self.cli_ok(&["task", "apply", "-f", &file, "--start", "--wait", "--timeout", "2m"])?;
         Ok(())
     }
 
@@ -438,14 +444,13 @@ impl Cluster {
         Ok(())
     }
 
-    fn wait_for_exit(&self, name: &str) -> Result<()> {
+    /// Waits until a member's process has exited.
+    ///
+    /// # Errors
+    /// Fails if it keeps running.
+    pub fn wait_for_exit(&self, name: &str) -> Result<()> {
         let old = self.member(name)?;
-        let end = Instant::now() + STOP_GRACE;
-        while process::alive(old.pid) {
-            ensure!(Instant::now() < end, "{name} is still running");
-            thread::sleep(Duration::from_millis(10));
-        }
-        Ok(())
+        wait::until(&format!("{name} exits"), || !process::alive(old.pid))
     }
 
     fn launch(&mut self, name: &str) -> Result<&mut Launch> {

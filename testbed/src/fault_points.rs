@@ -5,12 +5,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::thread;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use crate::guard::Scratch;
+use crate::wait;
 
 /// Controls the fault points of processes started with [`FaultPoints::variable`].
 #[derive(Debug)]
@@ -33,10 +32,10 @@ impl FaultPoints {
         ("TIDEWIRE_FAULT_DIR".to_owned(), self.folder.path().display().to_string())
     }
 
-    /// Returns the environment variable that makes the named rare events happen often. See
+    /// Returns the environment variable that sets the comma-separated flags of
     /// `node/src/fault_point.rs`.
     #[must_use]
-    pub fn forced_events(names: &str) -> (String, String) {
+    pub fn flags(names: &str) -> (String, String) {
         ("TIDEWIRE_FAULT_WISHES".to_owned(), names.to_owned())
     }
 
@@ -55,26 +54,15 @@ impl FaultPoints {
     /// Waits until a process pauses at `point`, and returns its PID.
     ///
     /// # Errors
-    /// Fails if `limit` elapses first.
-    pub fn wait_hit(&self, point: &str, limit: Duration) -> Result<u32> {
-        let end = Instant::now() + limit;
+    /// Fails if none does, as with a binary that lacks the `fault-points` feature.
+    pub fn wait_hit(&self, point: &str) -> Result<u32> {
         let prefix = format!("{point}.hit.");
-        loop {
-            for entry in fs::read_dir(self.folder.path())? {
-                let name = entry?.file_name();
-                let pid = name.to_str().and_then(|name| name.strip_prefix(&prefix));
-                if let Some(pid) = pid {
-                    fs::remove_file(self.file(&format!("{prefix}{pid}")))?;
-                    return pid.parse().with_context(|| format!("pid {pid}"));
-                }
-            }
-            ensure!(
-                Instant::now() < end,
-                "no process reached {point} within {limit:?}; was the binary built with the \
-                 fault-points feature?"
-            );
-            thread::sleep(Duration::from_millis(5));
-        }
+        let pid = wait::until(&format!("a process reaches the fault point {point}"), || {
+            let mut names = fs::read_dir(self.folder.path())?.flatten().map(|it| it.file_name());
+            anyhow::Ok(names.find_map(|name| name.to_str()?.strip_prefix(&prefix)?.parse().ok()))
+        })?;
+        fs::remove_file(self.file(&format!("{prefix}{pid}")))?;
+        Ok(pid)
     }
 
     /// Resumes the process paused at `point`.

@@ -3,6 +3,8 @@
 //! * [`authority`]: server and client certificates.
 //! * [`servers`]: real PostgreSQL, Kafka and mail servers, downloaded once and run as processes.
 //! * [`cluster`]: a local Tidewire cluster and its CLI.
+//! * [`document`]: builds task, connection and channel documents.
+//! * [`wait`]: waits for a condition.
 //! * [`network`]: separate hosts in network namespaces, and partitions between them.
 //! * [`tools`]: external programs that long tests need.
 //! * [`previous_release`]: the binary that upgrade tests start from.
@@ -24,6 +26,7 @@ pub mod cluster;
 pub mod copy_load;
 pub mod corpus;
 pub mod delay_proxy;
+pub mod document;
 pub mod dts_reader;
 pub mod fault_points;
 pub mod format_reader;
@@ -36,8 +39,8 @@ pub mod proxy;
 pub mod reader;
 pub mod servers;
 pub mod shards;
-pub mod task;
 pub mod variety;
+pub mod wait;
 pub mod workload;
 pub mod writer;
 

@@ -1,5 +1,6 @@
 //! An independent consumer that reads records with Kafka's Java client in `read_committed` mode.
 
+use std::iter;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Mutex, PoisonError};
@@ -36,6 +37,33 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
     /// Header names and values in the record's order.
     pub headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
+impl Record {
+    /// The value as text.
+    ///
+    /// # Panics
+    /// Panics if the record is a tombstone.
+    #[must_use]
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(self.value.as_deref().expect("the record has a value")).into_owned()
+    }
+
+    /// The value as JSON.
+    ///
+    /// # Panics
+    /// Panics if the value is not JSON.
+    #[must_use]
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.text()).expect("the value is JSON")
+    }
+
+    /// The first header of this name, as text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<String> {
+        let (_, value) = self.headers.iter().find(|(other, _)| other == name)?;
+        Some(String::from_utf8_lossy(value.as_deref()?).into_owned())
+    }
 }
 
 /// A line that `Reader.java` prints.
@@ -86,10 +114,10 @@ impl TryFrom<RawRecord> for Record {
 }
 
 /// Returns the command that runs the Java reader, without its arguments.
-fn java(classes: &ClassPath) -> Command {
+fn java(classes: &ClassPath, reset: &str) -> Command {
     let mut command = classes.java();
     // The heap must hold several base64 copies of the largest record.
-    command.args(["-Xmx1500m", "-XX:TieredStopAtLevel=1", "Reader"]);
+    command.args(["-Xmx1500m", "-XX:TieredStopAtLevel=1", &format!("-Dreset={reset}"), "Reader"]);
     command
 }
 
@@ -126,6 +154,33 @@ impl Iterator for ReaderProcess {
     }
 }
 
+/// Runs one request with a new consumer. Starting a JVM takes a second of CPU time, so a process that
+/// has finished its request is reused for the next one with the same `auto.offset.reset`.
+fn request(
+    kafka: &Kafka,
+    reset: &'static str,
+    arguments: &str,
+) -> Result<impl Iterator<Item = Result<Record>> + use<>> {
+    static IDLE: Mutex<Vec<(&str, ReaderProcess)>> = Mutex::new(Vec::new());
+    let idle = || IDLE.lock().unwrap_or_else(PoisonError::into_inner);
+    let reused = idle().extract_if(.., |(other, _)| *other == reset).next();
+    let mut reader = match reused {
+        Some((_, reader)) => reader,
+        None => ReaderProcess::spawn(java(kafka.classes(), reset))?,
+    };
+    reader.lines.send(&format!("{} {arguments}", kafka.inner_bootstrap()))?;
+    let mut running = Some(reader);
+    Ok(iter::from_fn(move || {
+        let next = running.as_mut()?.next();
+        match next {
+            Some(Ok(_)) => {}
+            Some(Err(_)) => running = None,
+            None => idle().extend(running.take().map(|reader| (reset, reader))),
+        }
+        next
+    }))
+}
+
 /// Maximum number of records buffered between the Java process and the test.
 const QUEUE_CAPACITY: usize = 8_192;
 
@@ -146,12 +201,15 @@ impl Reader {
         Self::start(kafka.classes(), &kafka.inner_bootstrap(), topics, "follow")
     }
 
-    /// Reads each topic in turn up to its current last stable offsets, then stops.
+    /// Reads each topic in turn up to its current last stable offsets.
     ///
     /// # Errors
     /// Fails if the process cannot be started.
-    pub fn until_end(kafka: &Kafka, topics: &[&str]) -> Result<Self> {
-        Self::start(kafka.classes(), &kafka.inner_bootstrap(), topics, "until-end")
+    pub fn until_end(
+        kafka: &Kafka,
+        topics: &[&str],
+    ) -> Result<impl Iterator<Item = Result<Record>> + use<>> {
+        request(kafka, "none", &format!("{} until-end", topics.join(",")))
     }
 
     /// All records of the topics up to their last stable offsets.
@@ -159,19 +217,7 @@ impl Reader {
     /// # Errors
     /// When the reader fails before the end.
     pub fn all(kafka: &Kafka, topics: &[&str]) -> Result<Vec<Record>> {
-        // Starting a JVM takes a second of CPU time, so it is reused, each time with a new consumer.
-        static IDLE: Mutex<Vec<ReaderProcess>> = Mutex::new(Vec::new());
-        let idle = || IDLE.lock().unwrap_or_else(PoisonError::into_inner);
-        let reused = idle().pop();
-        let mut reader = reused.map_or_else(|| ReaderProcess::spawn(java(kafka.classes())), Ok)?;
-        reader.lines.send(&format!(
-            "{} {} until-end",
-            kafka.inner_bootstrap(),
-            topics.join(",")
-        ))?;
-        let records = reader.by_ref().collect::<Result<_>>()?;
-        idle().push(reader);
-        Ok(records)
+        Self::until_end(kafka, topics)?.collect()
     }
 
     /// Reads the next `count` records as a consumer group and commits its offsets. A group without
@@ -185,11 +231,8 @@ impl Reader {
         topic: &str,
         count: usize,
     ) -> Result<Vec<Record>> {
-        let mut command = kafka.classes().java();
-        let reset = if new { "-Dreset=earliest" } else { "-Dreset=none" };
-        command.args([reset, "Reader", &kafka.inner_bootstrap(), topic, "next", group]);
-        command.arg(count.to_string());
-        Self::spawn(command)?.collect()
+        let reset = if new { "earliest" } else { "none" };
+        request(kafka, reset, &format!("{topic} next {group} {count}"))?.collect()
     }
 
     /// Starts a reader on any cluster; `mode` is `follow` or `until-end`.
@@ -202,12 +245,8 @@ impl Reader {
         topics: &[&str],
         mode: &str,
     ) -> Result<Self> {
-        let mut command = java(classes);
+        let mut command = java(classes, "none");
         command.args([bootstrap, &topics.join(","), mode]);
-        Self::spawn(command)
-    }
-
-    fn spawn(command: Command) -> Result<Self> {
         let reader = ReaderProcess::spawn(command)?;
         let pid = reader.lines.pid();
         let (sender, records) = sync_channel(QUEUE_CAPACITY);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use postgres::Client;
 use tempfile::TempDir;
-use tidewire_testbed::task::quoted;
+use tidewire_testbed::document::quoted;
 
 /// Name of the task's role.
 pub(crate) const ROLE: &str = "carrier";
@@ -36,10 +36,9 @@ impl Account {
         Ok(account)
     }
 
-    /// Rewrites a task document to connect as this role instead of the superuser.
-    pub(super) fn apply_to(&self, yaml: &str) -> String {
-        let file = format!("{{file: \"{}\"}}", self.file().display());
-        yaml.replace("user: postgres", &format!("user: {ROLE}")).replace("{value: tidewire}", &file)
+    /// Returns the document keys that connect as this role instead of the superuser.
+    pub(super) fn keys(&self) -> String {
+        format!("source.user: {ROLE}\nsource.password: {{file: '{}'}}", self.file().display())
     }
 
     /// Writes the password file that nodes read.

@@ -19,8 +19,10 @@ use tidewire_testbed::writer::WriterPlan;
 
 use super::fault::{Fault, Side};
 use super::round::{self, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, Round, Verdict};
-use crate::copy::{CopyFixture, QUICK_CLEANER, Shape, Stream, topic_with_gaps};
+use crate::cluster::TestCluster;
+use crate::copy::{self, CopyTask, QUICK_CLEANER, Shape, Stream, topic_with_gaps};
 use crate::faults;
+use crate::servers::Broker;
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 const PARTITIONS: u32 = 3;
@@ -60,64 +62,62 @@ impl KafkaRounds {
         let start = Instant::now();
         let mut random = StdRng::seed_from_u64(seed);
         faults.shuffle(&mut random);
-        let (proxy, mut fixture) = self.start_fixture(seed)?;
-        let mut load = Load::start(&fixture.source, seed)?;
-        fixture.copy("shards: 6\nlimits: {recordBytes: 4MiB}")?;
+        let (proxy, mut task) = self.start_servers(seed)?;
+        let mut load = Load::start(&task.source, seed)?;
+        task.cluster.apply_and_start(task.document("shards: 6\nlimits: {recordBytes: 4MiB}"))?;
         let mut outcomes = Vec::new();
         for (part, faults) in faults.chunks(faults.len().div_ceil(3).max(1)).enumerate() {
             match part {
                 0 => {}
-                1 => load.add_partitions(&fixture.source)?,
-                _ => load.add_topic(&fixture.source, seed)?,
+                1 => load.add_partitions(&task.source)?,
+                _ => load.add_topic(&task.source, seed)?,
             }
             outcomes.extend(round::inject_all(
-                &mut fixture,
+                &mut task,
                 faults,
                 &mut random,
                 &mut on_fault,
-                |fixture, it| inject(fixture, &proxy, it),
+                |task, it| inject(task, &proxy, it),
             )?);
         }
         let topics = load.finish()?;
         let topics: Vec<_> = topics.iter().map(String::as_str).collect();
-        let proof = fixture.compare(&topics, str::to_owned).context("prove");
+        let brokers = (&*task.source, &*task.target);
+        let proof = copy::compare(&task.cluster, brokers, &topics, str::to_owned, CATCH_UP_TIMEOUT)
+            .context("prove");
         let proof = proof.map(|proof| Verdict { holds: proof.holds(), report: proof.to_string() });
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })
     }
 
     /// Starts the servers. With an odd seed, nodes read busy partitions separately, as they do when
     /// copying hundreds of topics.
-    fn start_fixture(&self, seed: u64) -> Result<(KafkaProxy, CopyFixture)> {
+    fn start_servers(&self, seed: u64) -> Result<(KafkaProxy, CopyTask)> {
         let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let options =
             KafkaOptions { brokers: 3, settings: settings.into(), ..KafkaOptions::default() };
-        let (proxy, target) = round::proxied_brokers(options.clone())?;
+        let (proxy, target) = Broker::behind_proxy(options.clone())?;
         let source = Kafka::start(options)?;
         let mut processes = round::cluster_options(&self.binary);
         if seed % 2 == 1 {
-            processes.env.push(FaultPoints::forced_events("read_apart"));
+            processes.env.push(FaultPoints::flags("short_intervals,read_apart"));
         }
-        let mut fixture = CopyFixture::between(source, target, processes)?;
-        fixture.catch_up_timeout = CATCH_UP_TIMEOUT;
-        Ok((proxy, fixture))
+        Ok((proxy, CopyTask::between(source.into(), target, TestCluster::with(processes)?)))
     }
 }
 
-fn inject(fixture: &mut CopyFixture, proxy: &KafkaProxy, fault: Fault) -> Result<()> {
+fn inject(task: &mut CopyTask, proxy: &KafkaProxy, fault: Fault) -> Result<()> {
     match fault {
-        Fault::RestartBroker(side, broker) => faults::restart_broker(kafka(side, fixture), broker),
-        Fault::KillBroker(side) => faults::kill_broker(kafka(side, fixture), (TRANSACTIONAL, 0)),
-        Fault::BrokersAway(side) => {
-            faults::broker_outage(fixture, kafka(side, fixture), OUTAGE_DURATION)
-        }
-        fault => round::inject(fixture, proxy, fault),
+        Fault::RestartBroker(side, broker) => faults::restart_broker(kafka(side, task), broker),
+        Fault::KillBroker(side) => faults::kill_broker(kafka(side, task), (TRANSACTIONAL, 0)),
+        Fault::BrokersAway(side) => faults::broker_outage(task, kafka(side, task), OUTAGE_DURATION),
+        fault => round::inject(task, proxy, fault),
     }
 }
 
-fn kafka(side: Side, fixture: &CopyFixture) -> &Kafka {
+fn kafka(side: Side, task: &CopyTask) -> &Kafka {
     match side {
-        Side::Source => &fixture.source,
-        Side::Target => &fixture.target,
+        Side::Source => &task.source,
+        Side::Target => &task.target,
     }
 }
 

@@ -17,8 +17,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use tidewire_testbed::oracle::Format;
 use tidewire_testbed::proxy::KafkaProxy;
+use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::servers::postgres::{PostgresAddress, major};
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::variety::Variety;
 use tidewire_testbed::workload::{self, Workload, WorkloadOptions};
 
@@ -26,7 +26,10 @@ use super::companion::Companion;
 use super::fault::{Fault, Side};
 use super::round::{self, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, Round, Verdict};
 use super::source::Source;
-use crate::{Fixture, FixtureOptions, FixtureSource, faults, recovery};
+use crate::cdc::CdcTask;
+use crate::cluster::TestCluster;
+use crate::servers::Broker;
+use crate::{faults, recovery};
 
 const LARGE_FIRST: i64 = 9_000_000_000;
 /// Enough rows to keep a throttled task busy for several seconds.
@@ -57,7 +60,7 @@ pub const VERSIONS: [&str; 8] =
 pub struct PostgresRounds {
     binary: PathBuf,
     proxy: KafkaProxy,
-    kafka: Kafka,
+    kafka: Broker,
 }
 
 impl PostgresRounds {
@@ -67,7 +70,8 @@ impl PostgresRounds {
     /// # Errors
     /// Fails if the brokers or the proxy cannot start.
     pub fn start(binary: PathBuf) -> Result<Self> {
-        let (proxy, kafka) = round::proxied_brokers(KafkaOptions::default())?;
+        let (proxy, kafka) =
+            Broker::behind_proxy(KafkaOptions { brokers: 3, ..Default::default() })?;
         Ok(Self { binary, proxy, kafka })
     }
 
@@ -84,102 +88,73 @@ impl PostgresRounds {
         faults.retain(|fault| fault.supports_version(major(postgres)));
         faults.shuffle(&mut random);
         let promoted = faults.contains(&Fault::Promote);
-        let (mut source, database) = Source::start(postgres, &format!("chaos_{seed}"), promoted)?;
-        let mut fixture = self.start_fixture(&source, database, *format)?;
-        let companions = others.iter().map(|format| {
-            Companion::start(&fixture, *format, |yaml, topic| source.document(&yaml, topic))
-        });
+        let cluster = TestCluster::with(round::cluster_options(&self.binary))?;
+        let task = CdcTask::named(&format!("chaos-{seed}")).cluster(cluster).kafka(&self.kafka);
+        let (mut source, mut task) = Source::start(postgres, task.format(*format), promoted)?;
+        task.catch_up_timeout = CATCH_UP_TIMEOUT;
+        let companions = others.iter().map(|format| Companion::start(&task, *format));
         let companions = companions.collect::<Result<Vec<_>>>()?;
         let load = Workload::start(
-            &fixture.address,
+            &task.address,
             &WorkloadOptions { seed, ..WorkloadOptions::default() },
         )?;
-        let variety = Variety::start(&fixture.address, seed)?;
-        let address = fixture.address.clone();
+        let variety = Variety::start(&task.address, seed)?;
+        let address = task.address.clone();
         let large = thread::spawn(move || large_transaction(&address, large));
-        let outcomes = round::inject_all(
-            &mut fixture,
-            &faults,
-            &mut random,
-            &mut on_fault,
-            |fixture, fault| {
-                self.inject(fixture, &mut source, fault)?;
-                companions.iter().try_for_each(|companion| companion.ensure_streaming(fixture))
-            },
-        )?;
+        let outcomes =
+            round::inject_all(&mut task, &faults, &mut random, &mut on_fault, |task, fault| {
+                self.inject(task, &mut source, fault)?;
+                companions.iter().try_for_each(|companion| companion.ensure_streaming(task))
+            })?;
         large.join().map_err(|_| anyhow!("the large transaction's thread panicked"))??;
         ensure!(variety.stop()? > 0, "the workload for column types and table kinds wrote no rows");
         ensure!(load.stop()?.rows > 0, "the workload wrote no rows");
-        let proof = proof(&mut fixture, *format, &companions).context("prove");
+        let proof = proof(&mut task, *format, &companions).context("prove");
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })
     }
 
-    fn start_fixture(
-        &self,
-        source: &Source,
-        database: FixtureSource,
-        format: Format,
-    ) -> Result<Fixture<'_>> {
-        let cluster = round::cluster_options(&self.binary);
-        let options = FixtureOptions { cluster, kafka: &self.kafka, format };
-        let topic = database.name.clone();
-        let mut fixture =
-            Fixture::with_options(options, database, |yaml| source.document(&yaml, &topic))?;
-        fixture.catch_up_timeout = CATCH_UP_TIMEOUT;
-        Ok(fixture)
-    }
-
-    fn inject(&self, fixture: &mut Fixture<'_>, source: &mut Source, fault: Fault) -> Result<()> {
+    fn inject(&self, task: &mut CdcTask, source: &mut Source, fault: Fault) -> Result<()> {
         match fault {
             Fault::RestartBroker(Side::Target, broker) => {
                 faults::restart_broker(&self.kafka, broker)
             }
-            Fault::KillBroker(Side::Target) => {
-                faults::kill_broker(&self.kafka, (&fixture.topic, 0))
-            }
+            Fault::KillBroker(Side::Target) => faults::kill_broker(&self.kafka, (&task.name, 0)),
             Fault::BrokersAway(Side::Target) => {
-                faults::broker_outage(fixture, &self.kafka, OUTAGE_DURATION)
+                faults::broker_outage(task, &self.kafka, OUTAGE_DURATION)
             }
-            Fault::RestartSource(stop) => {
-                faults::restart_source(fixture, &mut source.primary, stop)
-            }
-            Fault::Promote => recovery::promote(fixture, &mut source.primary, &mut source.standby),
-            Fault::KillWalsender => recovery::kill_walsender(fixture),
-            Fault::AddTable => source.add_table(fixture),
-            Fault::RotatePassword => source.rotate_password(fixture),
-            Fault::Without(access) => source.deny_access(fixture, access),
+            Fault::RestartSource(stop) => faults::restart_source(task, &mut source.primary, stop),
+            Fault::Promote => recovery::promote(task, &mut source.primary, &mut source.standby),
+            Fault::KillWalsender => recovery::kill_walsender(task),
+            Fault::AddTable => source.add_table(task),
+            Fault::RotatePassword => source.rotate_password(task),
+            Fault::Without(access) => source.deny_access(task, access),
             Fault::NarrowTopic => {
                 let limit = |bytes| {
-                    self.kafka.alter_topic_config(&fixture.topic, &[("max.message.bytes", bytes)])
+                    self.kafka.alter_topic_config(&task.name, &[("max.message.bytes", bytes)])
                 };
                 let (lower_limit, restore_limit) = (|| limit(Some("1000")), || limit(None));
-                recovery::inject_and_repair(
-                    fixture,
-                    "max.message.bytes",
-                    lower_limit,
-                    restore_limit,
-                )
+                recovery::inject_and_repair(task, "max.message.bytes", lower_limit, restore_limit)
             }
-            Fault::Throttle => recovery::throttle(fixture, || {
+            Fault::Throttle => recovery::throttle(task, || {
                 workload::big_transaction(
-                    &mut fixture.address.connect()?,
+                    &mut task.address.connect()?,
                     THROTTLED_FIRST,
                     THROTTLED_ROWS,
                 )
             }),
-            fault => round::inject(fixture, &self.proxy, fault),
+            fault => round::inject(task, &self.proxy, fault),
         }
     }
 }
 
 /// Compares the output of every task in the round with the changes committed on the source.
-fn proof(fixture: &mut Fixture<'_>, format: Format, companions: &[Companion]) -> Result<Verdict> {
-    companions.iter().try_for_each(|companion| companion.wait_caught_up(fixture))?;
-    let expected = fixture.expected_changes()?;
-    let topics = companions.iter().map(|companion| (companion.topic.as_str(), companion.format));
+fn proof(task: &mut CdcTask, format: Format, companions: &[Companion]) -> Result<Verdict> {
+    companions.iter().try_for_each(|companion| companion.wait_caught_up(task))?;
+    let expected = task.expected_changes()?;
+    let topics = companions.iter().map(|companion| (companion.name.as_str(), companion.format));
     let mut verdict = Verdict { holds: true, report: String::new() };
-    for (topic, format) in iter::once((fixture.topic.as_str(), format)).chain(topics) {
-        let proof = fixture.compare_topic(&expected, topic, format)?;
+    for (topic, format) in iter::once((task.name.as_str(), format)).chain(topics) {
+        let proof = task.compare(&expected, topic, format)?;
         verdict.holds &= proof.holds();
         writeln!(verdict.report, "{format}\n{proof}")?;
     }

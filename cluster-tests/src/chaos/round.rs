@@ -10,10 +10,10 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tidewire_testbed::cluster::ClusterOptions;
 use tidewire_testbed::proxy::KafkaProxy;
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use super::fault::Fault;
-use crate::{FaultTarget, faults};
+use crate::faults;
+use crate::task::FaultTarget;
 
 /// Long enough for all of a frozen node's leases and timeouts to expire.
 const FREEZE_DURATION: Duration = Duration::from_secs(20);
@@ -71,23 +71,14 @@ impl Round {
     }
 }
 
-/// Starts three brokers behind a dedicated proxy.
-pub(super) fn proxied_brokers(options: KafkaOptions) -> Result<(KafkaProxy, Kafka)> {
-    let proxy = KafkaProxy::reserve(3)?;
-    let advertised = Some(proxy.ports()?);
-    let kafka = Kafka::start(KafkaOptions { brokers: 3, advertised, ..options })?;
-    proxy.serve(&kafka.broker_ports())?;
-    Ok((proxy, kafka))
-}
-
 /// Returns the Tidewire cluster options for a round.
 pub(super) fn cluster_options(binary: &Path) -> ClusterOptions {
-    ClusterOptions { nodes: 3, binary: Some(binary.to_path_buf()), ..ClusterOptions::default() }
+    ClusterOptions { binary: Some(binary.to_path_buf()), ..ClusterOptions::of(3, 3) }
 }
 
 /// Injects `faults` in order at random intervals, calling `on_fault` after each.
 pub(super) fn inject_all<S: FaultTarget>(
-    fixture: &mut S,
+    task: &mut S,
     faults: &[Fault],
     random: &mut StdRng,
     on_fault: &mut impl FnMut(&FaultOutcome),
@@ -96,9 +87,9 @@ pub(super) fn inject_all<S: FaultTarget>(
     let mut outcomes = Vec::new();
     for fault in faults {
         thread::sleep(Duration::from_millis(random.random_range(500..3_000)));
-        let records_before = fixture.stable_records()?;
+        let records_before = task.stable_records()?;
         let started = Instant::now();
-        let error = inject(fixture, *fault).err().map(|error| format!("{error:#}"));
+        let error = inject(task, *fault).err().map(|error| format!("{error:#}"));
         outcomes.push(FaultOutcome {
             fault: *fault,
             records_before,
@@ -111,20 +102,14 @@ pub(super) fn inject_all<S: FaultTarget>(
 }
 
 /// Injects a fault that applies to both CDC and copy tasks.
-pub(super) fn inject(
-    fixture: &mut impl FaultTarget,
-    proxy: &KafkaProxy,
-    fault: Fault,
-) -> Result<()> {
+pub(super) fn inject(task: &mut impl FaultTarget, proxy: &KafkaProxy, fault: Fault) -> Result<()> {
     match fault {
-        Fault::KillOwner => faults::kill_owner(fixture),
-        Fault::KillLeader => faults::kill_leader(fixture),
-        Fault::Freeze(point) => faults::freeze_at(fixture, point, FREEZE_DURATION),
-        Fault::Drain => faults::drain_owner(fixture),
-        Fault::CoordinatorsAway => faults::coordinator_outage(fixture, OUTAGE_DURATION),
-        Fault::End(fault, ending) => {
-            faults::disrupt_end_txn(fixture, proxy, fault, ending).map(drop)
-        }
+        Fault::KillOwner => faults::kill_owner(task),
+        Fault::KillLeader => faults::kill_leader(task),
+        Fault::Freeze(point) => faults::freeze_at(task, point, FREEZE_DURATION),
+        Fault::Drain => faults::drain_owner(task),
+        Fault::CoordinatorsAway => faults::coordinator_outage(task, OUTAGE_DURATION),
+        Fault::End(fault, ending) => faults::disrupt_end_txn(task, proxy, fault, ending).map(drop),
         Fault::RestartBroker(..)
         | Fault::KillBroker(_)
         | Fault::BrokersAway(_)

@@ -104,7 +104,8 @@ impl BrokerPlan {
             voters.map(|(id, ports)| format!("{id}@127.0.0.1:{}", ports.controller)).collect();
         format!(
             "process.roles=broker,controller\nnode.id={broker}\n\
-             controller.quorum.voters={}\ncontroller.listener.names=CONTROLLER\n",
+             controller.quorum.voters={}\ncontroller.listener.names=CONTROLLER\n\
+             metadata.max.idle.interval.ms=0\n",
             voters.join(",")
         )
     }

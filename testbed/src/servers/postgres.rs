@@ -5,7 +5,6 @@ use std::iter;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -17,6 +16,7 @@ use super::cache::Cache;
 use super::{free_port, maven};
 use crate::guard::Scratch;
 use crate::process::{self, Process, Signal};
+use crate::wait;
 
 /// The default server version.
 pub const POSTGRES_VERSION: &str = "17.6.0";
@@ -167,7 +167,7 @@ impl Postgres {
     /// # Errors
     /// When PostgreSQL refuses.
     pub fn create_database(&self, name: &str) -> Result<PostgresAddress> {
-        let quoted = crate::task::quoted(name);
+        let quoted = crate::document::quoted(name);
         self.connect()?.batch_execute(&format!("CREATE DATABASE {quoted}"))?;
         Ok(PostgresAddress { database: name.to_owned(), ..self.address.clone() })
     }
@@ -305,17 +305,27 @@ impl Postgres {
     /// Waits until the standby has a valid, persistent copy of the slot.
     ///
     /// # Errors
-    /// Fails if `limit` elapses first.
-    pub fn wait_synced(&self, slot: &str, limit: Duration) -> Result<()> {
+    /// Fails if the wait times out.
+    pub fn wait_synced(&self, slot: &str) -> Result<()> {
         let mut client = self.address.connect_to("postgres")?;
-        let end = Instant::now() + limit;
         let synced = "SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name AND synced \
                       AND NOT temporary AND invalidation_reason IS NULL";
-        while client.query(synced, &[&slot])?.is_empty() {
-            ensure!(Instant::now() < end, "slot {slot} is not ready on the standby in {limit:?}");
-            thread::sleep(Duration::from_millis(100));
-        }
-        Ok(())
+        wait::until(&format!("slot {slot} is ready on the standby"), || {
+            anyhow::Ok(!client.query(synced, &[&slot])?.is_empty())
+        })
+    }
+
+    /// Waits until the standby has replayed the WAL that `primary` has flushed.
+    ///
+    /// # Errors
+    /// Fails if the wait times out.
+    pub fn wait_replayed(&self, primary: &mut Client) -> Result<()> {
+        let lsn: String = primary.query_one("SELECT pg_current_wal_flush_lsn()::text", &[])?.get(0);
+        let mut client = self.address.connect_to("postgres")?;
+        let replayed = "SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
+        wait::until(&format!("the standby has replayed {lsn}"), || {
+            anyhow::Ok(client.query_one(replayed, &[&lsn])?.get::<_, bool>(0))
+        })
     }
 
     /// Promotes a standby, which starts a new timeline.

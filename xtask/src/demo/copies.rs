@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
-use tidewire_cluster_tests::copy::{COPY, CopyFixture};
+use tidewire_cluster_tests::copy::{self, COPY};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
 use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::document::Document;
 use tidewire_testbed::live::LatencyMonitor;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
+use tidewire_testbed::shards::shards_of;
+use tidewire_testbed::wait::TIMEOUT;
 
 use super::Demo;
 use super::report::ProofSummary;
@@ -26,7 +29,9 @@ pub(super) struct CopyDemo {
     // Declared first so that it is dropped before the servers.
     load: Option<CopyLoad>,
     live: LatencyMonitor,
-    fixture: CopyFixture,
+    cluster: Cluster,
+    source: Kafka,
+    target: Kafka,
     /// The partitions copied by the node that is killed.
     moved: BTreeSet<u32>,
 }
@@ -43,21 +48,21 @@ impl Demo for CopyDemo {
             let source = source.join().map_err(|_| anyhow!("Kafka startup panicked"))??;
             Ok((source, target))
         })?;
-        let fixture = screen::step("start 3 coordinators and 2 nodes", || {
-            let options = ClusterOptions { binary: Some(binary), ..ClusterOptions::default() };
-            CopyFixture::between(source, target, options)
+        let cluster = screen::step("start 3 coordinators and 2 nodes", || {
+            Cluster::start(ClusterOptions { binary: Some(binary), ..ClusterOptions::default() })
         })?;
         screen::step("create topic and task", || {
-            fixture.source.create_topic(TOPIC, PARTITIONS, &[])?;
-            fixture.copy("topics: [{match: [clicks]}]")
+            source.create_topic(TOPIC, PARTITIONS, &[])?;
+            let document = Document::copy(COPY, &source.bootstrap(), &target.bootstrap());
+            cluster.apply_and_start(document.with("topics: [{match: [clicks]}]"))
         })?;
-        let live = LatencyMonitor::start_copies(&fixture.target, &[TOPIC])?;
-        let load = CopyLoad::start(&fixture.source, TOPIC, PARTITIONS, RECORDS_PER_SECOND)?;
-        Ok(Self { load: Some(load), live, fixture, moved: BTreeSet::new() })
+        let live = LatencyMonitor::start_copies(&target, &[TOPIC])?;
+        let load = CopyLoad::start(&source, TOPIC, PARTITIONS, RECORDS_PER_SECOND)?;
+        Ok(Self { load: Some(load), live, cluster, source, target, moved: BTreeSet::new() })
     }
 
     fn cluster(&self) -> &Cluster {
-        &self.fixture.cluster
+        &self.cluster
     }
 
     fn task(&self) -> &'static str {
@@ -83,7 +88,8 @@ impl Demo for CopyDemo {
         let records = |shard: &&Value| shard.get("records").and_then(Value::as_u64);
         let busiest = shards.iter().max_by_key(records).context("no shards")?;
         let node = busiest.get("node").and_then(Value::as_str).context("no owner")?;
-        let node_shards = self.fixture.shards()?.into_iter().filter(|shard| shard.node == node);
+        let node_shards =
+            shards_of(&self.cluster, COPY)?.into_iter().filter(|shard| shard.node == node);
         self.moved =
             node_shards.flat_map(|shard| shard.partitions).map(|(_, number)| number).collect();
         self.cluster().member(node)
@@ -99,11 +105,13 @@ impl Demo for CopyDemo {
     }
 
     fn prove(&mut self) -> Result<ProofSummary> {
-        self.fixture.compare(&[TOPIC], str::to_owned).map(ProofSummary::from)
+        let brokers = (&self.source, &self.target);
+        copy::compare(&self.cluster, brokers, &[TOPIC], str::to_owned, TIMEOUT)
+            .map(ProofSummary::from)
     }
 
     fn keep(self) -> Result<()> {
-        let CopyFixture { cluster, source, target, .. } = self.fixture;
+        let Self { cluster, source, target, .. } = self;
         let endpoints = cluster.endpoints.join(",");
         let (pid, folder) = cluster.detach().context("leave the cluster running")?;
         let mut detached = DetachedServers::for_copy(source, target);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
+use tidewire_testbed::document::Document;
 use tidewire_testbed::live::LatencyMonitor;
 use tidewire_testbed::oracle::dts_avro::DtsAvro;
 use tidewire_testbed::oracle::expected::keys;
@@ -13,7 +14,6 @@ use tidewire_testbed::oracle::fold::Fold;
 use tidewire_testbed::oracle::{Format, OracleSlot, prove};
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
-use tidewire_testbed::task::TaskDocument;
 use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
 
 use super::Demo;
@@ -61,16 +61,9 @@ impl Demo for CdcDemo {
             workload::big_transaction(&mut client, -EXISTING_ROWS, EXISTING_ROWS)?;
             let expected = OracleSlot::create(&mut client, "demo_truth", &TABLES)?;
             kafka.create_topic(TOPIC, PARTITIONS, &[])?;
-            let objects = TABLES.map(|table| (table, TOPIC));
-            let document = TaskDocument {
-                name: TASK,
-                postgres: postgres.address(),
-                bootstrap: &kafka.bootstrap(),
-                objects: &objects,
-                format: "dts_avro",
-                partition: "by_primary_key",
-            };
-            cluster.apply_and_start(&(document.yaml() + "snapshot: {mode: initial}\n"))?;
+            let document = Document::cdc(TASK, postgres.address(), &kafka.bootstrap());
+            let document = document.tables(&TABLES, TOPIC).format("dts_avro");
+            cluster.apply_and_start(document.with("snapshot: {mode: initial}"))?;
             Ok(expected)
         })?;
         screen::step(&format!("deliver {EXISTING_ROWS} existing rows"), || {

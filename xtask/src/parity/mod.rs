@@ -16,11 +16,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use postgres::Client;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::document::Document;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{
     Connect, DebeziumConnector, Kafka, KafkaOptions, Postgres, PostgresOptions,
 };
-use tidewire_testbed::task::TaskDocument;
 
 use crate::{cargo, checks, screen};
 use compare::Difference;
@@ -97,7 +97,7 @@ impl Environment {
             let options = ClusterOptions { nodes: 1, binary: Some(binary), ..Default::default() };
             let cluster = Cluster::start(options)?;
             for variant in VARIANTS {
-                cluster.apply_and_start(&document(variant, &postgres, &kafka, schemas))?;
+                cluster.apply_and_start(document(variant, &postgres, &kafka, schemas))?;
             }
             Ok(cluster)
         })?;
@@ -182,23 +182,13 @@ fn until_streaming(client: &mut Client, connect: &mut Connect) -> Result<()> {
     }
 }
 
-fn document(variant: &Variant, postgres: &Postgres, kafka: &Kafka, schemas: bool) -> String {
-    let objects = variant.objects();
-    let objects: Vec<_> = objects.iter().map(|(table, topic)| (*table, topic.as_str())).collect();
-    let document = TaskDocument {
-        name: variant.name,
-        postgres: postgres.address(),
-        bootstrap: &kafka.bootstrap(),
-        objects: &objects,
-        format: &variant.format(schemas),
-        partition: "by_primary_key",
-    };
-    let operations = "operations: [insert, update, delete, truncate]";
-    let with_operations = |line: &str| match line.trim_start().strip_prefix("topic:") {
-        Some(_) => format!("{line}\n    {operations}\n"),
-        None => format!("{line}\n"),
-    };
-    document.yaml().lines().map(with_operations).collect()
+fn document(variant: &Variant, postgres: &Postgres, kafka: &Kafka, schemas: bool) -> Document {
+    let document = Document::cdc(variant.name, postgres.address(), &kafka.bootstrap());
+    let objects = variant.objects().into_iter().enumerate();
+    objects.fold(document.format(&variant.format(schemas)), |document, (index, (table, topic))| {
+        let operations = format!("objects.{index}.operations: [insert, update, delete, truncate]");
+        document.tables(&[table], &topic).with(&operations)
+    })
 }
 
 /// Prints the differences. Fails if any is unexplained.

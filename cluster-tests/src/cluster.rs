@@ -1,0 +1,201 @@
+//! A Tidewire cluster under test, and assertions on the CLI's results.
+//!
+//! A `line` is a command line without `tidewire`, split at white space.
+
+use std::fmt::Display;
+use std::ops::{Deref, DerefMut};
+use std::process::Command;
+use std::sync::{Arc, LazyLock};
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use tidewire_testbed::cluster::{CliOutput, Cluster, ClusterOptions, Member};
+use tidewire_testbed::fault_points::FaultPoints;
+use tidewire_testbed::process::{self, Signal};
+use tidewire_testbed::wait;
+
+use crate::servers::postgres;
+use crate::{assert_mentions, items, until};
+
+/// The environment variable in which the shared cluster has the shared server's password.
+pub const PASSWORD: &str = "TIDEWIRE_TEST_PASSWORD";
+
+/// The cluster of the tests that do not disrupt it: one coordinator and one node.
+pub fn cluster() -> &'static TestCluster {
+    static SHARED: LazyLock<TestCluster> = LazyLock::new(|| {
+        let env = vec![(PASSWORD.to_owned(), postgres().address().password.clone())];
+        TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap()
+    });
+    &SHARED
+}
+
+/// A handle to a cluster with fault points and short polling intervals. Members can be restarted only
+/// through a sole handle.
+#[derive(Clone, Debug)]
+pub struct TestCluster {
+    cluster: Arc<Cluster>,
+    /// The fault points at which its nodes can be blocked.
+    pub points: Arc<FaultPoints>,
+}
+
+impl TestCluster {
+    /// Starts a cluster. One coordinator is enough unless Raft is the subject.
+    #[must_use]
+    pub fn start(coordinators: usize, nodes: usize) -> Self {
+        Self::with(ClusterOptions::of(coordinators, nodes)).unwrap()
+    }
+
+    /// Starts a cluster that requires TLS and tokens.
+    #[must_use]
+    pub fn secure(coordinators: usize, nodes: usize) -> Self {
+        Self::with(ClusterOptions { secure: true, ..ClusterOptions::of(coordinators, nodes) })
+            .unwrap()
+    }
+
+    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace `short_intervals`.
+    pub fn with(mut options: ClusterOptions) -> Result<Self> {
+        let points = FaultPoints::new()?;
+        options.env.splice(..0, [points.variable(), FaultPoints::flags("short_intervals")]);
+        Ok(Self { cluster: Cluster::start(options)?.into(), points: points.into() })
+    }
+
+    /// Whether the cluster outlives this handle.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.cluster) > 1
+    }
+
+    /// Runs a command, whatever its exit code.
+    #[must_use]
+    pub fn output(&self, line: &str) -> CliOutput {
+        self.cli(&Vec::from_iter(line.split_whitespace())).unwrap()
+    }
+
+    /// Runs a command, and asserts its exit code and that its stderr has all of `fragments`.
+    #[track_caller]
+    pub fn exits(&self, line: &str, code: i32, fragments: &[&str]) -> CliOutput {
+        let output = self.output(line);
+        assert_eq!(output.code, code, "{line}: {}{}", output.stdout, output.stderr);
+        assert_mentions(&output.stderr, fragments);
+        output
+    }
+
+    /// Runs a command that must succeed, and returns its stdout.
+    #[track_caller]
+    pub fn run(&self, line: &str) -> String {
+        self.exits(line, 0, &[]).stdout
+    }
+
+    /// Runs a command that must succeed, and returns its JSON output.
+    #[track_caller]
+    #[must_use]
+    pub fn query(&self, line: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{line} -o json"))).unwrap()
+    }
+
+    /// Repeats a command until it succeeds with JSON that satisfies `condition`, and returns that.
+    pub fn poll(&self, line: &str, mut condition: impl FnMut(&Value) -> bool) -> Result<Value> {
+        wait::until(&format!("`{line}` has the expected output"), || {
+            let output = self.json(&Vec::from_iter(line.split_whitespace()))?;
+            ensure!(condition(&output), "{output}");
+            Ok(Some(output))
+        })
+    }
+
+    /// Writes a document to a new file, and returns its path.
+    #[must_use]
+    pub fn file(&self, document: impl Display) -> String {
+        self.document(document).unwrap()
+    }
+
+    /// Runs `task apply` with `flags`, which must succeed.
+    #[track_caller]
+    pub fn apply(&self, document: impl Display, flags: &str) {
+        self.run(&format!("task apply -f {} --timeout 2m {flags}", self.file(document)));
+    }
+
+    /// Prechecks a task document, and returns the exit code and the report's items.
+    #[track_caller]
+    #[must_use]
+    pub fn precheck(&self, document: impl Display) -> (i32, Vec<Value>) {
+        let output = self.output(&format!("task precheck -f {} -o json", self.file(document)));
+        let report: Value = serde_json::from_str(&output.stdout).expect(&output.stderr);
+        (output.code, items(&report["items"]).cloned().collect())
+    }
+
+    /// Asserts that a precheck `item` has this result and mentions all of `fragments`, and returns it.
+    #[track_caller]
+    pub fn assert_precheck(
+        &self,
+        document: impl Display,
+        item: &str,
+        result: &str,
+        fragments: &[&str],
+    ) -> Value {
+        let (_, items) = self.precheck(document);
+        let found = items.iter().find(|it| it["name"] == item);
+        let found = found.unwrap_or_else(|| panic!("no item {item} in {items:?}"));
+        assert_eq!(found["result"], result, "{found}");
+        assert_mentions(&found.to_string(), fragments);
+        found.clone()
+    }
+
+    /// Asserts that only `item` fails the precheck, with a remedy and all of `fragments`.
+    #[track_caller]
+    pub fn assert_precheck_fails(&self, document: impl Display, item: &str, fragments: &[&str]) {
+        let (code, mut items) = self.precheck(document);
+        items.retain(|it| it["result"] == "fail");
+        let [failed] = &items[..] else { panic!("exactly one item must fail: {items:?}") };
+        assert_eq!((code, failed["name"].as_str()), (5, Some(item)), "{failed}");
+        assert!(failed["remedy"].as_str().is_some_and(|it| !it.is_empty()), "{failed}");
+        assert_mentions(&failed.to_string(), fragments);
+    }
+
+    /// Kills a member and waits until it has exited.
+    pub fn kill(&self, name: &str) -> Result<()> {
+        process::signal(self.member(name)?.pid, Signal::KILL)?;
+        self.wait_for_exit(name)
+    }
+
+    /// Waits for a leader other than `excluded`.
+    pub fn wait_for_leader(&self, excluded: Option<&str>) -> Result<Member> {
+        wait::until("a leader is elected", || {
+            self.leader().map(|leader| (Some(&*leader.name) != excluded).then_some(leader))
+        })
+    }
+
+    /// Waits until the current processes of all members are healthy voters and ready nodes.
+    pub fn wait_for_members(&self) -> Result<Value> {
+        self.poll("cluster status", |status| {
+            let is_voter = |it: &&Value| it["healthy"] == true && it["role"] != "learner";
+            let is_ready = |node: &Member| {
+                items(&status["nodes"]).any(|it| it["pid"] == node.pid && it["state"] == "ready")
+            };
+            items(&status["members"]).filter(is_voter).count() == self.coordinators().len()
+                && self.nodes().iter().all(is_ready)
+        })
+    }
+
+    /// Waits until the leader exports `sample`, which is a whole line.
+    #[track_caller]
+    pub fn wait_for_sample(&self, sample: &str) {
+        until(sample, || {
+            let url = format!("{}/metrics", self.leader()?.http);
+            let metrics = process::run(Command::new("curl").args(["-s", "--noproxy", "*", &url]))?;
+            anyhow::Ok(metrics.lines().any(|line| line == sample))
+        });
+    }
+}
+
+impl Deref for TestCluster {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for TestCluster {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        Arc::get_mut(&mut self.cluster).expect("the cluster has no other handle")
+    }
+}

@@ -1,0 +1,145 @@
+//! The PostgreSQL servers and Kafka brokers of the tests. Starting a broker takes several seconds of
+//! CPU time, so tests share brokers or take turns on them.
+
+use std::ops::{Deref, Range};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::thread;
+
+use anyhow::Result;
+use tidewire_testbed::proxy::KafkaProxy;
+use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
+use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
+use tidewire_testbed::writer::{ProducerRecord, Writer};
+
+/// The server of the tests that do not disrupt it. Each test uses its own database.
+pub fn postgres() -> &'static Postgres {
+    // Finished tests leave behind slots and tasks that were never terminated.
+    const LIMITS: [(&str, &str); 3] =
+        [("max_replication_slots", "300"), ("max_wal_senders", "300"), ("max_connections", "300")];
+    static SHARED: LazyLock<Postgres> =
+        LazyLock::new(|| dedicated_postgres(POSTGRES_VERSION, &LIMITS));
+    &SHARED
+}
+
+/// Starts a server for a test that stops it, changes its settings, or measures its WAL.
+#[must_use]
+pub fn dedicated_postgres(version: &str, settings: &[(&str, &str)]) -> Postgres {
+    let settings = settings.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    Postgres::start(PostgresOptions { version: version.to_owned(), settings }).unwrap()
+}
+
+/// The broker of the tests that do not disrupt it. Each test uses its own topics.
+pub fn kafka() -> &'static Broker {
+    static SHARED: LazyLock<Broker> = LazyLock::new(|| Broker::start(KafkaOptions::default()));
+    &SHARED
+}
+
+/// A second shared Kafka cluster, which enforces the ACLs of topics that have any.
+pub fn acl_broker() -> &'static Broker {
+    static SHARED: LazyLock<Broker> = LazyLock::new(|| Broker::start(KafkaOptions::authorizing()));
+    &SHARED
+}
+
+/// Brokers whose lease has ended.
+static IDLE: Mutex<Vec<Kafka>> = Mutex::new(Vec::new());
+
+/// A handle to a Kafka cluster.
+#[derive(Clone, Debug)]
+pub struct Broker(Arc<Handle>);
+
+#[derive(Debug)]
+struct Handle {
+    writer: Mutex<Option<Writer>>,
+    /// `None` only during the drop.
+    kafka: Option<Kafka>,
+    is_leased: bool,
+}
+
+impl Broker {
+    /// Starts a dedicated Kafka cluster.
+    #[must_use]
+    pub fn start(options: KafkaOptions) -> Self {
+        Kafka::start(options).unwrap().into()
+    }
+
+    /// Starts a dedicated Kafka cluster whose clients pass through a fault proxy.
+    pub fn behind_proxy(options: KafkaOptions) -> Result<(KafkaProxy, Self)> {
+        let proxy = KafkaProxy::reserve(options.brokers)?;
+        let kafka = Kafka::start(KafkaOptions { advertised: Some(proxy.ports()?), ..options })?;
+        proxy.serve(&kafka.broker_ports())?;
+        Ok((proxy, kafka.into()))
+    }
+
+    /// Returns a broker with default settings and no topics, which no other test uses meanwhile. The
+    /// test may stop it, but must undo quotas.
+    #[must_use]
+    pub fn lease() -> Self {
+        let idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let kafka = idle.unwrap_or_else(|| Kafka::start(KafkaOptions::default()).unwrap());
+        for topic in kafka.topics().unwrap() {
+            kafka.delete_topic(&topic).unwrap();
+        }
+        Self::new(kafka, true)
+    }
+
+    fn new(kafka: Kafka, is_leased: bool) -> Self {
+        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased }))
+    }
+
+    /// Writes uncompressed records outside a transaction, and returns their offsets.
+    pub fn send(&self, topic: &str, records: &[ProducerRecord]) -> Vec<u64> {
+        let mut writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = writer.get_or_insert_with(|| Writer::start(self, "none", None).unwrap());
+        writer.send(topic, records).unwrap()
+    }
+
+    /// Writes the value `PREFIX NUMBER` to partition 0 for each number, and returns the values.
+    pub fn write(&self, topic: &str, prefix: &str, numbers: Range<u32>) -> Vec<String> {
+        let values: Vec<_> = numbers.map(|number| format!("{prefix} {number}")).collect();
+        self.send(topic, &Vec::from_iter(values.iter().map(|it| ProducerRecord::value(&**it))));
+        values
+    }
+
+    /// A topic's committed records.
+    #[must_use]
+    pub fn records(&self, topic: &str) -> Vec<Record> {
+        Reader::all(self, &[topic]).unwrap()
+    }
+
+    /// The values of a topic's committed records, as text.
+    #[must_use]
+    pub fn values(&self, topic: &str) -> Vec<String> {
+        self.records(topic).iter().map(Record::text).collect()
+    }
+
+    /// The sum of a topic's last stable offsets, which also counts transaction markers.
+    pub fn stable_offsets(&self, topic: &str) -> Result<u64> {
+        Ok(self.end_offsets(topic)?.stable.values().sum())
+    }
+}
+
+impl From<Kafka> for Broker {
+    fn from(kafka: Kafka) -> Self {
+        Self::new(kafka, false)
+    }
+}
+
+impl Deref for Broker {
+    type Target = Kafka;
+
+    fn deref(&self) -> &Kafka {
+        self.0.kafka.as_ref().unwrap()
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        // A failed test may have left the broker frozen.
+        let is_reusable = |kafka: &mut Kafka| {
+            self.is_leased && !thread::panicking() && kafka.broker_pid(0).is_some()
+        };
+        let reusable = self.kafka.take_if(is_reusable);
+        IDLE.lock().unwrap_or_else(PoisonError::into_inner).extend(reusable);
+    }
+}

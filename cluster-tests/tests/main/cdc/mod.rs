@@ -1,0 +1,34 @@
+//! PostgreSQL to Kafka.
+
+mod at_least_once;
+mod brokers;
+mod dead_letters;
+mod delay_and_wal;
+mod end_txn;
+mod failover;
+mod fencing;
+mod foreign_producer;
+mod formats;
+mod frozen_servers;
+mod generated_columns;
+mod large_data;
+mod leftovers;
+mod lifecycle;
+mod managed_postgres;
+mod objects;
+mod options;
+mod publication_gaps;
+mod replica_identity;
+mod rewind;
+mod schema_changes;
+mod slot_reuse;
+mod snapshot_faults;
+mod snapshot_tables;
+mod source_failures;
+mod source_options;
+mod source_safety;
+mod target_failures;
+mod truncates;
+mod types;
+mod updates;
+mod verify;

@@ -1,0 +1,5 @@
+//! The web console, in a browser.
+
+mod access;
+mod operations;
+mod wizard;
