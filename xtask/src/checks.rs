@@ -10,7 +10,7 @@ use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{maven, postgres};
 use tidewire_testbed::{previous_release, process, tools};
 
-use crate::{cargo, screen, tidy};
+use crate::{cargo, screen, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
@@ -45,7 +45,7 @@ pub(crate) enum TestScope {
     Quick,
     /// Crate tests and cluster tests.
     Standard,
-    /// All tests, including the slow ones marked `#[ignore]`.
+    /// All tests, including those marked `#[ignore]`.
     All,
 }
 
@@ -55,6 +55,7 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     // The getting-started page uses psql, which the PostgreSQL archives do not include.
     maven::install(&[
         ("psql", "postgresql-client"),
+        ("curl", "curl"),
         ("shellcheck", "shellcheck"),
         ("npm", "npm"),
         ("chromedriver", "chromium-driver"),
@@ -79,12 +80,12 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     if scope == TestScope::Quick {
         return crate_result;
     }
-    // Use three threads. Each test runs its own cluster and workload, and more of them cause
-    // timeouts on two slow cores. The timings that they print are informational. This runner's
-    // summary is the last line of the output.
-    let mut clusters =
-        vec!["test", "--workspace", "--features", FAULT_POINTS, "--test", CLUSTER_TARGET];
-    clusters.extend(["--", "--test-threads=3", "--show-output"]);
+    // Five tests at a time keep two cores busy, and still pass on one. libtest reports each test's
+    // time only with an unstable option, which the variable enables for the test process alone.
+    let runner = "target.'cfg(all())'.runner='env RUSTC_BOOTSTRAP=1'";
+    let mut clusters = vec!["test", "--workspace", "--features", FAULT_POINTS, "--config", runner];
+    clusters.extend(["--test", CLUSTER_TARGET, "--", "--test-threads=5"]);
+    clusters.extend(["-Zunstable-options", "--report-time"]);
     clusters.extend(long);
     let binary = binary.to_string_lossy();
     cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])
@@ -128,7 +129,8 @@ pub(crate) fn fetch_servers() -> Result<()> {
 
 /// Runs the repository's own lint rules.
 pub(crate) fn check_tidy() -> Result<()> {
-    let findings = tidy::findings(cargo::repo_root())?;
+    let root = cargo::repo_root();
+    let findings = [tidy::findings(root)?, test_map::findings(root)?].concat();
     for finding in &findings {
         screen::note(finding);
     }

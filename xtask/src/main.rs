@@ -15,6 +15,7 @@ mod dist;
 mod parity;
 mod screen;
 mod servers;
+mod test_map;
 mod tidy;
 
 #[derive(Parser)]
@@ -33,7 +34,7 @@ enum Command {
         /// Skip the cluster tests
         #[arg(long)]
         quick: bool,
-        /// Include the slow tests, which take minutes each
+        /// Include the variants of other tests, and the tests that need root or further tools
         #[arg(long, conflicts_with = "quick")]
         all: bool,
     },
