@@ -50,8 +50,20 @@ pub struct Webhook {
 }
 
 /// Payload format of a webhook.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Shape {
     /// Tidewire's own JSON format (docs/guides/alerts.md).
     #[default]
@@ -72,13 +84,7 @@ impl Shape {
     /// Returns the keyword used in documents.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::Slack => "slack",
-            Self::DingTalk => "dingtalk",
-            Self::Feishu => "feishu",
-            Self::WeCom => "wecom",
-        }
+        self.into()
     }
 
     /// Whether this format supports signatures.
@@ -117,8 +123,20 @@ pub struct Mail {
 }
 
 /// How the connection to a mail server is encrypted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum MailSecurity {
     /// Requires STARTTLS before authenticating or sending mail.
     #[default]
@@ -133,11 +151,7 @@ impl MailSecurity {
     /// Returns the keyword used in documents.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::StartTls => "starttls",
-            Self::Tls => "tls",
-            Self::None => "none",
-        }
+        self.into()
     }
 }
 

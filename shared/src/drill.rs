@@ -1,6 +1,5 @@
 //! What coordinators, nodes and the CLI share about failover drills.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -11,8 +10,11 @@ use crate::version::Feature;
 pub const KILLED_EXIT_STATUS: i32 = 86;
 
 /// The fault that a drill injects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr, strum::Display,
+)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum DrillFault {
     /// A node exits without handing over its shards or ending its transactions.
     KillNode,
@@ -40,19 +42,7 @@ impl DrillFault {
     /// Returns the name used in the CLI and the API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::KillNode => "kill-node",
-            Self::FreezeNode => "freeze-node",
-            Self::DrainNode => "drain-node",
-            Self::KillLeader => "kill-leader",
-            Self::IsolateNode => "isolate-node",
-        }
-    }
-}
-
-impl fmt::Display for DrillFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        self.into()
     }
 }
 

@@ -1,6 +1,5 @@
 //! The observed phase and the desired state of a task.
 
-use std::fmt;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
@@ -8,7 +7,19 @@ use serde::{Deserialize, Serialize};
 
 /// The user-visible lifecycle phase of a task.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::IntoStaticStr,
+    strum::Display,
 )]
 pub enum Phase {
     /// Created, never started.
@@ -54,25 +65,7 @@ impl Phase {
     /// The name used in JSON, tables and commands.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::NotStarted => "NotStarted",
-            Self::Prechecking => "Prechecking",
-            Self::PrecheckFailed => "PrecheckFailed",
-            Self::Ready => "Ready",
-            Self::Initializing => "Initializing",
-            Self::Synchronizing => "Synchronizing",
-            Self::Retrying => "Retrying",
-            Self::Paused => "Paused",
-            Self::Modifying => "Modifying",
-            Self::Failed => "Failed",
-            Self::Terminated => "Terminated",
-        }
-    }
-}
-
-impl fmt::Display for Phase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 
@@ -91,7 +84,8 @@ impl FromStr for Phase {
 }
 
 /// The state that the user last requested for a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Desired {
     /// The task has not been started.
     Stopped,
@@ -109,12 +103,6 @@ impl Desired {
     /// The name used in JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Stopped => "stopped",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Terminated => "terminated",
-            Self::Deleted => "deleted",
-        }
+        self.into()
     }
 }

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::fault::Fault;
 
 /// What a task is doing with a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum TableState {
     /// The table is not published yet, cannot be read, or its snapshot is queued.
     Waiting,
@@ -22,11 +23,7 @@ impl TableState {
     /// Returns the name used in JSON output and metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Snapshotting => "snapshotting",
-            Self::Streaming => "streaming",
-        }
+        self.into()
     }
 }
 

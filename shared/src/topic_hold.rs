@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 /// Why a topic is not being copied. Stored in the Raft log, so only append variants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum TopicHold {
     /// An operator has paused it. Its lag is still reported.
     Paused,
@@ -20,10 +21,6 @@ impl TopicHold {
     /// Returns the name used in the API and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Paused => "paused",
-            Self::CuttingOver => "cutting_over",
-            Self::CutOver => "cut_over",
-        }
+        self.into()
     }
 }

@@ -20,12 +20,7 @@ pub(crate) type Secrets = Vec<(&'static str, Secret)>;
 /// `NodeState` if a secret is missing, a login error if it is empty or not PEM, and `Configuration`
 /// for other invalid settings.
 pub(crate) fn properties(security: &KafkaSecurity, side: Side) -> Result<Secrets, Fault> {
-    let protocol = match security.protocol {
-        SecurityProtocol::Plaintext => "plaintext",
-        SecurityProtocol::Ssl => "ssl",
-        SecurityProtocol::SaslPlaintext => "sasl_plaintext",
-        SecurityProtocol::SaslSsl => "sasl_ssl",
-    };
+    let protocol: &str = security.protocol.into();
     let mut properties = vec![plain("security.protocol", protocol)];
     if matches!(security.protocol, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl) {
         add_tls(security, side, &mut properties)?;

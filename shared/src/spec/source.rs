@@ -209,7 +209,8 @@ impl WalBudget {
 }
 
 /// Retained WAL relative to the budget.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum WalState {
     /// Below the warning.
     #[default]
@@ -224,11 +225,7 @@ impl WalState {
     /// The stable name that users see.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warn => "warn",
-            Self::Limit => "limit",
-        }
+        self.into()
     }
 }
 

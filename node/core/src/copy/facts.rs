@@ -9,7 +9,7 @@ use super::{PartitionFacts, SourceTopic, TopicAcl};
 use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 
 /// A Kafka ACL operation on a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[allow(missing_docs, reason = "variants are named after Kafka's ACL operations")]
 pub enum Operation {
     /// All operations. Appears only in ACL bindings.
@@ -22,6 +22,7 @@ pub enum Operation {
     Describe,
     DescribeConfigs,
     AlterConfigs,
+    #[strum(serialize = "other")]
     Other,
 }
 
@@ -29,18 +30,7 @@ impl Operation {
     /// Returns the operation's name in Kafka ACLs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::All => "All",
-            Self::Read => "Read",
-            Self::Write => "Write",
-            Self::Create => "Create",
-            Self::Delete => "Delete",
-            Self::Alter => "Alter",
-            Self::Describe => "Describe",
-            Self::DescribeConfigs => "DescribeConfigs",
-            Self::AlterConfigs => "AlterConfigs",
-            Self::Other => "other",
-        }
+        self.into()
     }
 }
 
