@@ -84,9 +84,22 @@ pub enum RetryClass {
 
 /// Error categories. Each maps to one [`RetryClass`].
 ///
-/// The doc comments of the variants are the source of docs/reference/errors.md.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(test, derive(strum::EnumIter, strum::EnumMessage))]
+/// The doc comments of the variants are the source of docs/reference/errors.md. Their names are
+/// part of the gRPC API and of JSON output.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::EnumString,
+    strum::IntoStaticStr,
+    strum::VariantArray,
+)]
+#[cfg_attr(test, derive(strum::EnumMessage))]
 pub enum FaultKind {
     /// The source cannot be reached, or the connection broke.
     /// Fix: Restore the server or the network.
@@ -177,7 +190,7 @@ impl FaultKind {
 
 #[cfg(test)]
 mod tests {
-    use strum::{EnumMessage, IntoEnumIterator};
+    use strum::{EnumMessage, VariantArray};
 
     use super::*;
 
@@ -210,7 +223,7 @@ A task [retries](../concepts/task-lifecycle.md#retries) for the period shown, th
             };
             format!("| `{kind:?}` | {period} | {cause} | {fix} |\n")
         };
-        let mut rows: Vec<_> = FaultKind::iter().map(row).collect();
+        let mut rows: Vec<_> = FaultKind::VARIANTS.iter().copied().map(row).collect();
         rows.sort();
         expect_test::expect_file!["../../docs/reference/errors.md"]
             .assert_eq(&format!("{REFERENCE_HEAD}{}", rows.concat()));

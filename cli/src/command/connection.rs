@@ -120,7 +120,7 @@ async fn discover(
         database: database.unwrap_or_default(),
     };
     let response = client.call(&object_name(name), request, Admin::discover_connection).await?;
-    let found = Discovery::from(response.discovery.unwrap_or_default());
+    let found = Discovery::try_from(response.discovery.unwrap_or_default())?;
     if found.truncated {
         warn(format, "the list is truncated to 10,000 rows of each kind");
     }

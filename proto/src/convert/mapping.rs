@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::str::FromStr;
 
+use tidewire_shared::Lsn;
 use tidewire_shared::id::InvalidName;
 
 use super::ConvertError;
@@ -59,6 +60,15 @@ impl Decoder {
         result.map_err(|problem| self.report(problem)).ok()
     }
 
+    /// Records an error in the field `name` if it violates a constraint.
+    pub(super) fn constrain(&mut self, name: &str, constraint: Result<(), &str>) {
+        if let Err(problem) = constraint
+            && self.errors.len() < ERRORS_MAX
+        {
+            self.errors.push(ConvertError::new(name, problem));
+        }
+    }
+
     /// Parses a name. Fallbacks differ, so that validation does not report them as duplicates.
     pub(super) fn name<T: FromStr<Err = InvalidName>>(&mut self, text: &str) -> Option<T> {
         let name = self.check(text.parse().map_err(|InvalidName { what, rule, .. }| match text {
@@ -85,49 +95,86 @@ pub(super) fn is_omitted<W: Default + PartialEq>(wire: &W) -> bool {
     *wire == W::default()
 }
 
+// Constraints for the `where` clause of `map_message`.
+
+pub(super) fn present<W>(message: &Option<W>) -> Result<(), &'static str> {
+    if message.is_some() { Ok(()) } else { Err("is missing") }
+}
+
+pub(super) fn non_empty(text: &str) -> Result<(), &'static str> {
+    if text.is_empty() { Err("is empty") } else { Ok(()) }
+}
+
+pub(super) fn non_zero(number: &u64) -> Result<(), &'static str> {
+    if *number == 0 { Err("must be at least 1") } else { Ok(()) }
+}
+
+pub(super) fn non_negative(number: &i64) -> Result<(), &'static str> {
+    if *number < 0 { Err("is negative") } else { Ok(()) }
+}
+
 /// Maps types to a wire type with an encoding and a decoding expression.
 macro_rules! map_value {
     ($($domain:ty),+ => $wire:ty,
      |$value:ident| $encode:expr,
      |$input:ident, $decoder:pat_param| $decode:expr) => {$(
-        impl Mapped<$wire> for $domain {
+        impl $crate::convert::Mapped<$wire> for $domain {
             fn encode(self) -> $wire {
                 let $value = self;
                 $encode
             }
 
-            fn decode($input: $wire, $decoder: &mut Decoder) -> Option<Self> {
+            fn decode($input: $wire, $decoder: &mut $crate::convert::Decoder) -> Option<Self> {
                 $decode
             }
         }
     )+};
 }
 
-/// Maps enums with the same variants. `Unspecified` decodes to the domain type's default.
+/// Maps enums with the same variants. `Unspecified` decodes to the domain type's default, or is an
+/// error if the enum is `required`.
 macro_rules! map_enum {
-    ($domain:ty => $wire:ty, $variants:tt) => {
-        same_variants!($domain, $wire, $variants);
-        map_value!($domain => i32, |value| <$wire>::from(value).into(), |number, decoder| {
-            if number == 0 {
-                return Some(Self::default());
+    (required $domain:ty => $wire:ty, [$first:ident $(, $rest:ident)*]) => {
+        map_enum!(@impl $domain, $wire, [$first $(, $rest)*],
+            Err("is unspecified".to_owned()), Self::$first);
+    };
+    (@impl $domain:ty, $wire:ty, [$($variant:ident),+], $unspecified:expr, $fallback:expr) => {
+        impl From<$domain> for $wire {
+            fn from(value: $domain) -> Self {
+                match value {
+                    $(<$domain>::$variant => Self::$variant),+
+                }
             }
-            let known = enumerated::<$wire, _>("", number).map_err(|error| error.problem);
-            Some(decoder.check(known).unwrap_or_default())
-        });
+        }
+
+        $crate::convert::mapping::map_value!($domain => i32,
+            |value| <$wire>::from(value).into(),
+            |number, decoder| {
+                let value = match <$wire>::try_from(number) {
+                    $(Ok(<$wire>::$variant) => Ok(Self::$variant),)+
+                    Ok(<$wire>::Unspecified) => $unspecified,
+                    Err(_) => Err(format!("{number} is not supported in this version")),
+                };
+                Some(decoder.check(value).unwrap_or($fallback))
+            }
+        );
+    };
+    ($domain:ty => $wire:ty, $variants:tt) => {
+        map_enum!(@impl $domain, $wire, $variants, Ok(Self::default()), Self::default());
     };
 }
 
 /// Maps an enum to a `oneof`, whose entries are `Variant as WireVariant = "field_name"`.
 macro_rules! map_oneof {
     ($domain:ty => $wire:ty, [$($variant:ident as $case:ident = $name:literal),+]) => {
-        impl Mapped<Option<$wire>> for $domain {
+        impl $crate::convert::Mapped<Option<$wire>> for $domain {
             fn encode(self) -> Option<$wire> {
                 Some(match self {
-                    $(Self::$variant(value) => <$wire>::$case(Mapped::encode(value))),+
+                    $(Self::$variant(value) => <$wire>::$case(value.encode())),+
                 })
             }
 
-            fn decode(wire: Option<$wire>, decoder: &mut Decoder) -> Option<Self> {
+            fn decode(wire: Option<$wire>, decoder: &mut $crate::convert::Decoder) -> Option<Self> {
                 type Wire = $wire;
                 match wire {
                     $(Some(Wire::$case(value)) => decoder.field($name, value).map(Self::$variant),)+
@@ -141,61 +188,68 @@ macro_rules! map_oneof {
 /// Maps a struct to a message. Fails to compile unless every field of both is listed.
 ///
 /// - `field as wire_field` is for a field with another name in protobuf.
+/// - `field where constraint` rejects values that the domain type could hold but does not allow.
 /// - `field = value` gives the value of an omitted field.
 /// - `shape { … }` places the listed fields in a struct that nests some of them.
 /// - `prepare function` adjusts or checks the message before it is decoded.
 macro_rules! map_message {
-    ($domain:ty => $wire:ty { $($field:ident $(as $name:ident)? $(= $default:expr)?),+ $(,)? }
+    ($domain:ty => $wire:ty
+     { $($field:ident $(as $name:ident)? $(where $check:ident)? $(= $default:expr)?),+ $(,)? }
      $(prepare $prepare:ident)?) => {
-        map_message!($domain => $wire { $($field $(as $name)? $(= $default)?),+ }
+        map_message!($domain => $wire { $($field $(as $name)? $(where $check)? $(= $default)?),+ }
             shape { $($field),+ } $(prepare $prepare)?);
     };
-    ($domain:ty => $wire:ty { $($field:ident $(as $name:ident)? $(= $default:expr)?),+ $(,)? }
+    ($domain:ty => $wire:ty
+     { $($field:ident $(as $name:ident)? $(where $check:ident)? $(= $default:expr)?),+ $(,)? }
      shape $shape:tt $(prepare $prepare:ident)?) => {
         // The first name in the brackets is the protobuf one.
         map_message!(@impl $domain, $wire, $shape, [$($prepare)?]
-            $($field [$($name)? $field] [$($default)?])+);
+            $($field [$($name)? $field] [$($check)?] [$($default)?])+);
     };
     (@impl $domain:ty, $wire:ty, $shape:tt, [$($prepare:ident)?]
-     $($field:ident [$name:ident $($_field:ident)?] [$($default:expr)?])+) => {
-        impl Mapped<$wire> for $domain {
+     $($field:ident [$name:ident $($_field:ident)?] [$($check:ident)?] [$($default:expr)?])+) => {
+        impl $crate::convert::Mapped<$wire> for $domain {
             fn encode(self) -> $wire {
                 type Wire = $wire;
                 let Self $shape = self;
-                Wire { $($name: Mapped::encode($field)),+ }
+                Wire { $($name: $field.encode()),+ }
             }
 
-            fn decode(wire: $wire, decoder: &mut Decoder) -> Option<Self> {
+            fn decode(wire: $wire, decoder: &mut $crate::convert::Decoder) -> Option<Self> {
                 $(let wire = $prepare(wire, decoder);)?
-                $(let $field = $(if is_omitted(&wire.$name) { Some($default) } else)? {
+                $(let $field = $(if $crate::convert::mapping::is_omitted(&wire.$name) {
+                    Some($default)
+                } else)? {
+                    $(decoder.constrain(stringify!($name), $check(&wire.$name));)?
                     decoder.field(stringify!($name), wire.$name)
                 };)+
                 $(let $field = $field?;)+
                 Some(Self $shape)
             }
         }
-        message_conversions!($domain => $wire);
+        $crate::convert::mapping::message_conversions!($domain => $wire);
     };
 }
 
 /// Implements `From` and `TryFrom` for a mapped message, and decodes an absent one as if it were empty.
 macro_rules! message_conversions {
     ($domain:ty => $wire:ty) => {
-        map_value!($domain => Option<$wire>, |value| Some(value.into()), |wire, decoder| {
-            Self::decode(wire.unwrap_or_default(), decoder)
-        });
+        $crate::convert::mapping::map_value!($domain => Option<$wire>,
+            |value| Some(value.into()),
+            |wire, decoder| Self::decode(wire.unwrap_or_default(), decoder)
+        );
 
         impl From<$domain> for $wire {
             fn from(value: $domain) -> Self {
-                Mapped::encode(value)
+                $crate::convert::Mapped::encode(value)
             }
         }
 
         impl TryFrom<$wire> for $domain {
-            type Error = ConvertError;
+            type Error = $crate::convert::ConvertError;
 
-            fn try_from(wire: $wire) -> Result<Self, ConvertError> {
-                decode_strictly(wire)
+            fn try_from(wire: $wire) -> Result<Self, Self::Error> {
+                $crate::convert::mapping::decode_strictly(wire)
             }
         }
     };
@@ -208,6 +262,7 @@ map_value!(u32 => u32, |value| value, |wire, _| Some(wire));
 map_value!(u64 => u64, |value| value, |wire, _| Some(wire));
 map_value!(i64 => i64, |value| value, |wire, _| Some(wire));
 map_value!(String => String, |value| value, |wire, _| Some(wire));
+map_value!(Lsn => u64, |lsn| lsn.0, |wire, _| Some(Self(wire)));
 map_value!(u16 => u32, |value| value.into(), |wire, decoder| {
     decoder.check(wire.try_into().map_err(|_| format!("{wire} is out of range"))).or(Some(1))
 });

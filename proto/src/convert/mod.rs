@@ -14,7 +14,6 @@ mod rewind;
 mod spec;
 mod status;
 mod table_position;
-mod table_report;
 
 pub use mapping::{Decoder, Mapped};
 pub use status::{
@@ -99,50 +98,6 @@ where
 {
     text.parse().map_err(|problem| ConvertError::new(field, problem))
 }
-
-/// Converts an enum field. `W` is the generated enum.
-fn enumerated<W, T>(field: &str, number: i32) -> Result<T, ConvertError>
-where
-    W: TryFrom<i32>,
-    T: TryFrom<W, Error = ConvertError>,
-{
-    let word = W::try_from(number).map_err(|_| {
-        ConvertError::new(field, format!("{number} is not supported in this version"))
-    })?;
-    T::try_from(word).map_err(|error| error.within(field))
-}
-
-/// Requires a non-empty string.
-fn text(field: &str, value: String) -> Result<String, ConvertError> {
-    if value.is_empty() { Err(ConvertError::new(field, "is empty")) } else { Ok(value) }
-}
-
-/// Generates conversions between enums with the same variants. Rejects the protobuf `Unspecified`.
-macro_rules! same_variants {
-    ($word:ty, $wire:ty, [$($variant:ident),+]) => {
-        impl From<$word> for $wire {
-            fn from(word: $word) -> Self {
-                match word {
-                    $(<$word>::$variant => Self::$variant),+
-                }
-            }
-        }
-
-        impl TryFrom<$wire> for $word {
-            type Error = $crate::convert::ConvertError;
-
-            fn try_from(wire: $wire) -> Result<Self, Self::Error> {
-                match wire {
-                    <$wire>::Unspecified => {
-                        Err($crate::convert::ConvertError::new("", "is unspecified"))
-                    }
-                    $(<$wire>::$variant => Ok(Self::$variant)),+
-                }
-            }
-        }
-    };
-}
-use same_variants;
 
 #[cfg(test)]
 mod tests;

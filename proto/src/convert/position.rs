@@ -8,8 +8,17 @@ use tidewire_shared::{
     PositionHint, PublicationMark, TopicPosition,
 };
 
-use super::{ConvertError, each, optional, text};
+use super::mapping::{map_message, non_empty, non_negative, non_zero};
+use super::{ConvertError, each, optional};
 use crate::position::v1 as pb;
+
+map_message!(InTransaction => pb::InTransaction { final_lsn, xid, sequence where non_zero });
+map_message!(Clearing => pb::Clearing {
+    topic where non_empty, partition, before where non_negative,
+});
+map_message!(PositionHint => pb::PositionHint {
+    topic_id_high, topic_id_low, partition, offset where non_negative, serial where non_zero,
+} shape { topic_id: (topic_id_high, topic_id_low), partition, offset, serial });
 
 impl From<PgPosition> for pb::PgPosition {
     fn from(position: PgPosition) -> Self {
@@ -114,23 +123,6 @@ fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
     rows.collect()
 }
 
-impl From<InTransaction> for pb::InTransaction {
-    fn from(inside: InTransaction) -> Self {
-        Self { final_lsn: inside.final_lsn.0, xid: inside.xid, sequence: inside.sequence }
-    }
-}
-
-impl TryFrom<pb::InTransaction> for InTransaction {
-    type Error = ConvertError;
-
-    fn try_from(inside: pb::InTransaction) -> Result<Self, Self::Error> {
-        if inside.sequence == 0 {
-            return Err(ConvertError::new("sequence", "must be at least 1"));
-        }
-        Ok(Self { final_lsn: Lsn(inside.final_lsn), xid: inside.xid, sequence: inside.sequence })
-    }
-}
-
 impl From<KafkaPosition> for pb::KafkaPosition {
     fn from(position: KafkaPosition) -> Self {
         let topics = position.topics.into_iter().map(|(name, topic)| pb::TopicPosition {
@@ -164,7 +156,7 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
         for (index, topic) in position.topics.into_iter().enumerate() {
             let path = format!("topics[{index}]");
             let within = |error: ConvertError| error.within(&path);
-            let name = text("name", topic.name).map_err(within)?;
+            non_empty(&topic.name).map_err(|problem| within(ConvertError::new("name", problem)))?;
             let id = (topic.id_high, topic.id_low);
             let partitions = partitions(topic.partitions).map_err(within)?;
             let target = Some(topic.target).filter(|name| !name.is_empty());
@@ -176,7 +168,7 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
                 complete_at_ms: topic.complete_at_ms,
                 missed_tombstones: topic.missed_tombstones,
             };
-            if topics.insert(name, position).is_some() {
+            if topics.insert(topic.name, position).is_some() {
                 return Err(ConvertError::new(path, "is listed twice"));
             }
         }
@@ -209,54 +201,4 @@ fn partitions(
         }
     }
     Ok(partitions)
-}
-
-impl From<Clearing> for pb::Clearing {
-    fn from(clearing: Clearing) -> Self {
-        let Clearing { topic, partition, before } = clearing;
-        Self { topic, partition, before }
-    }
-}
-
-impl TryFrom<pb::Clearing> for Clearing {
-    type Error = ConvertError;
-
-    fn try_from(clearing: pb::Clearing) -> Result<Self, Self::Error> {
-        if clearing.before < 0 {
-            return Err(ConvertError::new("before", "is negative"));
-        }
-        let topic = text("topic", clearing.topic)?;
-        Ok(Self { topic, partition: clearing.partition, before: clearing.before })
-    }
-}
-
-impl From<PositionHint> for pb::PositionHint {
-    fn from(hint: PositionHint) -> Self {
-        Self {
-            topic_id_high: hint.topic_id.0,
-            topic_id_low: hint.topic_id.1,
-            partition: hint.partition,
-            offset: hint.offset,
-            serial: hint.serial,
-        }
-    }
-}
-
-impl TryFrom<pb::PositionHint> for PositionHint {
-    type Error = ConvertError;
-
-    fn try_from(hint: pb::PositionHint) -> Result<Self, Self::Error> {
-        if hint.serial == 0 {
-            return Err(ConvertError::new("serial", "must be at least 1"));
-        }
-        if hint.offset < 0 {
-            return Err(ConvertError::new("offset", format!("is negative: {}", hint.offset)));
-        }
-        Ok(Self {
-            topic_id: (hint.topic_id_high, hint.topic_id_low),
-            partition: hint.partition,
-            offset: hint.offset,
-            serial: hint.serial,
-        })
-    }
 }

@@ -1,15 +1,43 @@
-//! Protobuf conversions for shard status reports.
+//! Protobuf conversions for shard status reports and snapshot requests.
 
 use tidewire_shared::{
     Counters, Epoch, Lsn, PartitionProgress, PositionHint, RetryWindow, ShardId, ShardPhase,
-    ShardReport, TopicProblem,
+    ShardReport, SnapshotProgress, SnapshotRequest, TableReport, TableState, TopicProblem,
 };
 
-use super::{ConvertError, each, enumerated, optional, parsed, required, same_variants, text};
+use super::mapping::{decode_strictly, map_enum, map_message, non_empty, present};
+use super::{ConvertError, each, optional, parsed, required};
 use crate::position::v1::PositionHint as WireHint;
 use crate::task::v1 as pb;
 
-same_variants!(ShardPhase, pb::ShardPhase, [Initializing, Synchronizing, Retrying, Failed]);
+map_enum!(required ShardPhase => pb::ShardPhase, [Initializing, Synchronizing, Retrying, Failed]);
+map_message!(Counters => pb::Counters {
+    records, bytes, insert, update, delete, truncate, transactions, filtered, dead_letters,
+    restamped,
+});
+map_message!(PartitionProgress => pb::PartitionProgress {
+    topic where non_empty, partition, source, durable,
+});
+map_message!(TopicProblem => pb::TopicProblem {
+    topic where non_empty, partition, blocked, fault where present,
+});
+map_message!(TableReport => pb::TableReport {
+    oid, name where non_empty, state, published, fault, incomplete, snapshot,
+});
+map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming]);
+map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });
+
+impl From<SnapshotRequest> for pb::SnapshotRequest {
+    fn from(SnapshotRequest { id, tables, cancel }: SnapshotRequest) -> Self {
+        Self { id, tables, cancel }
+    }
+}
+
+impl From<pb::SnapshotRequest> for SnapshotRequest {
+    fn from(pb::SnapshotRequest { id, tables, cancel }: pb::SnapshotRequest) -> Self {
+        Self { id, tables, cancel }
+    }
+}
 
 impl From<ShardReport> for pb::ShardReport {
     fn from(report: ShardReport) -> Self {
@@ -58,7 +86,7 @@ impl TryFrom<pb::ShardReport> for ShardReport {
         Ok(Self {
             shard: ShardId { task: parsed("task_id", &report.task_id)?, index: report.shard },
             epoch: epoch(report.epoch)?,
-            phase: enumerated::<pb::ShardPhase, _>("phase", report.phase)?,
+            phase: decode_strictly(report.phase).map_err(|error| error.within("phase"))?,
             fault: optional("fault", report.fault)?,
             retry,
             source_lsn: Lsn(report.source_lsn),
@@ -77,42 +105,6 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             tables: each("tables", report.tables)?,
             snapshot_request: report.snapshot_request,
             topic_problems: each("topic_problems", report.topic_problems)?,
-        })
-    }
-}
-
-impl From<PartitionProgress> for pb::PartitionProgress {
-    fn from(progress: PartitionProgress) -> Self {
-        let PartitionProgress { topic, partition, source, durable } = progress;
-        Self { topic, partition, source, durable }
-    }
-}
-
-impl TryFrom<pb::PartitionProgress> for PartitionProgress {
-    type Error = ConvertError;
-
-    fn try_from(progress: pb::PartitionProgress) -> Result<Self, Self::Error> {
-        let pb::PartitionProgress { topic, partition, source, durable } = progress;
-        Ok(Self { topic: text("topic", topic)?, partition, source, durable })
-    }
-}
-
-impl From<TopicProblem> for pb::TopicProblem {
-    fn from(TopicProblem { topic, partition, blocked, fault }: TopicProblem) -> Self {
-        Self { topic, partition, blocked, fault: Some(fault.into()) }
-    }
-}
-
-impl TryFrom<pb::TopicProblem> for TopicProblem {
-    type Error = ConvertError;
-
-    fn try_from(problem: pb::TopicProblem) -> Result<Self, Self::Error> {
-        let pb::TopicProblem { topic, partition, blocked, fault } = problem;
-        Ok(Self {
-            topic: text("topic", topic)?,
-            partition,
-            blocked,
-            fault: required("fault", fault)?,
         })
     }
 }
@@ -149,40 +141,4 @@ fn position(report: &pb::ShardReport) -> Result<Option<PositionHint>, ConvertErr
         serial: report.serial,
     });
     optional("position", hint)
-}
-
-impl From<Counters> for pb::Counters {
-    fn from(counters: Counters) -> Self {
-        Self {
-            records: counters.records,
-            bytes: counters.bytes,
-            insert: counters.insert,
-            update: counters.update,
-            delete: counters.delete,
-            truncate: counters.truncate,
-            transactions: counters.transactions,
-            filtered: counters.filtered,
-            dead_letters: counters.dead_letters,
-            restamped: counters.restamped,
-        }
-    }
-}
-
-impl TryFrom<pb::Counters> for Counters {
-    type Error = ConvertError;
-
-    fn try_from(counters: pb::Counters) -> Result<Self, Self::Error> {
-        Ok(Self {
-            records: counters.records,
-            bytes: counters.bytes,
-            insert: counters.insert,
-            update: counters.update,
-            delete: counters.delete,
-            truncate: counters.truncate,
-            transactions: counters.transactions,
-            filtered: counters.filtered,
-            dead_letters: counters.dead_letters,
-            restamped: counters.restamped,
-        })
-    }
 }

@@ -23,10 +23,8 @@ use tidewire_shared::{
 };
 
 use super::mapping::{
-    Decoder, Mapped, decode_strictly, is_omitted, map_enum, map_message, map_oneof, map_value,
-    message_conversions,
+    Decoder, is_omitted, map_enum, map_message, map_oneof, map_value, message_conversions,
 };
-use super::{ConvertError, enumerated, same_variants};
 use crate::task::v1::bad_record_policy::{Action, Skip};
 use crate::task::v1::kafka_start::{At, Earliest, Latest};
 use crate::{alert::v1 as alert, connection::v1 as connection, task::v1 as pb};
@@ -107,11 +105,7 @@ map_message!(KafkaSecurity => pb::KafkaSecurity {
 });
 map_enum!(SecurityProtocol => pb::SecurityProtocol, [Plaintext, Ssl, SaslPlaintext, SaslSsl]);
 map_message!(Sasl => pb::Sasl { mechanism, user, password });
-same_variants!(SaslMechanism, pb::SaslMechanism, [Plain, ScramSha256, ScramSha512]);
-map_value!(SaslMechanism => i32, |value| pb::SaslMechanism::from(value).into(), |number, decoder| {
-    let specified = enumerated::<pb::SaslMechanism, _>("", number).map_err(|error| error.problem);
-    decoder.check(specified).or(Some(Self::Plain))
-});
+map_enum!(required SaslMechanism => pb::SaslMechanism, [Plain, ScramSha256, ScramSha512]);
 
 // CDC tasks.
 

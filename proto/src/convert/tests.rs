@@ -4,9 +4,11 @@ mod arbitrary;
 
 use proptest::prelude::*;
 use prost::Message;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::precheck::{PrecheckReport, Waiver};
 use tidewire_shared::spec::{DebeziumOptions, NamePattern, PostgresTask, TaskSpec, WalBudget};
-use tidewire_shared::{Channel, Fault, KafkaPosition, PgPosition, PositionHint, ShardReport};
+use tidewire_shared::{
+    Channel, Fault, KafkaPosition, PgPosition, PositionHint, ShardReport, TopicProblem,
+};
 use tonic::{Code, Status};
 
 use super::{ConvertError, Decoder, detail_of, invalid_spec, required, status};
@@ -113,6 +115,27 @@ fn every_undecodable_field_is_reported_by_path() {
     assert_eq!(error(None), "spec: is missing");
     let no_kind = error(Some(task::TaskSpec { kind: None }));
     assert_eq!(no_kind, "spec: needs one of postgres_to_kafka, kafka_to_kafka");
+}
+
+#[test]
+fn constraints_and_required_enums_are_enforced() {
+    fn error<M, T: TryFrom<M, Error = ConvertError>>(message: M) -> String {
+        T::try_from(message).err().expect("invalid").to_string()
+    }
+
+    let problem = task::TopicProblem { topic: "orders".into(), ..Default::default() };
+    assert_eq!(error::<_, TopicProblem>(problem.clone()), "fault: is missing");
+    let fault = Some(task::Fault { kind: "Decode".into(), ..Default::default() });
+    let problem = task::TopicProblem { fault, ..problem };
+    assert_eq!(error::<_, TopicProblem>(problem), "fault.message: is empty");
+
+    let hint = |offset, serial| position::PositionHint { offset, serial, ..Default::default() };
+    assert_eq!(error::<_, PositionHint>(hint(-1, 1)), "offset: is negative");
+    assert_eq!(error::<_, PositionHint>(hint(0, 0)), "serial: must be at least 1");
+
+    let waiver = |kind| task::Waiver { kind, ..Default::default() };
+    assert_eq!(error::<_, Waiver>(waiver(0)), "kind: is unspecified");
+    assert_eq!(error::<_, Waiver>(waiver(77)), "kind: 77 is not supported in this version");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
+use strum::VariantArray;
 use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind};
@@ -463,30 +464,8 @@ pub(super) fn plain_spec() -> PostgresTask {
     }
 }
 
-const FAULT_KINDS: [FaultKind; 19] = [
-    FaultKind::SourceUnreachable,
-    FaultKind::SourceBusy,
-    FaultKind::SourceDenied,
-    FaultKind::SourceLogin,
-    FaultKind::TargetLogin,
-    FaultKind::SourceState,
-    FaultKind::SourceHistory,
-    FaultKind::Decode,
-    FaultKind::Encode,
-    FaultKind::TargetUnreachable,
-    FaultKind::TargetBusy,
-    FaultKind::TargetDenied,
-    FaultKind::TargetState,
-    FaultKind::TargetHistory,
-    FaultKind::Fenced,
-    FaultKind::Coordination,
-    FaultKind::Configuration,
-    FaultKind::Internal,
-    FaultKind::NodeState,
-];
-
 pub(super) fn fault() -> impl Strategy<Value = Fault> {
-    (prop::sample::select(FAULT_KINDS.as_slice()), word(), word(), ".{0,9}")
+    (prop::sample::select(FaultKind::VARIANTS), word(), word(), ".{0,9}")
         .prop_map(|(kind, object, message, remedy)| Fault { kind, object, message, remedy })
 }
 
