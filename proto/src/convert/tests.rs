@@ -4,6 +4,7 @@ mod arbitrary;
 
 use proptest::prelude::*;
 use prost::Message;
+use tidewire_samples::arbitrary::spec;
 use tidewire_shared::precheck::{PrecheckReport, Waiver};
 use tidewire_shared::spec::{DebeziumOptions, NamePattern, PostgresTask, TaskSpec, WalBudget};
 use tidewire_shared::{
@@ -27,8 +28,13 @@ where
 
 proptest! {
     #[test]
-    fn tasks_round_trip(spec in arbitrary::spec()) {
+    fn tasks_round_trip(spec in spec()) {
         prop_assert_eq!(round_trip::<TaskSpec, task::TaskSpec>(spec.clone()), Ok(spec));
+    }
+
+    #[test]
+    fn decoding_does_not_validate_tasks(spec in arbitrary::inconsistent_task()) {
+        prop_assert_eq!(round_trip::<PostgresTask, task::PostgresTask>(spec.clone()), Ok(spec));
     }
 
     #[test]
@@ -71,7 +77,7 @@ proptest! {
 
     #[test]
     fn corrupt_tasks_are_rejected_or_round_trip(
-        spec in arbitrary::spec(),
+        spec in spec(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
     ) {
@@ -88,7 +94,7 @@ proptest! {
 
 #[test]
 fn every_undecodable_field_is_reported_by_path() {
-    let mut message = task::PostgresTask::from(arbitrary::plain_spec());
+    let mut message = task::PostgresTask::from(tidewire_samples::postgres_task());
     message.name = "Orders".into();
     message.key_change = 77;
     let schema = Some(NamePattern::Exact("public".into()).into());

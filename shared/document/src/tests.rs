@@ -1,6 +1,7 @@
 //! Tests of valid documents, and of the exact errors for invalid ones.
 
 use proptest::prelude::*;
+use tidewire_samples::arbitrary;
 use tidewire_shared::spec::{
     HeartbeatMode, Managed, PartitionPolicy, PostgresTask, TableName, TimestampUnit,
 };
@@ -8,7 +9,6 @@ use tidewire_shared::{ByteSize, Period, SecretRef, TaskSpec};
 
 use super::{Document, Explained};
 
-mod arbitrary;
 mod channels;
 mod connections;
 mod input;

@@ -11,10 +11,7 @@ use tidewire_node_core::cdc::precheck::{SourceInput, check_source};
 use tidewire_postgres::Source;
 use tidewire_postgres::precheck::{TaskObjects, precheck};
 use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{
-    Format, HeartbeatMode, KafkaTarget, Limits, Managed, ObjectRule, PartitionPolicy, PostgresTask,
-    Retry, SlotFailover, StartAt,
-};
+use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
 use tidewire_shared::{FaultKind, SecretRef};
 use tidewire_testbed::servers::postgres::Postgres;
 
@@ -22,31 +19,12 @@ const SLOT: &str = "tidewire_k3v9_0";
 
 /// Returns a task that replicates `tables` as role `tide`.
 fn task(server: &Postgres, tables: &[&str]) -> PostgresTask {
-    let mut source = crate::support::spec(server);
-    source.user = "tide".into();
-    source.password = Some(SecretRef::Value("t".into()));
-    PostgresTask {
-        name: "orders".parse().expect("name"),
-        display_name: String::new(),
-        source,
-        target: KafkaTarget { brokers: vec!["127.0.0.1:9092".into()], ..KafkaTarget::default() },
-        objects: vec![ObjectRule {
-            tables: tables.iter().map(|name| table(name)).collect(),
-            topic: "orders".into(),
-            ..ObjectRule::default()
-        }],
-        format: Format::default(),
-        partition: PartitionPolicy::ByPrimaryKey,
-        key_change: tidewire_shared::spec::KeyChange::Split,
-        delivery: tidewire_shared::spec::Delivery::default(),
-        atomic: false,
-        snapshot: Default::default(),
-        start: StartAt::default(),
-        on_bad_record: tidewire_shared::spec::BadRecord::default(),
-        retry: Retry::default(),
-        limits: Limits::default(),
-        alerts: Vec::new(),
-    }
+    let mut task = tidewire_samples::postgres_task();
+    task.source = crate::support::spec(server);
+    task.source.user = "tide".into();
+    task.source.password = Some(SecretRef::Value("t".into()));
+    task.objects[0].tables = tables.iter().map(|name| table(name)).collect();
+    task
 }
 
 async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {

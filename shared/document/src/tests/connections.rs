@@ -1,11 +1,12 @@
 //! Tests of connection documents and of tasks that reference them.
 
 use proptest::prelude::*;
+use tidewire_samples::arbitrary;
 use tidewire_shared::connection::{Connection, Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::Flavor;
 use tidewire_shared::{SecretRef, TaskSpec};
 
-use super::{PLAIN, arbitrary, spec};
+use super::{PLAIN, spec};
 use crate::{ConnectionDocument, ExplainedConnection};
 use crate::{Document, Explained};
 

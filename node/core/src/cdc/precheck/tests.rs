@@ -1,8 +1,7 @@
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{
-    BadRecord, Compression, Delivery, Format, KafkaTarget, KeyChange, Limits, Managed, NamePattern,
-    ObjectRule, PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Retry, StartAt,
-    TableName, TablePattern, Tls, TlsMode,
+    BadRecord, Managed, NamePattern, ObjectRule, PostgresTask, RecordKey, StartAt, TableName,
+    TablePattern, TlsMode,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
@@ -25,41 +24,13 @@ fn orders() -> TableName {
 }
 
 fn spec() -> PostgresTask {
-    PostgresTask {
-        name: "orders".parse().expect("name"),
-        display_name: String::new(),
-        source: PostgresSource {
-            hosts: vec!["db:5432".into()],
-            database: "shop".into(),
-            user: "tide".into(),
-            password: None,
-            tls: Tls { mode: TlsMode::Disable, ca: None, cert: None, key: None },
-            slot: Managed::Managed,
-            publication: Managed::Managed,
-            ..PostgresSource::default()
-        },
-        target: KafkaTarget {
-            brokers: vec!["k:9092".into()],
-            compression: Compression::Lz4,
-            ..KafkaTarget::default()
-        },
-        objects: vec![ObjectRule {
-            tables: vec![orders()],
-            topic: "orders".into(),
-            ..ObjectRule::default()
-        }],
-        format: Format::default(),
-        partition: PartitionPolicy::ByPrimaryKey,
-        key_change: KeyChange::Split,
-        delivery: Delivery::default(),
-        atomic: false,
-        snapshot: Default::default(),
-        start: StartAt::default(),
-        on_bad_record: BadRecord::default(),
-        retry: Retry::default(),
-        limits: Limits::default(),
-        alerts: Vec::new(),
-    }
+    let mut task = tidewire_samples::postgres_task();
+    task.source.hosts = vec!["db:5432".into()];
+    task.source.user = "tide".into();
+    task.source.tls.mode = TlsMode::Disable;
+    task.target.brokers = vec!["k:9092".into()];
+    task.objects[0].tables = vec![orders()];
+    task
 }
 
 fn key(name: &str, primary: bool, not_null: bool) -> UniqueKey {

@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
 
 use CheckResult::{Fail, Pass, Warn};
+use tidewire_samples::{kafka_task as task, topic_rule as rule};
 use tidewire_shared::precheck::{CheckResult, ClusterIds, item_rule, item_rules};
 use tidewire_shared::spec::{
-    Delivery, ExistingData, KafkaSource, KafkaStart, KafkaTarget, Limits, NamePattern, Retry, Sasl,
-    SaslMechanism, SecurityProtocol, Shards, SyncConfigs, SyncGroups, TopicRule,
+    Delivery, ExistingData, KafkaStart, NamePattern, Sasl, SaslMechanism, SecurityProtocol,
+    SyncConfigs, SyncGroups, TopicRule,
 };
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 
@@ -21,41 +22,6 @@ mod metadata_sync;
 mod permissions;
 mod settings;
 mod start;
-
-fn rule(topics: &[&str], rename: &str) -> TopicRule {
-    let pattern = |text: &&str| match text.contains('*') {
-        true => NamePattern::Glob((*text).to_owned()),
-        false => NamePattern::Exact((*text).to_owned()),
-    };
-    TopicRule {
-        topics: topics.iter().map(pattern).collect(),
-        exclude: Vec::new(),
-        rename: rename.to_owned(),
-    }
-}
-
-/// Copies `orders` to `dr.orders`.
-fn task() -> KafkaTask {
-    KafkaTask {
-        name: "mirror".parse().expect("name"),
-        display_name: String::new(),
-        source: KafkaSource { brokers: vec!["west:9092".to_owned()], ..KafkaSource::default() },
-        target: KafkaTarget { brokers: vec!["east:9092".to_owned()], ..KafkaTarget::default() },
-        start: KafkaStart::Earliest,
-        existing_data: ExistingData::Stop,
-        topics: vec![rule(&["orders"], "dr.{topic}")],
-        sync_configs: SyncConfigs::default(),
-        sync_groups: SyncGroups::default(),
-        sync_acls: false,
-        new_topics: tidewire_shared::spec::NewTopics::default(),
-        on_bad_record: tidewire_shared::spec::BadCopyRecord::Stop,
-        shards: Shards::default(),
-        delivery: Delivery::ExactlyOnce,
-        retry: Retry::default(),
-        limits: Limits::default(),
-        alerts: Vec::new(),
-    }
-}
 
 fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, Setting> {
     let all = [

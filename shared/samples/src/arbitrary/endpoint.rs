@@ -1,0 +1,138 @@
+//! Strategies for PostgreSQL sources and Kafka targets.
+
+use proptest::collection::{btree_map, vec};
+use proptest::option;
+use proptest::prelude::*;
+use tidewire_shared::spec::{
+    AtLimit, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
+    KafkaTarget, Managed, PostgresSource, Sasl, SaslMechanism, SecurityProtocol, SlotFailover,
+    TableName, Tls, TlsMode, TopicChange, WalBudget,
+};
+use tidewire_shared::{ByteSize, Period};
+
+use super::{one_of, secret, text};
+
+fn addresses() -> impl Strategy<Value = Vec<String>> {
+    let host = prop_oneof!["[a-z0-9.-]{1,9}", "\\[[0-9a-f:]{2,9}\\]"];
+    vec((host, 1..u16::MAX).prop_map(|(host, port)| format!("{host}:{port}")), 1..3)
+}
+
+fn tls() -> impl Strategy<Value = Tls> {
+    let pair = || option::of((secret(), secret()));
+    let mode = one_of(&[TlsMode::Require, TlsMode::VerifyCa, TlsMode::VerifyFull]);
+    let verified = (mode, option::of(secret()), pair());
+    let unverified = (Just(TlsMode::Prefer), Just(None), pair());
+    let none = (Just(TlsMode::Disable), Just(None), Just(None));
+    prop_oneof![verified, unverified, none].prop_map(|(mode, ca, pair)| {
+        let (cert, key) = pair.unzip();
+        Tls { mode, ca, cert, key }
+    })
+}
+
+prop_compose! {
+    fn heartbeat()(
+        mode in one_of(&[
+            HeartbeatMode::Auto, HeartbeatMode::Message, HeartbeatMode::Table, HeartbeatMode::Off,
+        ]),
+        interval in (1..3600_u64).prop_map(Period::from_secs),
+        table in option::of(("[a-z]{1,9}", "[a-z]{1,9}")),
+    ) -> Heartbeat {
+        let table = table.map(|(schema, table)| TableName { schema, table });
+        Heartbeat { mode, interval, table: table.filter(|_| mode == HeartbeatMode::Table) }
+    }
+}
+
+prop_compose! {
+    /// Generates a source with inline credentials.
+    pub fn source()(
+        hosts in addresses(),
+        (database, user, password) in (text(), text(), option::of(secret())),
+        tls in tls().boxed(),
+        flavor in one_of(&[Flavor::Auto, Flavor::Postgresql, Flavor::Polardb]),
+        (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
+        slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
+        heartbeat in heartbeat(),
+        (warn, margin, drop_slot) in (0..1_u64 << 50, 1..1_u64 << 50, any::<bool>()),
+    ) -> PostgresSource {
+        // `drop_slot` requires a managed slot.
+        let at_limit = if drop_slot && slot.is_none() { AtLimit::DropSlot } else { AtLimit::Alert };
+        PostgresSource {
+            connection: None,
+            hosts, database, user, password, tls, flavor, slot_failover, heartbeat,
+            slot: slot.map_or(Managed::Managed, Managed::Existing),
+            publication: publication.map_or(Managed::Managed, Managed::Existing),
+            wal_budget: WalBudget { warn: ByteSize(warn), limit: ByteSize(warn + margin), at_limit },
+        }
+    }
+}
+
+/// Generates a source with inline credentials, or with a named connection and an optional database.
+pub(super) fn maybe_named_source() -> impl Strategy<Value = PostgresSource> {
+    let named = (source(), any::<bool>()).prop_map(|(source, own_database)| PostgresSource {
+        connection: Some("shop-db".parse().expect("a connection name")),
+        hosts: Vec::new(),
+        database: if own_database { source.database } else { String::new() },
+        user: String::new(),
+        password: None,
+        tls: Tls::default(),
+        flavor: Flavor::default(),
+        ..source
+    });
+    prop_oneof![3 => source(), 1 => named].boxed()
+}
+
+prop_compose! {
+    fn security()(
+        mechanism in
+            one_of(&[SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512]),
+        login in option::of((text(), secret())),
+        encryption in option::of((option::of(secret()), option::of((secret(), secret())))),
+        skip in any::<bool>(),
+    ) -> KafkaSecurity {
+        let sasl = login.map(|(user, password)| Sasl { mechanism, user, password });
+        let protocol = match (&sasl, &encryption) {
+            (None, None) => SecurityProtocol::Plaintext,
+            (None, Some(_)) => SecurityProtocol::Ssl,
+            (Some(_), None) => SecurityProtocol::SaslPlaintext,
+            (Some(_), Some(_)) => SecurityProtocol::SaslSsl,
+        };
+        let (ca, pair) = encryption.unwrap_or_default();
+        let (cert, key) = pair.unzip();
+        let skip_hostname_verification = skip && ca.is_some();
+        KafkaSecurity { protocol, sasl, ca, cert, key, skip_hostname_verification }
+    }
+}
+
+prop_compose! {
+    /// Generates the target of a CDC task, with inline credentials.
+    pub fn target()(
+        brokers in addresses(),
+        security in security().boxed(),
+        compression in one_of(&[
+            Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4,
+            Compression::Zstd,
+        ]),
+        properties in btree_map("linger\\.ms|client\\.id|batch\\.size", text(), 0..3),
+        create_topics in option::of((1..=10_000_u32, 1..=100_u16)),
+        on_topic_change in
+            one_of(&[TopicChange::Stop, TopicChange::AcceptGrowth, TopicChange::Accept]),
+    ) -> KafkaTarget {
+        let create_topics = create_topics
+            .map(|(partitions, replication_factor)| CreateTopics { partitions, replication_factor });
+        KafkaTarget {
+            connection: None,
+            brokers, security, compression, properties, create_topics, on_topic_change,
+        }
+    }
+}
+
+/// Generates a target with inline credentials or with a named connection.
+pub(super) fn maybe_named_target() -> impl Strategy<Value = KafkaTarget> {
+    let named = target().prop_map(|target| KafkaTarget {
+        connection: Some("bus".parse().expect("a connection name")),
+        brokers: Vec::new(),
+        security: KafkaSecurity::default(),
+        ..target
+    });
+    prop_oneof![3 => target(), 1 => named].boxed()
+}

@@ -1,0 +1,81 @@
+//! Task specs for the tests of other crates. Use this crate only as a dev-dependency.
+//!
+//! Start from a sample and set only the fields that the test is about, so that a new key does not
+//! change the test.
+
+pub mod arbitrary;
+
+use tidewire_shared::spec::{
+    KafkaSource, KafkaTarget, KafkaTask, NamePattern, ObjectRule, PostgresSource, PostgresTask,
+    TableName, TopicRule,
+};
+
+/// Returns the CDC task `orders`, which replicates `public.orders` to the topic `orders`.
+#[must_use]
+pub fn postgres_task() -> PostgresTask {
+    PostgresTask {
+        name: "orders".parse().expect("a task name"),
+        display_name: String::new(),
+        source: PostgresSource {
+            hosts: vec!["db1:5432".into()],
+            database: "shop".into(),
+            user: "tidewire".into(),
+            ..PostgresSource::default()
+        },
+        target: KafkaTarget { brokers: vec!["k1:9092".into()], ..KafkaTarget::default() },
+        objects: vec![ObjectRule {
+            tables: vec![TableName { schema: "public".into(), table: "orders".into() }],
+            topic: "orders".into(),
+            ..ObjectRule::default()
+        }],
+        format: Default::default(),
+        partition: Default::default(),
+        key_change: Default::default(),
+        delivery: Default::default(),
+        atomic: false,
+        start: Default::default(),
+        snapshot: Default::default(),
+        on_bad_record: Default::default(),
+        retry: Default::default(),
+        limits: Default::default(),
+        alerts: Vec::new(),
+    }
+}
+
+/// Returns the copy task `mirror`, which copies the topic `orders` to `dr.orders`.
+#[must_use]
+pub fn kafka_task() -> KafkaTask {
+    KafkaTask {
+        name: "mirror".parse().expect("a task name"),
+        display_name: String::new(),
+        source: KafkaSource { brokers: vec!["west:9092".into()], ..KafkaSource::default() },
+        target: KafkaTarget { brokers: vec!["east:9092".into()], ..KafkaTarget::default() },
+        start: Default::default(),
+        existing_data: Default::default(),
+        topics: vec![topic_rule(&["orders"], "dr.{topic}")],
+        new_topics: Default::default(),
+        on_bad_record: Default::default(),
+        sync_configs: Default::default(),
+        sync_groups: Default::default(),
+        sync_acls: false,
+        shards: Default::default(),
+        delivery: Default::default(),
+        retry: Default::default(),
+        limits: Default::default(),
+        alerts: Vec::new(),
+    }
+}
+
+/// Returns a rule that selects `topics`, which may contain `*`.
+#[must_use]
+pub fn topic_rule(topics: &[&str], rename: &str) -> TopicRule {
+    let pattern = |text: &&str| match text.contains('*') {
+        true => NamePattern::Glob((*text).to_owned()),
+        false => NamePattern::Exact((*text).to_owned()),
+    };
+    TopicRule {
+        topics: topics.iter().map(pattern).collect(),
+        exclude: Vec::new(),
+        rename: rename.to_owned(),
+    }
+}
