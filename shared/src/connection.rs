@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::id::ConnectionName;
 use crate::schema::{Brokers, Database, Hosts, Property, allowed};
 use crate::secret::SecretRef;
-use crate::spec::{Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls};
+use crate::spec::{
+    Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, Sasl, TaskSpec, Tls,
+};
 
 pub use report::{
     AccountPrivilege, ColumnRow, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow,
@@ -172,7 +174,7 @@ impl SecretRef {
 
 fn kafka_secrets(security: &mut KafkaSecurity) -> [Option<&mut SecretRef>; 4] {
     let KafkaSecurity { sasl, ca, cert, key, .. } = security;
-    let password = sasl.as_mut().map(|sasl| &mut sasl.password);
+    let password = sasl.as_mut().map(|Sasl::Password(login)| &mut login.password);
     [password, ca.as_mut(), cert.as_mut(), key.as_mut()]
 }
 

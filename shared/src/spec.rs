@@ -39,8 +39,8 @@ pub use source::{
     WalBudget, WalState,
 };
 pub use target::{
-    Compression, CreateTopics, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SecurityProtocol,
-    TopicChange,
+    Compression, CreateTopics, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SaslPassword,
+    SecurityProtocol, TopicChange,
 };
 pub use topic_regex::{InvalidRegex, TopicRegex};
 

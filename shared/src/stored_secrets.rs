@@ -4,7 +4,7 @@ use crate::channel::{Channel, ChannelTransport};
 use crate::connection::{Connection, Endpoint};
 use crate::id::SecretName;
 use crate::secret::SecretRef;
-use crate::spec::{KafkaSecurity, TaskSpec, Tls};
+use crate::spec::{KafkaSecurity, Sasl, TaskSpec, Tls};
 
 type SecretFields<'d> = [Option<&'d SecretRef>; 4];
 
@@ -50,7 +50,8 @@ fn of_postgres<'d>(password: Option<&'d SecretRef>, tls: &'d Tls) -> SecretField
 
 fn of_kafka(security: &KafkaSecurity) -> SecretFields<'_> {
     let KafkaSecurity { sasl, ca, cert, key, .. } = security;
-    [sasl.as_ref().map(|sasl| &sasl.password), ca.as_ref(), cert.as_ref(), key.as_ref()]
+    let password = sasl.as_ref().map(|Sasl::Password(login)| &login.password);
+    [password, ca.as_ref(), cert.as_ref(), key.as_ref()]
 }
 
 fn stored(fields: SecretFields<'_>) -> impl Iterator<Item = &SecretName> {

@@ -8,6 +8,7 @@ use tidewire_shared::connection::{
     AccountPrivilege, Connection, ConnectionTest, Discovery, Endpoint, HostTest, Verdict,
 };
 use tidewire_shared::connection::{DatabaseRow, TableRow, TopicRow};
+use tidewire_shared::spec::Sasl;
 
 use super::{Table, duration, size, time};
 
@@ -51,7 +52,9 @@ pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
         .column("ADDRESS", |it| it.connection.addresses().join(","))
         .column("USER", |it| match &it.connection.endpoint {
             Endpoint::Postgres(to) => to.user.as_str(),
-            Endpoint::Kafka(to) => to.security.sasl.as_ref().map_or("", |sasl| &sasl.user),
+            Endpoint::Kafka(to) => {
+                to.security.sasl.as_ref().map_or("", |Sasl::Password(login)| &login.user)
+            }
         })
         .column("DATABASE", |it| match &it.connection.endpoint {
             Endpoint::Postgres(to) => to.database.as_deref().unwrap_or_default(),

@@ -11,7 +11,8 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::routing::post;
 use axum::serve::Listener;
 use rustls::ServerConfig;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tidewire_testbed::authority::Identity;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -59,11 +60,9 @@ impl Receiver {
     }
 
     pub(crate) async fn https(identity: &Identity) -> Self {
-        let mut pem = identity.cert.as_bytes();
-        let certificates = rustls_pemfile::certs(&mut pem);
+        let certificates = CertificateDer::pem_slice_iter(identity.cert.as_bytes());
         let certificates = certificates.collect::<Result<Vec<_>, _>>().expect("certificates");
-        let key = rustls_pemfile::private_key(&mut identity.key.as_bytes());
-        let key: PrivateKeyDer<'static> = key.expect("PEM").expect("a key");
+        let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).expect("a key");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -5,7 +5,7 @@
 //! PEM text, never as paths.
 
 use tidewire_secret::resolve;
-use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
+use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SaslPassword, SecurityProtocol};
 use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
 
 use crate::side::Side;
@@ -32,7 +32,9 @@ pub(crate) fn properties(security: &KafkaSecurity, side: Side) -> Result<Secrets
             return Err(Fault::new(FaultKind::Configuration, object, message)
                 .remedy("add mechanism, user and password"));
         };
-        add_sasl(sasl, side, &mut properties)?;
+        match sasl {
+            Sasl::Password(login) => add_password(login, side, &mut properties)?,
+        }
     }
     Ok(properties)
 }
@@ -66,13 +68,13 @@ fn add_tls(security: &KafkaSecurity, side: Side, properties: &mut Secrets) -> Re
     Ok(())
 }
 
-fn add_sasl(sasl: &Sasl, side: Side, properties: &mut Secrets) -> Result<(), Fault> {
-    let mechanism = match sasl.mechanism {
+fn add_password(login: &SaslPassword, side: Side, properties: &mut Secrets) -> Result<(), Fault> {
+    let mechanism = match login.mechanism {
         SaslMechanism::Plain => "PLAIN",
         SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
         SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
     };
-    let password = resolve(&sasl.password)?;
+    let password = resolve(&login.password)?;
     if password.expose().contains('\0') {
         return Err(invalid_setting(side, "password", "contains a NUL byte"));
     }
@@ -80,7 +82,7 @@ fn add_sasl(sasl: &Sasl, side: Side, properties: &mut Secrets) -> Result<(), Fau
         return Err(incomplete_secret(side, "password", "is empty"));
     }
     properties.push(plain("sasl.mechanism", mechanism));
-    properties.push(plain("sasl.username", &sasl.user));
+    properties.push(plain("sasl.username", &login.user));
     properties.push(("sasl.password", password));
     Ok(())
 }
@@ -120,8 +122,7 @@ mod tests {
     }
 
     fn sasl(mechanism: SaslMechanism) -> Option<Sasl> {
-        let password = SecretRef::Value("p w".to_owned());
-        Some(Sasl { mechanism, user: "u".to_owned(), password })
+        Some(tidewire_samples::sasl(mechanism, "u", "p w"))
     }
 
     #[test]

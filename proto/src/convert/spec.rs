@@ -13,9 +13,9 @@ use tidewire_shared::spec::{
     HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
     KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, Operations,
     PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
-    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
-    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
-    TlsMode, TopicChange, TopicRegex, TopicRule, WalBudget,
+    SaslPassword, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode,
+    StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
+    TimestampUnit, Tls, TlsMode, TopicChange, TopicRegex, TopicRule, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -104,7 +104,11 @@ map_message!(KafkaSecurity => pb::KafkaSecurity {
     protocol, sasl, ca, cert, key, skip_hostname_verification,
 });
 map_enum!(SecurityProtocol => pb::SecurityProtocol, [Plaintext, Ssl, SaslPlaintext, SaslSsl]);
-map_message!(Sasl => pb::Sasl { mechanism, user, password });
+map_value!(Sasl => pb::Sasl,
+    |sasl| match sasl { Self::Password(login) => login.encode() },
+    |wire, decoder| SaslPassword::decode(wire, decoder).map(Self::Password)
+);
+map_message!(SaslPassword => pb::Sasl { mechanism, user, password });
 map_enum!(required SaslMechanism => pb::SaslMechanism, [Plain, ScramSha256, ScramSha512]);
 
 // CDC tasks.

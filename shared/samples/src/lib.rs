@@ -5,9 +5,10 @@
 
 pub mod arbitrary;
 
+use tidewire_shared::SecretRef;
 use tidewire_shared::spec::{
     KafkaSource, KafkaTarget, KafkaTask, NamePattern, ObjectRule, PostgresSource, PostgresTask,
-    TableName, TopicRule,
+    Sasl, SaslMechanism, SaslPassword, TableName, TopicRule,
 };
 
 /// Returns the CDC task `orders`, which replicates `public.orders` to the topic `orders`.
@@ -78,4 +79,11 @@ pub fn topic_rule(topics: &[&str], rename: &str) -> TopicRule {
         exclude: Vec::new(),
         rename: rename.to_owned(),
     }
+}
+
+/// Returns SASL credentials with an inline password.
+#[must_use]
+pub fn sasl(mechanism: SaslMechanism, user: &str, password: &str) -> Sasl {
+    let password = SecretRef::Value(password.to_owned());
+    Sasl::Password(SaslPassword { mechanism, user: user.to_owned(), password })
 }

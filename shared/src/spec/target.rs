@@ -85,6 +85,7 @@ pub struct KafkaSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
     /// SASL credentials. Present if and only if the protocol uses SASL.
+    #[schemars(with = "Option<SaslPassword>")]
     #[schemars(transform = only_with("protocol", SecurityProtocol::SASL))]
     pub sasl: Option<Sasl>,
     /// Certificates to trust, PEM; the system's roots when absent.
@@ -118,7 +119,7 @@ impl KafkaSecurity {
     #[must_use]
     pub fn principal(&self) -> Option<String> {
         match (&self.sasl, self.protocol) {
-            (Some(sasl), _) => Some(format!("User:{}", sasl.user)),
+            (Some(Sasl::Password(login)), _) => Some(format!("User:{}", login.user)),
             (None, SecurityProtocol::Ssl) if self.cert.is_some() => None,
             (None, _) => Some("User:ANONYMOUS".to_owned()),
         }
@@ -157,10 +158,21 @@ impl SecurityProtocol {
     const SASL: [Self; 2] = [Self::SaslSsl, Self::SaslPlaintext];
 }
 
+/// How a client authenticates with SASL, with one variant for each kind of credentials.
+///
+/// JSON has no variant tag. Each variant has a `mechanism` key, whose values identify it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "sasl needs a supported mechanism and its credentials")]
+pub enum Sasl {
+    /// PLAIN or SCRAM.
+    Password(SaslPassword),
+}
+
 /// SASL credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Sasl {
+#[schemars(rename = "Sasl")]
+pub struct SaslPassword {
     /// Authentication mechanism.
     pub mechanism: SaslMechanism,
     /// User name.
@@ -257,5 +269,18 @@ pub enum TopicChange {
 impl TopicChange {
     fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_sasl_has_no_variant_tag() {
+        let stored = r#"{"mechanism":"SCRAM-SHA-256","user":"ann","password":{"env":"P"}}"#;
+        let sasl: Sasl = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&sasl).unwrap(), stored);
+        assert!(serde_json::from_str::<Sasl>(&stored.replace("SCRAM-SHA-256", "GSSAPI")).is_err());
     }
 }

@@ -240,8 +240,8 @@ fn document_path(path: &str) -> String {
 mod tests {
     use tidewire_shared::SecretRef;
     use tidewire_shared::spec::{
-        FormatKind, KafkaSecurity, Managed, NamePattern, ObjectRule, PostgresTask, Sasl,
-        SaslMechanism, TableName, TablePattern, TopicRule,
+        FormatKind, KafkaSecurity, Managed, NamePattern, ObjectRule, PostgresTask, SaslMechanism,
+        TableName, TablePattern, TopicRule,
     };
 
     use super::*;
@@ -357,11 +357,7 @@ mod tests {
         let changes = lines(|spec| {
             spec.source.password = Some(SecretRef::Value("hunter2".into()));
             spec.target.security = KafkaSecurity {
-                sasl: Some(Sasl {
-                    mechanism: SaslMechanism::Plain,
-                    user: "u".into(),
-                    password: SecretRef::Value("hunter3".into()),
-                }),
+                sasl: Some(tidewire_samples::sasl(SaslMechanism::Plain, "u", "hunter3")),
                 ..KafkaSecurity::default()
             };
         });

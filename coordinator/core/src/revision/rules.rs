@@ -156,82 +156,29 @@ fn shares_tables(before: &ObjectRule, after: &ObjectRule) -> bool {
 /// Returns a CDC spec with one table.
 #[cfg(test)]
 pub(super) fn sample() -> PostgresTask {
-    use std::collections::BTreeMap;
-
-    use tidewire_shared::SecretRef;
-    use tidewire_shared::spec::{Format, KafkaTarget, KeyChange, PartitionPolicy, PostgresSource};
-
-    PostgresTask {
-        name: "orders".parse().expect("a name"),
-        display_name: String::new(),
-        source: PostgresSource {
-            hosts: vec!["db1:5432".into()],
-            database: "shop".into(),
-            user: "tidewire".into(),
-            password: Some(SecretRef::Env("PGPASSWORD".into())),
-            ..PostgresSource::default()
-        },
-        target: KafkaTarget {
-            brokers: vec!["k1:9092".into()],
-            properties: BTreeMap::new(),
-            ..KafkaTarget::default()
-        },
-        objects: vec![ObjectRule {
-            tables: vec![TableName { schema: "public".into(), table: "orders".into() }],
-            topic: "orders".into(),
-            ..ObjectRule::default()
-        }],
-        format: Format::default(),
-        partition: PartitionPolicy::ByPrimaryKey,
-        key_change: KeyChange::Split,
-        delivery: tidewire_shared::spec::Delivery::default(),
-        atomic: true,
-        snapshot: tidewire_shared::spec::Snapshot::default(),
-        start: tidewire_shared::spec::StartAt::default(),
-        on_bad_record: tidewire_shared::spec::BadRecord::default(),
-        retry: tidewire_shared::spec::Retry::default(),
-        limits: tidewire_shared::spec::Limits::default(),
-        alerts: Vec::new(),
-    }
+    let mut task = PostgresTask { atomic: true, ..tidewire_samples::postgres_task() };
+    task.source.password = Some(tidewire_shared::SecretRef::Env("PGPASSWORD".into()));
+    task
 }
 
 /// Returns a copy spec with every optional key set.
 #[cfg(test)]
 pub(super) fn copy_sample() -> KafkaTask {
-    use tidewire_shared::spec::{
-        ExistingData, KafkaSource, KafkaStart, KafkaTarget, NamePattern, Shards, SyncConfigs,
-        SyncGroups, TopicRule,
-    };
+    use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, NamePattern, Shards};
 
-    KafkaTask {
-        name: "mirror".parse().expect("a name"),
-        display_name: String::new(),
-        source: KafkaSource { brokers: vec!["k1:9092".into()], ..KafkaSource::default() },
-        target: KafkaTarget { brokers: vec!["k2:9092".into()], ..KafkaTarget::default() },
+    let mut task = KafkaTask {
         start: KafkaStart::Latest,
         existing_data: ExistingData::Append,
-        topics: vec![TopicRule {
-            topics: vec![NamePattern::Exact("orders".into())],
-            exclude: vec![NamePattern::Exact("tmp".into())],
-            rename: TopicRule::SAME_NAME.into(),
-        }],
-        sync_configs: SyncConfigs::default(),
-        sync_groups: SyncGroups {
-            groups: vec![NamePattern::Glob("shop-*".into())],
-            exclude: Vec::new(),
-        },
+        topics: vec![tidewire_samples::topic_rule(&["orders"], "{topic}")],
         sync_acls: true,
-        new_topics: tidewire_shared::spec::NewTopics {
-            replication_factor: Some(2),
-            ..Default::default()
-        },
-        on_bad_record: tidewire_shared::spec::BadCopyRecord::Skip,
+        on_bad_record: BadCopyRecord::Skip,
         shards: Shards::Count(3),
-        delivery: tidewire_shared::spec::Delivery::default(),
-        retry: tidewire_shared::spec::Retry::default(),
-        limits: tidewire_shared::spec::Limits::default(),
-        alerts: Vec::new(),
-    }
+        ..tidewire_samples::kafka_task()
+    };
+    task.topics[0].exclude.push(NamePattern::Exact("tmp".into()));
+    task.sync_groups.groups.push(NamePattern::Glob("shop-*".into()));
+    task.new_topics.replication_factor = Some(2);
+    task
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::spec::{
-    Managed, PartitionPolicy, PostgresTask, Sasl, SaslMechanism, SecurityProtocol,
+    Managed, PartitionPolicy, PostgresTask, SaslMechanism, SecurityProtocol,
 };
 use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Phase, SecretRef, ShardId, TaskSpec};
 
@@ -156,11 +156,8 @@ fn with_passwords(source: &str, target: &str) -> PostgresTask {
     let mut spec = sample::postgres(&sample::spec(NAME));
     spec.source.password = Some(SecretRef::Value(source.to_owned()));
     spec.target.security.protocol = SecurityProtocol::SaslPlaintext;
-    spec.target.security.sasl = Some(Sasl {
-        mechanism: SaslMechanism::Plain,
-        user: "tidewire".to_owned(),
-        password: SecretRef::Value(target.to_owned()),
-    });
+    spec.target.security.sasl =
+        Some(tidewire_samples::sasl(SaslMechanism::Plain, "tidewire", target));
     spec
 }
 

@@ -1,7 +1,7 @@
 //! Reports how a task connects and authenticates to a Kafka cluster.
 
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
+use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{Finding, counted};
@@ -9,11 +9,11 @@ use super::{Finding, counted};
 /// Describes a successful login and warns if the password is sent unencrypted.
 fn login(side: &str, security: &KafkaSecurity) -> Finding {
     let found = match (&security.sasl, &security.cert) {
-        (Some(sasl), _) => format!("user {}", sasl.user),
+        (Some(Sasl::Password(login)), _) => format!("user {}", login.user),
         (None, Some(_)) => "a client certificate".to_owned(),
         (None, None) => "no authentication".to_owned(),
     };
-    let plain = security.sasl.as_ref().is_some_and(|sasl| sasl.mechanism == SaslMechanism::Plain);
+    let plain = matches!(&security.sasl, Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain);
     if plain && security.protocol == SecurityProtocol::SaslPlaintext {
         return Finding::warn(
             format!("{found}, PLAIN without TLS"),

@@ -7,12 +7,11 @@ use tidewire_kafka::{Settings, positions, precheck};
 use tidewire_node_core::copy::facts::CopyPrecheck;
 use tidewire_node_core::copy::precheck::{CopyInput, check_copy};
 use tidewire_node_core::facts::OtherTask;
-use tidewire_shared::SecretRef;
+use tidewire_samples::topic_rule as rule;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{
-    Compression, Delivery, ExistingData, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
-    KafkaTask, Limits, NamePattern, Retry, Sasl, SaslMechanism, SecurityProtocol, Shards,
-    StartOffset, SyncConfigs, SyncGroups, TopicRule,
+    Delivery, ExistingData, KafkaSecurity, KafkaStart, KafkaTask, SaslMechanism, SecurityProtocol,
+    StartOffset, SyncConfigs, TopicRule,
 };
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
@@ -23,43 +22,13 @@ use crate::broker::settings;
 
 use CheckResult::{Fail, Pass, Warn};
 
-fn rule(topics: &[&str], rename: &str) -> TopicRule {
-    let pattern = |text: &&str| match text.contains('*') {
-        true => NamePattern::Glob((*text).to_owned()),
-        false => NamePattern::Exact((*text).to_owned()),
-    };
-    TopicRule {
-        topics: topics.iter().map(pattern).collect(),
-        exclude: Vec::new(),
-        rename: rename.to_owned(),
-    }
-}
-
 fn task(source: &str, target: &str, rules: &[TopicRule]) -> KafkaTask {
     let brokers = |bootstrap: &str| bootstrap.split(',').map(str::to_owned).collect();
-    KafkaTask {
-        name: "mirror".parse().expect("name"),
-        display_name: String::new(),
-        source: KafkaSource { brokers: brokers(source), ..KafkaSource::default() },
-        target: KafkaTarget {
-            brokers: brokers(target),
-            compression: Compression::Lz4,
-            ..KafkaTarget::default()
-        },
-        start: KafkaStart::Earliest,
-        existing_data: ExistingData::Stop,
-        topics: rules.to_vec(),
-        sync_configs: SyncConfigs::default(),
-        sync_groups: SyncGroups::default(),
-        sync_acls: false,
-        new_topics: tidewire_shared::spec::NewTopics::default(),
-        on_bad_record: tidewire_shared::spec::BadCopyRecord::Stop,
-        shards: Shards::default(),
-        delivery: Delivery::ExactlyOnce,
-        retry: Retry::default(),
-        limits: Limits::default(),
-        alerts: Vec::new(),
-    }
+    let mut task = tidewire_samples::kafka_task();
+    task.source.brokers = brokers(source);
+    task.target.brokers = brokers(target);
+    task.topics = rules.to_vec();
+    task
 }
 
 fn gather_facts(task: &KafkaTask) -> CopyPrecheck {
@@ -266,8 +235,7 @@ fn check_loops(source: &Kafka, target: &Kafka) {
 }
 
 fn login(password: &str) -> KafkaSecurity {
-    let password = SecretRef::Value(password.to_owned());
-    let sasl = Sasl { mechanism: SaslMechanism::ScramSha256, user: USER.to_owned(), password };
+    let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, password);
     let protocol = SecurityProtocol::SaslPlaintext;
     KafkaSecurity { protocol, sasl: Some(sasl), ..KafkaSecurity::default() }
 }

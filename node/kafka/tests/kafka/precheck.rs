@@ -4,12 +4,10 @@
 use tidewire_kafka::{Settings, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
-use tidewire_shared::SecretRef;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{
-    BadRecord, CreateTopics, Delivery, Format, KafkaSecurity, KafkaTarget, KeyChange, Limits,
-    ObjectRule, PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Retry, Sasl,
-    SaslMechanism, SecurityProtocol, StartAt, TableName,
+    CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
+    SecurityProtocol,
 };
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
@@ -23,28 +21,9 @@ pub(crate) fn task(kafka: &Kafka, topic: &str) -> PostgresTask {
 }
 
 pub(crate) fn task_at(target: KafkaTarget, topic: &str) -> PostgresTask {
-    PostgresTask {
-        name: "orders".parse().expect("name"),
-        display_name: String::new(),
-        source: PostgresSource { database: "shop".into(), ..PostgresSource::default() },
-        target,
-        objects: vec![ObjectRule {
-            tables: vec![TableName { schema: "public".into(), table: "orders".into() }],
-            topic: topic.into(),
-            ..ObjectRule::default()
-        }],
-        format: Format::default(),
-        partition: PartitionPolicy::ByPrimaryKey,
-        key_change: KeyChange::Split,
-        delivery: Delivery::default(),
-        atomic: false,
-        snapshot: Default::default(),
-        start: StartAt::default(),
-        on_bad_record: BadRecord::default(),
-        retry: Retry::default(),
-        limits: Limits::default(),
-        alerts: Vec::new(),
-    }
+    let mut task = PostgresTask { target, ..tidewire_samples::postgres_task() };
+    task.objects[0].topic = topic.into();
+    task
 }
 
 fn run_precheck(spec: &PostgresTask) -> Vec<CheckItem> {
@@ -182,11 +161,7 @@ fn transactions_require_acls_and_sufficient_max_timeout() {
             kafka.allow(&principal, operation, topic).expect("allowed");
         }
     }
-    let sasl = Sasl {
-        mechanism: SaslMechanism::ScramSha256,
-        user: USER.to_owned(),
-        password: SecretRef::Value(PASSWORD.to_owned()),
-    };
+    let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, PASSWORD);
     let security = KafkaSecurity {
         protocol: SecurityProtocol::SaslPlaintext,
         sasl: Some(sasl),

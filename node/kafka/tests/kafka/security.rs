@@ -6,7 +6,7 @@ use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Positions, Settings, positions, precheck};
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::{
-    Compression, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SecurityProtocol,
+    Compression, KafkaSecurity, KafkaTarget, SaslMechanism, SecurityProtocol,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::Authority;
@@ -37,7 +37,7 @@ fn value(text: &str) -> SecretRef {
 fn sasl(mechanism: SaslMechanism, password: &str) -> KafkaSecurity {
     KafkaSecurity {
         protocol: SecurityProtocol::SaslPlaintext,
-        sasl: Some(Sasl { mechanism, user: USER.to_owned(), password: value(password) }),
+        sasl: Some(tidewire_samples::sasl(mechanism, USER, password)),
         ..KafkaSecurity::default()
     }
 }

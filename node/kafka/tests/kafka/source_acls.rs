@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidewire_kafka::topics::{NewTopic, OffsetSpec, Topics};
 use tidewire_kafka::{Consumer, Isolation, Settings};
-use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
-use tidewire_shared::{ByteSize, FaultKind, SecretRef};
+use tidewire_shared::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
+use tidewire_shared::{ByteSize, FaultKind};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
@@ -14,11 +14,7 @@ use crate::broker::REQUEST_TIMEOUT;
 use crate::source::{fast_limits, from, read_to_ends};
 
 fn source(secured: &SecuredKafka, password: &str) -> Settings {
-    let sasl = Sasl {
-        mechanism: SaslMechanism::ScramSha256,
-        user: USER.to_owned(),
-        password: SecretRef::Value(password.to_owned()),
-    };
+    let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, password);
     let security = KafkaSecurity {
         protocol: SecurityProtocol::SaslPlaintext,
         sasl: Some(sasl),

@@ -5,8 +5,8 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
     AtLimit, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
-    KafkaTarget, Managed, PostgresSource, Sasl, SaslMechanism, SecurityProtocol, SlotFailover,
-    TableName, Tls, TlsMode, TopicChange, WalBudget,
+    KafkaTarget, Managed, PostgresSource, Sasl, SaslMechanism, SaslPassword, SecurityProtocol,
+    SlotFailover, TableName, Tls, TlsMode, TopicChange, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
 
@@ -89,7 +89,8 @@ prop_compose! {
         encryption in option::of((option::of(secret()), option::of((secret(), secret())))),
         skip in any::<bool>(),
     ) -> KafkaSecurity {
-        let sasl = login.map(|(user, password)| Sasl { mechanism, user, password });
+        let sasl = login
+            .map(|(user, password)| Sasl::Password(SaslPassword { mechanism, user, password }));
         let protocol = match (&sasl, &encryption) {
             (None, None) => SecurityProtocol::Plaintext,
             (None, Some(_)) => SecurityProtocol::Ssl,

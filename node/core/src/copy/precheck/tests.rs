@@ -4,8 +4,8 @@ use CheckResult::{Fail, Pass, Warn};
 use tidewire_samples::{kafka_task as task, topic_rule as rule};
 use tidewire_shared::precheck::{CheckResult, ClusterIds, item_rule, item_rules};
 use tidewire_shared::spec::{
-    Delivery, ExistingData, KafkaStart, NamePattern, Sasl, SaslMechanism, SecurityProtocol,
-    SyncConfigs, SyncGroups, TopicRule,
+    Delivery, ExistingData, KafkaStart, NamePattern, SaslMechanism, SecurityProtocol, SyncConfigs,
+    SyncGroups, TopicRule,
 };
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 

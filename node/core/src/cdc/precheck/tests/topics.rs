@@ -1,7 +1,6 @@
 //! Tests for the target prechecks of CDC tasks.
 
-use tidewire_shared::SecretRef;
-use tidewire_shared::spec::{CreateTopics, Sasl, SaslMechanism, SecurityProtocol};
+use tidewire_shared::spec::{CreateTopics, SaslMechanism, SecurityProtocol};
 
 use super::*;
 use crate::facts::{OtherTask, PartitionHealth};
@@ -189,11 +188,7 @@ fn login_failure_is_distinct_from_connection_failure() {
     assert_eq!(fields(&items[1]), expected);
     let mut plain = spec();
     plain.target.security.protocol = SecurityProtocol::SaslPlaintext;
-    plain.target.security.sasl = Some(Sasl {
-        mechanism: SaslMechanism::Plain,
-        user: "tide".into(),
-        password: SecretRef::Env("P".into()),
-    });
+    plain.target.security.sasl = Some(tidewire_samples::sasl(SaslMechanism::Plain, "tide", "x"));
     let item = named(run_target_checks(&plain, &target(Some(topic()))), "target_auth");
     let expected = (
         "target_auth",

@@ -45,11 +45,7 @@ fn topic_listing_error_is_reported_once() {
 
 #[test]
 fn cleartext_password_warns_for_affected_cluster() {
-    let sasl = Sasl {
-        mechanism: SaslMechanism::Plain,
-        user: "ann".to_owned(),
-        password: SecretRef::Value("x".to_owned()),
-    };
+    let sasl = tidewire_samples::sasl(SaslMechanism::Plain, "ann", "x");
     let mut task = task();
     task.source.security.sasl = Some(sasl);
     task.source.security.protocol = SecurityProtocol::SaslPlaintext;

@@ -10,11 +10,8 @@ fn allow_only(topic: &mut CopyTopicFacts, operations: &[Operation]) {
 #[test]
 fn unreadable_topic_suggests_acl_command() {
     let mut task = task();
-    task.source.security.sasl = Some(Sasl {
-        mechanism: SaslMechanism::ScramSha512,
-        user: "ann".to_owned(),
-        password: SecretRef::Value("x".to_owned()),
-    });
+    task.source.security.sasl =
+        Some(tidewire_samples::sasl(SaslMechanism::ScramSha512, "ann", "x"));
     let item = only(changed(&task, |facts| allow_only(original(facts), &[Operation::Describe])));
     let expected = (
         "source_rights",
