@@ -10,13 +10,14 @@ use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{maven, postgres};
 use tidewire_testbed::{previous_release, process, tools};
 
-use crate::{cargo, screen, test_map, tidy};
+use crate::{cargo, dependencies, screen, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
+    dependencies::check()?;
     check_web_assets()?;
     let clippy = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
     cargo::run("lints", &clippy, &[])

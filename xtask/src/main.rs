@@ -11,6 +11,7 @@ mod cargo;
 mod chaos;
 mod checks;
 mod demo;
+mod dependencies;
 mod dist;
 mod parity;
 mod screen;
@@ -55,6 +56,8 @@ enum Command {
     Verify,
     /// Run only the repository's own lint rules (part of verify)
     Tidy,
+    /// Check dependencies for security advisories; needs access to GitHub
+    Advisories,
     /// Apply automatic lint and formatting fixes
     Fix,
     /// Manage standalone PostgreSQL and Kafka servers for manual testing
@@ -94,6 +97,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Dist(arguments) => dist::run(arguments)?,
         Command::Verify => checks::verify()?,
         Command::Tidy => checks::check_tidy()?,
+        Command::Advisories => dependencies::check_advisories()?,
         Command::Fix => checks::fix()?,
         Command::Servers(command) => servers::run(command)?,
     }
