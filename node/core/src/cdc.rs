@@ -9,14 +9,12 @@
 //! * [`change`], [`batch`]: row changes and the arena that holds them.
 //! * [`decode`]: parsing of the replication stream.
 //! * [`snapshot`]: delivery of existing rows within that stream.
-//! * [`encode`]: Kafka record values, keys and partitioning.
-//! * [`avro_reader`]: decoding of delivered `dts_avro` records.
+//! * [`encode`]: record formats with their readers, keys and partitioning.
 //! * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
 //! * [`progress`]: durable and confirmed positions.
 //! * [`precheck`]: checks that run before a task starts.
 //! * [`verify`]: comparison of tables with their delivered records.
 
-pub mod avro_reader;
 pub mod batch;
 pub mod change;
 pub mod decode;

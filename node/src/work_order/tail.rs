@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::avro_reader::{self, Row};
+use tidewire_node_core::cdc::encode::reader::{RecordReader, Row};
+use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::{self as pb, record::Value};
-use tidewire_shared::spec::{FormatKind, NamePattern, TopicRule};
+use tidewire_shared::spec::{NamePattern, TopicRule};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 
@@ -64,8 +65,9 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     if listed.is_empty() && request.cursor.is_none() {
         page.warnings.push(format!("found no target topic; if one exists, {ACL_REMEDY}"));
     }
-    if spec.as_postgres().is_some_and(|task| task.format.kind == FormatKind::DtsAvro) {
-        page.records.iter_mut().for_each(decode_avro);
+    if let Some(task) = spec.as_postgres() {
+        let reader = reader_for(task.format.kind);
+        page.records.iter_mut().for_each(|record| decode_binary(reader, record));
     }
     Ok(page)
 }
@@ -93,10 +95,10 @@ fn select_partitions<'t>(
     }
 }
 
-/// Replaces the value with its row change. Values that do not decode, such as dead letters, stay raw.
-fn decode_avro(record: &mut pb::Record) {
+/// Replaces a binary value with its row change. Other values, such as dead letters, stay raw.
+fn decode_binary(reader: &dyn RecordReader, record: &mut pb::Record) {
     let Some(Value::Raw(bytes)) = &record.value else { return };
-    let Some(change) = avro_reader::read(bytes) else { return };
+    let Some(change) = reader.printable(bytes) else { return };
     let columns =
         |row: Row| row.into_iter().map(|(name, value)| pb::ColumnValue { name, value }).collect();
     record.value = Some(Value::Change(pb::RowChange {

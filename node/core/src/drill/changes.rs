@@ -10,6 +10,7 @@ use tidewire_shared::drill::RecordTally;
 use tidewire_shared::spec::{Delivery, FormatKind};
 
 use super::ShardPosition;
+use crate::cdc::encode::reader_for;
 
 /// What identifies a record in a target topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,28 +33,13 @@ impl DeliveredChange {
         timestamp_ms: i64,
     ) -> Self {
         let identity = || Some((parse(header("tw.lsn")?)?, parse(header("tw.seq")?)?));
-        let ordinal = value.and_then(|value| ordinal(format, value));
+        let ordinal = value.and_then(|value| reader_for(format).ordinal(value));
         Self { ordinal, identity: identity(), timestamp_ms }
     }
 }
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
-}
-
-fn ordinal(format: FormatKind, value: &[u8]) -> Option<u64> {
-    match format {
-        // The version 0, then the ID as a zigzag varint.
-        FormatKind::DtsAvro => {
-            let id = value.strip_prefix(&[0])?;
-            let last = id.iter().take(10).position(|byte| byte & 0x80 == 0)?;
-            Some(id[..=last].iter().rfold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f)) >> 1)
-        }
-        FormatKind::CanalJson => {
-            parse(value.strip_prefix(b"{\"id\":")?.split(|byte| *byte == b',').next()?)
-        }
-        FormatKind::ShareplexJson | FormatKind::DebeziumJson => None,
-    }
 }
 
 /// The records read so far, at about one bit each.
@@ -121,12 +107,12 @@ impl ChangeLedger {
         let from_ms = begin.written_at_ms + i64::from(delivery == Delivery::ExactlyOnce);
         let between = self.unnumbered.range(from_ms..).filter(|(at, _)| **at <= end.written_at_ms);
         let unnumbered: u64 = between.map(|(_, count)| count).sum();
-        let (expected, found) =
-            (ordinals.end.saturating_sub(ordinals.start), numbered + unnumbered);
+        let expected = ordinals.end.saturating_sub(ordinals.start);
+        let delivered = numbered + unnumbered;
         RecordTally {
             expected,
-            missing: expected.saturating_sub(found),
-            surplus: self.repeated + found.saturating_sub(expected),
+            missing: expected.saturating_sub(delivered),
+            surplus: self.repeated + delivered.saturating_sub(expected),
             reordered: self.reordered,
             only_counted: numbered < expected && unnumbered > 0,
         }

@@ -3,6 +3,7 @@
 //!
 //! [`Encoder`] selects the task's `format` and prepares its tables. `writer` expands each change
 //! into records, `partitioner` assigns their partitions, and the format writes their bytes.
+//! [`reader_for`] returns the format's parser for delivered records.
 
 mod columns;
 mod dead_letter;
@@ -22,4 +23,5 @@ mod writer;
 pub use dead_letter::DeadLetterTopic;
 pub use encoder::{EncodeConfig, Encoder};
 pub use error::EncodeError;
+pub use format::{reader, reader_for};
 pub use record::{EncodedBatch, KeyHeader, Record};

@@ -6,11 +6,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bincode::{Decode, Encode};
 use tidewire_shared::spec::FormatKind;
 
-use super::read::{self, Change, Position};
 use super::report::{Caveat, Tally};
-use crate::cdc::avro_reader::Row;
 use crate::cdc::change::Operation;
-use crate::cdc::encode::EncodedBatch;
+use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
+use crate::cdc::encode::{EncodedBatch, reader_for};
 use crate::cdc::schema::Relation;
 
 /// The number of buckets into which [`Entry::bucket`] divides the keys.
@@ -99,7 +98,7 @@ pub(super) struct Table {
 /// Turns the rows of a topic's tables, and then the topic's records, into entries.
 #[derive(Debug)]
 pub struct Collector {
-    format: FormatKind,
+    reader: &'static dyn RecordReader,
     show_keys: bool,
     pub(super) tables: Vec<Table>,
     /// Indexes into `tables`, by the names that records use.
@@ -118,7 +117,7 @@ impl Collector {
     #[must_use]
     pub fn new(format: FormatKind, show_keys: bool, exclusive: bool) -> Self {
         Self {
-            format,
+            reader: reader_for(format),
             show_keys,
             tables: Vec::new(),
             by_name: HashMap::new(),
@@ -134,7 +133,7 @@ impl Collector {
         let columns: Vec<_> = relation.columns.iter().map(|it| it.out_name.clone()).collect();
         let key = relation.key.iter().filter_map(|at| columns.get(*at).cloned()).collect();
         let index = self.tables.len();
-        self.by_name.insert(read::table_name(self.format, database, relation), index);
+        self.by_name.insert(self.reader.table_name(database, relation), index);
         let (truncated_at, tally) = Default::default();
         self.tables.push(Table { columns, key, truncated_at, tally });
         index
@@ -145,7 +144,7 @@ impl Collector {
     pub fn add_rows(&mut self, table: usize, batch: &EncodedBatch, out: &mut Vec<Entry>) {
         let before = out.len();
         for record in batch.records.iter().filter(|record| !record.dead_letter) {
-            let row = read::change(self.format, batch.value(record));
+            let row = self.reader.change(batch.value(record));
             out.extend(row.and_then(|row| self.entry(table, None, [&row.after; 2])));
         }
         let (rows, tally) = (batch.counters.insert, &mut self.tables[table].tally);
@@ -166,11 +165,11 @@ impl Collector {
             }
             return;
         };
-        let Some(change) = read::change(self.format, value) else {
+        let Some(change) = self.reader.change(value) else {
             self.has_unreadable = true;
             return;
         };
-        if change.operation == Operation::Delete && self.format == FormatKind::DebeziumJson {
+        if change.operation == Operation::Delete && self.reader.has_tombstones() {
             self.after_delete.insert(partition);
         }
         let Some(&table) = self.by_name.get(&change.table) else { return };
@@ -182,8 +181,7 @@ impl Collector {
 
     /// Applies a tombstone that does not follow its delete, as compaction leaves it.
     fn add_tombstone(&mut self, event: Event, key: Option<&[u8]>, out: &mut Vec<Entry>) {
-        let key = key.filter(|_| self.format == FormatKind::DebeziumJson);
-        match key.and_then(read::tombstone_key) {
+        match key.and_then(|key| self.reader.tombstone_key(key)) {
             None => self.has_unreadable = true,
             Some(key) if self.exclusive && self.tables.iter().any(|it| !it.key.is_empty()) => {
                 out.extend(self.entry(0, Some(event), [&key; 2]));
@@ -197,7 +195,7 @@ impl Collector {
         &mut self,
         index: usize,
         event: Event,
-        Change { operation, before, after, .. }: &Change,
+        RowChange { operation, before, after, .. }: &RowChange,
         out: &mut Vec<Entry>,
     ) -> Option<()> {
         let with = |effect| Some(Event { effect, ..event });

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::collect::{Cell, Collector, Effect, Entry, Event, NOT_CARRIED, NULL};
-use super::read::Position;
 use super::report::{Caveat, Mismatch, Tally};
+use crate::cdc::encode::reader::Position;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
 const OVERHEAD_BYTES: usize = 160;

@@ -1,6 +1,7 @@
 //! Tests decoding the encoder's output, and the order of records read back from several partitions.
 
-use tidewire_node_core::cdc::avro_reader::{Row, read};
+use tidewire_node_core::cdc::encode::reader::{PrintableChange, Row};
+use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_node_core::record_merge::{Entry, RecordMerge};
 
 use super::*;
@@ -8,6 +9,10 @@ use super::*;
 fn values(kind: FormatKind, batch: &ChangeBatch) -> Vec<Vec<u8>> {
     let out = encode(EncodeConfig { partitions: vec![1], ..config(kind) }, batch);
     out.records.iter().map(|record| out.value(record).to_vec()).collect()
+}
+
+fn read(value: &[u8]) -> Option<PrintableChange> {
+    reader_for(FormatKind::DtsAvro).printable(value)
 }
 
 fn row(columns: &[(&str, Option<&str>)]) -> Row {
@@ -76,12 +81,22 @@ fn column_text_survives_a_round_trip() {
 }
 
 #[test]
-fn json_formats_and_damaged_records_are_not_read_as_avro() {
-    let batch = every_operation();
-    for kind in [FormatKind::CanalJson, FormatKind::ShareplexJson, FormatKind::DebeziumJson] {
-        assert_eq!(read(&values(kind, &batch)[0]), None, "{kind:?}");
+fn each_reader_accepts_only_its_own_format() {
+    use FormatKind::{CanalJson, DebeziumJson, DtsAvro, ShareplexJson};
+    let (batch, formats) = (every_operation(), [DtsAvro, CanalJson, ShareplexJson, DebeziumJson]);
+    for written in formats {
+        let value = values(written, &batch).remove(0);
+        for format in formats {
+            let (reader, is_own) = (reader_for(format), format == written);
+            assert_eq!(reader.change(&value).is_some(), is_own, "{written:?} as {format:?}");
+            assert_eq!(reader.printable(&value).is_some(), is_own && format == DtsAvro);
+        }
     }
-    let mut value = values(FormatKind::DtsAvro, &batch).remove(0);
+}
+
+#[test]
+fn damaged_avro_records_are_not_read() {
+    let mut value = values(FormatKind::DtsAvro, &every_operation()).remove(0);
     for length in 0..value.len() {
         assert_eq!(read(&value[..length]), None, "the first {length} bytes");
     }

@@ -1,12 +1,14 @@
-//! The output formats (docs/formats.md) and the trait that they implement.
+//! The output formats (docs/formats.md) and the traits that they implement.
 //!
-//! A format only writes bytes. Partitioning, split updates, size limits and dead letters are common
-//! to all formats. See docs/development/adding-a-format.md.
+//! Each format has a writer ([`RecordFormat`]) and a reader ([`RecordReader`]). Partitioning, split
+//! updates, size limits and dead letters are common to all formats.
+//! See docs/development/adding-a-format.md.
 
 mod canal_json;
 mod debezium_json;
 mod dts_avro;
 mod pg_text;
+pub mod reader;
 mod shareplex_json;
 
 use std::fmt::Debug;
@@ -15,11 +17,24 @@ pub(super) use canal_json::CanalJson;
 pub(super) use debezium_json::DebeziumJson;
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
+use tidewire_shared::spec::FormatKind;
 
+use self::reader::RecordReader;
 use super::columns::Columns;
 use super::row::Row;
 use crate::cdc::change::Transaction;
 use crate::cdc::schema::Relation;
+
+/// Returns the reader for records of `format`.
+#[must_use]
+pub fn reader_for(format: FormatKind) -> &'static dyn RecordReader {
+    match format {
+        FormatKind::DtsAvro => &dts_avro::reader::Reader,
+        FormatKind::ShareplexJson => &shareplex_json::reader::Reader,
+        FormatKind::CanalJson => &canal_json::reader::Reader,
+        FormatKind::DebeziumJson => &debezium_json::reader::Reader,
+    }
+}
 
 /// Serializes records. The methods that take a [`Row`] append to `out` and must not allocate, so a
 /// format prepares what it can for each table, batch and transaction.

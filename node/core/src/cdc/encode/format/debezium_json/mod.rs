@@ -14,6 +14,7 @@ mod default;
 mod geometry;
 mod kind;
 mod number;
+pub(super) mod reader;
 mod schema;
 mod table;
 mod temporal;

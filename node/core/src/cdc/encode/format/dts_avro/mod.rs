@@ -6,6 +6,7 @@
 
 mod avro;
 mod datetime;
+pub(super) mod reader;
 mod value;
 
 use self::value::ValueKind;

@@ -3,6 +3,8 @@
 //!
 //! Fields follow the order of Canal's `FlatMessage`.
 
+pub(super) mod reader;
+
 use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::{Columns, quoted};

@@ -1,6 +1,8 @@
 //! Encodes the SharePlex JSON format of Alibaba Cloud DTS (docs/formats.md): `meta`, `data` and,
 //! for updates, `key`.
 
+pub(super) mod reader;
+
 use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::{Columns, quoted};

@@ -1,4 +1,4 @@
-//! Decodes `dts_avro` record values back into row changes with named columns.
+//! Parses DTS Avro records with the published schema and the `apache_avro` library.
 
 use std::sync::LazyLock;
 
@@ -6,54 +6,60 @@ use apache_avro::Schema;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
 
-/// Limits what a length prefix in another producer's record can make the reader allocate.
+use crate::cdc::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
+use crate::cdc::schema::Relation;
+
+/// Limits what a length prefix in another producer's record can make the reader allocate. A record
+/// with a larger column is unreadable.
 const ALLOCATION_BYTES_MAX: usize = 16 << 20;
 
 /// The published schema: a union of named types, the last of which is `Record`.
 static SCHEMA: LazyLock<Option<Schema>> =
-    LazyLock::new(|| Schema::parse_str(include_str!("../../schemas/Record.avsc")).ok());
+    LazyLock::new(|| Schema::parse_str(include_str!("../../../../../schemas/Record.avsc")).ok());
 
-static READER: LazyLock<Option<GenericDatumReader<'static>>> = LazyLock::new(|| {
+static DATUM_READER: LazyLock<Option<GenericDatumReader<'static>>> = LazyLock::new(|| {
     apache_avro::util::max_allocation_bytes(ALLOCATION_BYTES_MAX);
     let Schema::Union(types) = SCHEMA.as_ref()? else { return None };
     let builder = GenericDatumReader::builder(types.variants().last()?);
     builder.writer_schemata(types.variants().iter().collect()).ok()?.build().ok()
 });
 
-/// Column names and values in table order, without the columns that the source did not send. A
-/// value is text that PostgreSQL accepts, or `None` for NULL.
-pub type Row = Vec<(String, Option<String>)>;
+#[derive(Debug)]
+pub(crate) struct Reader;
 
-/// A decoded record value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowChange {
-    /// `INSERT`, `UPDATE`, `DELETE`, or `DDL` for a truncate.
-    pub operation: String,
-    /// `DATABASE.SCHEMA.TABLE`.
-    pub table: String,
-    /// `COMMIT_LSN@NUMBER`.
-    pub position: String,
-    /// The old row.
-    pub before: Row,
-    /// The new row.
-    pub after: Row,
-    /// The statement of a DDL operation.
-    pub statement: Option<String>,
-}
+impl RecordReader for Reader {
+    fn change(&self, value: &[u8]) -> Option<RowChange> {
+        let PrintableChange { operation, table, position, before, after, .. } =
+            self.printable(value)?;
+        let operation =
+            reader::operation(&operation, ["INSERT", "INIT", "UPDATE", "DELETE", "DDL"])?;
+        let position = reader::position(&position, '@');
+        Some(RowChange { table, operation, position, before, after })
+    }
 
-/// Decodes a record value. Returns `None` if Tidewire's encoder could not have written it, or if a
-/// column exceeds 16 MiB. The cause is discarded because it may quote row values.
-#[must_use]
-pub fn read(mut bytes: &[u8]) -> Option<RowChange> {
-    let record = READER.as_ref()?.read_value(&mut bytes).ok()?;
-    bytes.is_empty().then_some(RowChange {
-        operation: text(&record, "operation")?,
-        table: text(&record, "objectName")?,
-        position: text(&record, "sourcePosition")?,
-        before: row(&record, "beforeImages")?,
-        after: row(&record, "afterImages")?,
-        statement: text(&record, "afterImages"),
-    })
+    fn table_name(&self, database: &str, relation: &Relation) -> String {
+        let (database, name) = (relation.database(database), &relation.out_name);
+        [database, &name.schema, &name.table].map(|part| part.replace('.', "\\u002E")).join(".")
+    }
+
+    /// A record starts with the version 0, followed by its ID as a zigzag varint.
+    fn ordinal(&self, value: &[u8]) -> Option<u64> {
+        let id = value.strip_prefix(&[0])?;
+        let last = id.iter().take(10).position(|byte| byte & 0x80 == 0)?;
+        Some(id[..=last].iter().rfold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f)) >> 1)
+    }
+
+    fn printable(&self, mut value: &[u8]) -> Option<PrintableChange> {
+        let record = DATUM_READER.as_ref()?.read_value(&mut value).ok()?;
+        value.is_empty().then_some(PrintableChange {
+            operation: text(&record, "operation")?,
+            table: text(&record, "objectName")?,
+            position: text(&record, "sourcePosition")?,
+            before: row(&record, "beforeImages")?,
+            after: row(&record, "afterImages")?,
+            statement: text(&record, "afterImages"),
+        })
+    }
 }
 
 fn row(record: &Value, image: &str) -> Option<Row> {

@@ -1,0 +1,114 @@
+//! Parses delivered records, for `task verify`, drills and `task tail`.
+//!
+//! A reader shares no code with its format's writer, so that it cannot repeat the writer's mistakes.
+//! Parse errors are discarded because they may quote row values.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use serde_json::Value;
+use tidewire_shared::Lsn;
+
+use crate::cdc::change::Operation;
+use crate::cdc::schema::Relation;
+
+/// Parses the records of one format. Its input may come from any producer.
+pub trait RecordReader: Debug + Sync {
+    /// Parses a record's value. Returns `None` if it is not a row change of this format.
+    fn change(&self, value: &[u8]) -> Option<RowChange>;
+
+    /// Returns the name by which records refer to a table of `database`.
+    fn table_name(&self, database: &str, relation: &Relation) -> String;
+
+    /// Returns the record's ordinal without parsing its rows, if the format has ordinals.
+    fn ordinal(&self, _value: &[u8]) -> Option<u64> {
+        None
+    }
+
+    /// Whether a tombstone may follow a delete.
+    fn has_tombstones(&self) -> bool {
+        false
+    }
+
+    /// Parses the key of a tombstone.
+    fn tombstone_key(&self, _key: &[u8]) -> Option<Row> {
+        None
+    }
+
+    /// Converts the value of a binary format to text. A text format is displayed as it is.
+    fn printable(&self, _value: &[u8]) -> Option<PrintableChange> {
+        None
+    }
+}
+
+/// Column names and values, without the columns that the record does not carry. A value is `None`
+/// for NULL.
+pub type Row = Vec<(String, Option<String>)>;
+
+/// The commit LSN of a change and its number in the transaction.
+pub type Position = (u64, u64);
+
+/// The change that a record describes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowChange {
+    /// The table, as [`RecordReader::table_name`] returns it.
+    pub table: String,
+    /// The operation. A snapshot record is an insert.
+    pub operation: Operation,
+    /// The position, if the record has a valid one.
+    pub position: Option<Position>,
+    /// The old row.
+    pub before: Row,
+    /// The new row.
+    pub after: Row,
+}
+
+/// A binary record as text, in its format's own terms. Column values are text that PostgreSQL
+/// accepts, in table order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrintableChange {
+    /// The format's name for the operation.
+    pub operation: String,
+    /// `DATABASE.SCHEMA.TABLE`.
+    pub table: String,
+    /// `COMMIT_LSN@NUMBER`.
+    pub position: String,
+    /// The old row.
+    pub before: Row,
+    /// The new row.
+    pub after: Row,
+    /// The statement of a DDL operation.
+    pub statement: Option<String>,
+}
+
+pub(super) type JsonObject = BTreeMap<String, Value>;
+
+/// `names` are the format's names for insert, snapshot record, update, delete and truncate.
+pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<Operation> {
+    use Operation::{Delete, Insert, Truncate, Update};
+    let index = names.iter().position(|known| *known == name)?;
+    [Insert, Insert, Update, Delete, Truncate].get(index).copied()
+}
+
+/// Parses a position such as `0/16B3748@2`.
+pub(super) fn position(text: &str, separator: char) -> Option<Position> {
+    let (lsn, number) = text.split_once(separator)?;
+    Some((lsn.parse::<Lsn>().ok()?.0, number.parse().ok()?))
+}
+
+/// Returns the old and the new row of a format whose `data` is the old row of a delete.
+pub(super) fn json_images(operation: Operation, data: JsonObject, old: JsonObject) -> (Row, Row) {
+    match operation {
+        Operation::Delete => (json_row(data), Row::new()),
+        _ => (json_row(old), json_row(data)),
+    }
+}
+
+pub(super) fn json_row(columns: impl IntoIterator<Item = (String, Value)>) -> Row {
+    let text = |value| match value {
+        Value::Null => None,
+        Value::String(text) => Some(text),
+        other => Some(other.to_string()),
+    };
+    columns.into_iter().map(|(name, value)| (name, text(value))).collect()
+}
