@@ -6,6 +6,7 @@
 //! * [`publication_mark`]: detection of temporary gaps in a publication.
 //! * [`holder`]: ownership of replication slots.
 //! * [`schema`]: table schemas, prepared for the encoders.
+//! * `data_type`: logical types and the parsers of their values.
 //! * [`change`], [`batch`]: row changes and the arena that holds them.
 //! * [`decode`]: parsing of the replication stream.
 //! * [`snapshot`]: delivery of existing rows within that stream.
@@ -17,6 +18,7 @@
 
 pub mod batch;
 pub mod change;
+pub(crate) mod data_type;
 pub mod decode;
 pub mod encode;
 pub mod facts;

@@ -16,7 +16,6 @@ mod partitioner;
 mod record;
 mod rejection;
 mod row;
-pub(crate) mod sql_type;
 mod text;
 mod writer;
 

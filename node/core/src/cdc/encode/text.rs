@@ -3,7 +3,7 @@
 
 use tidewire_shared::Lsn;
 
-pub(crate) const DAY_US: i64 = 86_400_000_000;
+use crate::cdc::data_type::temporal::DAY_US;
 
 /// Writes `0/16B3748`.
 pub(crate) fn lsn(out: &mut Vec<u8>, lsn: Lsn) {

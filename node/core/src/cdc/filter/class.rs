@@ -2,7 +2,9 @@
 
 use std::cmp::Ordering;
 
-use crate::cdc::schema::types::{DROPPED_TYPE, POLARDB_DATE};
+use crate::cdc::data_type::LogicalType;
+use crate::cdc::data_type::number::Decimal;
+use crate::cdc::schema::types::POLARDB_DATE;
 
 /// A group of types that share comparison rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,18 +35,21 @@ pub(super) enum TypeClass {
 impl TypeClass {
     /// Classifies a base type by its OID and `pg_type.typtype`.
     pub(super) fn of(type_oid: u32, kind: char) -> Self {
-        match type_oid {
-            20 | 21 | 23 | 1700 => Self::Exact,
-            700 => Self::Float4,
-            701 => Self::Float8,
-            16 => Self::Bool,
-            25 | 1043 => Self::Text,
-            1042 => Self::Padded,
-            2950 => Self::Uuid,
-            1082 => Self::Date,
-            1114 | POLARDB_DATE => Self::Timestamp,
-            1184 => Self::TimestampTz,
-            _ if matches!(kind, 'e' | DROPPED_TYPE) => Self::Label,
+        match LogicalType::of(type_oid, kind, "") {
+            LogicalType::Int2 | LogicalType::Int4 | LogicalType::Int8 | LogicalType::Numeric => {
+                Self::Exact
+            }
+            LogicalType::Float4 => Self::Float4,
+            LogicalType::Float8 => Self::Float8,
+            LogicalType::Bool => Self::Bool,
+            LogicalType::Text => Self::Text,
+            LogicalType::PaddedText => Self::Padded,
+            LogicalType::Uuid => Self::Uuid,
+            LogicalType::Date => Self::Date,
+            LogicalType::Timestamp => Self::Timestamp,
+            _ if type_oid == POLARDB_DATE => Self::Timestamp,
+            LogicalType::TimestampTz => Self::TimestampTz,
+            LogicalType::Enum | LogicalType::Dropped => Self::Label,
             _ => Self::Opaque,
         }
     }
@@ -103,43 +108,21 @@ fn exact(left: &str, right: &str) -> Option<Ordering> {
     if left_rank != 0 || right_rank != 0 {
         return Some(left_rank.cmp(&right_rank));
     }
-    let (left, right) = (Decimal::read(left)?, Decimal::read(right)?);
-    Some(match (left.is_negative(), right.is_negative()) {
-        (false, false) => left.magnitude(&right),
-        (true, true) => right.magnitude(&left),
+    let (left_negative, left) = sign_and_magnitude(left)?;
+    let (right_negative, right) = sign_and_magnitude(right)?;
+    Some(match (left_negative, right_negative) {
+        (false, false) => left.cmp(&right),
+        (true, true) => right.cmp(&left),
         (left, right) => right.cmp(&left),
     })
 }
 
-struct Decimal<'a> {
-    negative: bool,
-    /// The integer digits, without leading zeros.
-    whole: &'a str,
-    /// The fractional digits, without trailing zeros.
-    fraction: &'a str,
-}
-
-impl<'a> Decimal<'a> {
-    fn read(text: &'a str) -> Option<Self> {
-        let (negative, digits) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let plain = |part: &str| part.bytes().all(|b| b.is_ascii_digit());
-        if !plain(whole) || !plain(fraction) || digits.len() == usize::from(digits.contains('.')) {
-            return None;
-        }
-        let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
-        Some(Self { negative, whole, fraction })
-    }
-
-    /// Whether the number is less than zero, which `-0` is not.
-    fn is_negative(&self) -> bool {
-        self.negative && !(self.whole.is_empty() && self.fraction.is_empty())
-    }
-
-    fn magnitude(&self, other: &Self) -> Ordering {
-        let by_length = self.whole.len().cmp(&other.whole.len());
-        by_length.then(self.whole.cmp(other.whole)).then(self.fraction.cmp(other.fraction))
-    }
+/// Returns whether a number is less than zero, which `-0` is not, and a sort key for its magnitude.
+fn sign_and_magnitude(text: &str) -> Option<(bool, impl Ord)> {
+    let number = Decimal::parse_plain(text.as_bytes())?.stripped();
+    let whole = number.whole.get(number.leading_zeros()..).unwrap_or_default();
+    let is_zero = whole.is_empty() && number.fraction.is_empty();
+    Some((number.negative && !is_zero, (whole.len(), whole, number.fraction)))
 }
 
 /// Returns a sort key for a date or timestamp: the year, the month and day, and the time. The last

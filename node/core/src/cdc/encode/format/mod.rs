@@ -1,13 +1,12 @@
 //! The output formats (docs/formats.md) and the traits that they implement.
 //!
 //! Each format has a writer ([`RecordFormat`]) and a reader ([`RecordReader`]). Partitioning, split
-//! updates, size limits and dead letters are common to all formats.
-//! See docs/development/adding-a-format.md.
+//! updates, size limits and dead letters are common to all formats. See
+//! docs/development/adding-a-format.md.
 
 mod canal_json;
 mod debezium_json;
 mod dts_avro;
-mod pg_text;
 pub mod reader;
 mod shareplex_json;
 

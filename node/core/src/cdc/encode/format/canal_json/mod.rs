@@ -4,12 +4,13 @@
 //! Fields follow the order of Canal's `FlatMessage`.
 
 pub(super) mod reader;
+mod sql_type;
 
 use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::{Columns, quoted};
 use crate::cdc::encode::row::Row;
-use crate::cdc::encode::{sql_type, text};
+use crate::cdc::encode::text;
 use crate::cdc::schema::Relation;
 
 /// Precomputed JSON fragments for one table.
@@ -41,9 +42,8 @@ fn pk_names(relation: &Relation) -> Vec<u8> {
 fn row_types(relation: &Relation, columns: &Columns) -> Vec<u8> {
     let (mut codes, mut names) = (Vec::new(), Vec::new());
     for (name, column) in columns.names().zip(&relation.columns) {
-        let (type_name, code) = sql_type::of(column);
-        codes.push([name, code.to_string().as_bytes()].concat());
-        names.push([name, &quoted(&type_name)].concat());
+        codes.push([name, sql_type::code(column).to_string().as_bytes()].concat());
+        names.push([name, &quoted(&sql_type::name(column))].concat());
     }
     [
         b",\"sql\":\"\",\"sqlType\":{",

@@ -1,7 +1,7 @@
 //! Converts literal column defaults to Debezium JSON values.
 
 use super::kind::Kind;
-use super::number::Scratch;
+use super::value::Scratch;
 
 impl Kind {
     /// Converts a DEFAULT `expression`, as printed by `pg_get_expr`, to JSON. Like Debezium, it

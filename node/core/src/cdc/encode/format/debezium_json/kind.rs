@@ -1,4 +1,4 @@
-//! Maps PostgreSQL types to Debezium encodings according to the task's options.
+//! Maps logical types to Debezium encodings according to the task's options.
 //!
 //! Source: "Data type mappings" in the connector's documentation, and its output for the `cargo x
 //! parity` corpus.
@@ -7,9 +7,9 @@ use tidewire_shared::spec::{
     BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, IntervalMode, TimeMode,
 };
 
-use crate::cdc::encode::sql_type;
-use crate::cdc::schema::RelationColumn;
-use crate::cdc::schema::types::DROPPED_TYPE;
+use crate::cdc::data_type::LogicalType;
+use crate::cdc::data_type::number::Numeric;
+use crate::cdc::schema::{ColumnDetail, RelationColumn};
 
 /// The Debezium encoding of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,20 +59,6 @@ pub(super) enum Kind {
     Vector(&'static str),
 }
 
-/// The declared precision and scale of a `numeric`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Numeric {
-    /// Unconstrained: each value has its own scale.
-    Variable,
-    /// With precision and scale.
-    Fixed {
-        /// The total number of digits.
-        precision: i32,
-        /// Digits after the point.
-        scale: i32,
-    },
-}
-
 /// How a date or time is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Precision {
@@ -89,28 +75,82 @@ pub(super) enum Precision {
 impl Kind {
     /// Returns the encoding of `column`, or `None` if it is omitted from records.
     pub(super) fn of(column: &RelationColumn, options: &DebeziumOptions) -> Option<Self> {
-        let detail = &column.detail;
-        let element = match detail.element {
-            0 => sql_type::element_of(column.type_oid),
-            element => Some(element),
-        };
-        let (base_type, levels) = match element {
-            Some(oid) => {
-                let base_type = Type { oid, kind: detail.element_kind, name: &detail.element_name };
-                (base_type, 1 + detail.inner_arrays)
-            }
-            None => {
-                (Type { oid: column.type_oid, kind: column.type_kind, name: &column.type_name }, 0)
-            }
-        };
-        let mut kind = base_type.kind(detail.type_modifier, &detail.labels, options);
-        if detail.type_dropped && kind.depends_on_modifier(options) {
+        let (logical_type, levels) =
+            column.element_type().unwrap_or_else(|| (column.logical_type(), 0));
+        let mut kind = Self::scalar(logical_type, &column.detail, options);
+        if column.detail.type_dropped && kind.depends_on_modifier(options) {
             return Some(Self::Undetermined);
         }
         for _ in 0..levels {
             kind = Self::Array(Box::new(kind));
         }
         (options.unknown_types || !kind.is_unknown()).then_some(kind)
+    }
+
+    fn scalar(logical_type: LogicalType, detail: &ColumnDetail, options: &DebeziumOptions) -> Self {
+        let modifier = detail.type_modifier;
+        let adaptive = |precision: i32| {
+            if (0..=3).contains(&precision) { Precision::Millis } else { Precision::Micros }
+        };
+        match logical_type {
+            LogicalType::Bool => Self::Bool,
+            LogicalType::Bytea => Self::Bytes(options.binary),
+            LogicalType::Int8 | LogicalType::Oid => Self::Integer("int64"),
+            LogicalType::Int2 => Self::Integer("int16"),
+            LogicalType::Int4 => Self::Integer("int32"),
+            LogicalType::Int2Vector => Self::Vector("int16"),
+            LogicalType::OidVector => Self::Vector("int64"),
+            LogicalType::Text
+            | LogicalType::PaddedText
+            | LogicalType::Char
+            | LogicalType::Name
+            | LogicalType::Citext
+            | LogicalType::Network
+            | LogicalType::Range => Self::Text(""),
+            LogicalType::Json | LogicalType::Jsonb => Self::Text("io.debezium.data.Json"),
+            LogicalType::Xml => Self::Text("io.debezium.data.Xml"),
+            LogicalType::Uuid => Self::Text("io.debezium.data.Uuid"),
+            LogicalType::TsVector => Self::Text("io.debezium.data.Tsvector"),
+            LogicalType::Ltree => Self::Text("io.debezium.data.Ltree"),
+            LogicalType::Point => Self::Point,
+            LogicalType::Segment => Self::Segment,
+            LogicalType::Path => Self::Path,
+            LogicalType::Box => Self::Rectangle,
+            LogicalType::Polygon => Self::Polygon,
+            LogicalType::Line => Self::Line,
+            LogicalType::Circle => Self::Circle,
+            LogicalType::Float4 => Self::Float("float"),
+            LogicalType::Float8 => Self::Float("double"),
+            LogicalType::Money => Self::Money(options.decimal),
+            LogicalType::Numeric => Self::Decimal(options.decimal, Numeric::of(modifier)),
+            LogicalType::Date => Self::Date(match options.time {
+                TimeMode::Isostring => Precision::Iso,
+                TimeMode::Connect => Precision::Connect,
+                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => Precision::Millis,
+            }),
+            LogicalType::Time => Self::Time(match options.time {
+                TimeMode::Isostring => Precision::Iso,
+                TimeMode::Connect => Precision::Connect,
+                TimeMode::Adaptive => adaptive(modifier),
+                TimeMode::AdaptiveTimeMicroseconds => Precision::Micros,
+            }),
+            LogicalType::Timestamp => Self::Timestamp(match options.time {
+                TimeMode::Isostring => Precision::Iso,
+                TimeMode::Connect => Precision::Connect,
+                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => adaptive(modifier),
+            }),
+            LogicalType::TimestampTz => {
+                Self::ZonedTimestamp(usize::try_from(modifier).unwrap_or(6))
+            }
+            LogicalType::TimeTz => Self::ZonedTime,
+            LogicalType::Interval => Self::Interval(options.interval),
+            LogicalType::Bit | LogicalType::VarBit if modifier == 1 => Self::Bit,
+            LogicalType::Bit | LogicalType::VarBit => Self::Bits(modifier),
+            LogicalType::Enum => Self::Enum(detail.labels.clone()),
+            LogicalType::Hstore => Self::Hstore(options.hstore),
+            LogicalType::Dropped => Self::Dropped,
+            LogicalType::RefCursor | LogicalType::Other => Self::Unknown(options.binary),
+        }
     }
 
     /// Whether a type modifier would change the unit or JSON type of a value.
@@ -130,96 +170,5 @@ impl Kind {
             Self::Array(element) => element.is_unknown(),
             _ => false,
         }
-    }
-}
-
-/// A `pg_type` entry.
-struct Type<'a> {
-    oid: u32,
-    kind: char,
-    name: &'a str,
-}
-
-impl Type<'_> {
-    fn kind(&self, modifier: i32, labels: &[String], options: &DebeziumOptions) -> Kind {
-        let adaptive = |precision: i32| {
-            if (0..=3).contains(&precision) { Precision::Millis } else { Precision::Micros }
-        };
-        match self.oid {
-            16 => Kind::Bool,
-            17 => Kind::Bytes(options.binary),
-            20 | 26 => Kind::Integer("int64"),
-            21 => Kind::Integer("int16"),
-            23 => Kind::Integer("int32"),
-            22 => Kind::Vector("int16"),
-            30 => Kind::Vector("int64"),
-            18 | 19 | 25 | 650 | 774 | 829 | 869 | 1042 | 1043 | 3904 | 3906 | 3908 | 3910
-            | 3912 | 3926 => Kind::Text(""),
-            114 | 3802 => Kind::Text("io.debezium.data.Json"),
-            142 => Kind::Text("io.debezium.data.Xml"),
-            2950 => Kind::Text("io.debezium.data.Uuid"),
-            3614 => Kind::Text("io.debezium.data.Tsvector"),
-            600 => Kind::Point,
-            601 => Kind::Segment,
-            602 => Kind::Path,
-            603 => Kind::Rectangle,
-            604 => Kind::Polygon,
-            628 => Kind::Line,
-            718 => Kind::Circle,
-            700 => Kind::Float("float"),
-            701 => Kind::Float("double"),
-            790 => Kind::Money(options.decimal),
-            1700 => Kind::Decimal(options.decimal, Numeric::of(modifier)),
-            1082 => Kind::Date(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
-                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => Precision::Millis,
-            }),
-            1083 => Kind::Time(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
-                TimeMode::Adaptive => adaptive(modifier),
-                TimeMode::AdaptiveTimeMicroseconds => Precision::Micros,
-            }),
-            1114 => Kind::Timestamp(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
-                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => adaptive(modifier),
-            }),
-            1184 => Kind::ZonedTimestamp(usize::try_from(modifier).unwrap_or(6)),
-            1266 => Kind::ZonedTime,
-            1186 => Kind::Interval(options.interval),
-            1560 | 1562 if modifier == 1 => Kind::Bit,
-            1560 | 1562 => Kind::Bits(modifier),
-            _ if self.kind == 'e' => Kind::Enum(labels.to_vec()),
-            _ => match self.name {
-                "hstore" => Kind::Hstore(options.hstore),
-                "citext" => Kind::Text(""),
-                "ltree" => Kind::Text("io.debezium.data.Ltree"),
-                _ if self.kind == DROPPED_TYPE => Kind::Dropped,
-                _ => Kind::Unknown(options.binary),
-            },
-        }
-    }
-}
-
-impl Numeric {
-    /// Pads a decimal string with zeros to the declared scale.
-    pub(super) fn scaled(self, text: &str) -> String {
-        let Self::Fixed { scale, .. } = self else { return text.to_owned() };
-        let given = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-        let missing = usize::try_from(scale).unwrap_or(0).saturating_sub(given);
-        let point = if given == 0 && missing > 0 { "." } else { "" };
-        format!("{text}{point}{}", "0".repeat(missing))
-    }
-
-    /// Unpacks a type modifier like PostgreSQL's `numeric_typmod_precision` and
-    /// `numeric_typmod_scale`. The scale is a signed 11-bit number.
-    fn of(modifier: i32) -> Self {
-        if modifier < 4 {
-            return Self::Variable;
-        }
-        let packed = modifier - 4;
-        Self::Fixed { precision: packed >> 16, scale: ((packed & 0x7FF) ^ 1_024) - 1_024 }
     }
 }

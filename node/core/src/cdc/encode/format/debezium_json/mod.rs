@@ -1,11 +1,12 @@
 //! Encodes records like Debezium's PostgreSQL connector with Kafka Connect's JsonConverter
 //! (docs/formats.md).
 //!
-//! * `kind` maps types to encodings according to the task's options.
+//! * `kind` maps logical types to encodings according to the task's options.
 //! * `value`, `temporal`, `number` and `geometry` encode individual values.
 //! * `default` converts column defaults.
 //! * `schema` builds the optional key and value schemas.
 //! * `table` precomputes the fragments for each table.
+//! * `reader` parses delivered records.
 //!
 //! Source: "Data change events" in the connector's documentation, and its records, which `cargo x
 //! parity` compares with Tidewire's.
@@ -20,8 +21,8 @@ mod table;
 mod temporal;
 mod value;
 
-use self::number::Scratch;
 use self::table::{Column, Plan};
+use self::value::Scratch;
 use tidewire_shared::spec::DebeziumOptions;
 
 use super::{InvalidValue, RecordFormat};

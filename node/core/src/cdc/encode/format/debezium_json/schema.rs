@@ -4,8 +4,9 @@
 
 use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
-use super::kind::{Kind, Numeric, Precision};
+use super::kind::{Kind, Precision};
 use super::table::Column;
+use crate::cdc::data_type::number::Numeric;
 use crate::cdc::schema::Relation;
 
 /// The schemas of one table.

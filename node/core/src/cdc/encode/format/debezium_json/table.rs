@@ -3,8 +3,9 @@
 
 use tidewire_shared::spec::{DebeziumOptions, DecimalMode};
 
-use super::kind::{Kind, Numeric};
+use super::kind::Kind;
 use super::schema::{self, Schemas};
+use crate::cdc::data_type::number::Numeric;
 use crate::cdc::encode::columns::quoted;
 use crate::cdc::schema::Relation;
 

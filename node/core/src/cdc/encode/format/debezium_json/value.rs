@@ -4,23 +4,39 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
-use super::kind::{Kind, Numeric, Precision};
-use super::number::{Decimal, Scratch};
-use super::{geometry, temporal};
-use crate::cdc::encode::format::pg_text;
-use crate::cdc::encode::text::DAY_US;
+use super::geometry;
+use super::kind::{Kind, Precision};
+use super::number::{double_of, float};
+use super::temporal::{days, epoch, interval_micros, iso_interval, iso_timestamp};
+use crate::cdc::data_type::binary;
+use crate::cdc::data_type::collection::{self, ArrayToken};
+use crate::cdc::data_type::number::{self, Decimal, Numeric};
+use crate::cdc::data_type::temporal::{self, DAY_US, Instant};
 use crate::cdc::encode::{json, text as texts};
 
 /// Debezium's marker for a value that the source did not send.
 const UNAVAILABLE: &[u8] = b"__debezium_unavailable_value";
+
+/// Reusable buffers that avoid per-row heap allocation.
+#[derive(Debug, Default)]
+pub(super) struct Scratch {
+    /// Working space for decimals.
+    limbs: Vec<u32>,
+    /// Bytes before they are written as text.
+    pub(super) bytes: Vec<u8>,
+    /// An unquoted hstore entry, or a money amount.
+    piece: Vec<u8>,
+    /// An unquoted element of an array.
+    element: Vec<u8>,
+}
 
 impl Kind {
     /// Encodes a value from PostgreSQL's text format. Returns `None` if it is invalid for the type.
     pub(super) fn write(&self, out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
         match self {
             Self::Integer(_) => out.extend_from_slice(text),
-            Self::Bool => out.extend_from_slice(boolean(text, b"t", b"f")?),
-            Self::Bit => out.extend_from_slice(boolean(text, b"1", b"0")?),
+            Self::Bool => boolean(out, binary::boolean(text)?),
+            Self::Bit => boolean(out, binary::bit(text)?),
             Self::Float(_) => float(out, text)?,
             Self::Undetermined => return None,
             Self::Dropped if matches!(text, [b'{' | b'[' | b'(', ..] | b"empty") => return None,
@@ -29,12 +45,12 @@ impl Kind {
             Self::Money(mode) => money(out, text, *mode, work)?,
             Self::Bytes(mode) => {
                 work.bytes.clear();
-                pg_text::bytea(text, &mut work.bytes)?;
+                binary::bytea(text, &mut work.bytes)?;
                 bytes(out, &work.bytes, *mode);
             }
             Self::Unknown(mode) => bytes(out, text, *mode),
             Self::Bits(_) => {
-                bits(text, &mut work.bytes)?;
+                binary::bits(text, &mut work.bytes)?;
                 bytes(out, &work.bytes, BinaryMode::Bytes);
             }
             Self::Date(precision) => date(out, text, *precision)?,
@@ -147,23 +163,8 @@ impl Kind {
     }
 }
 
-fn boolean(text: &[u8], yes: &[u8], no: &[u8]) -> Option<&'static [u8]> {
-    match text {
-        _ if text == yes => Some(b"true"),
-        _ if text == no => Some(b"false"),
-        _ => None,
-    }
-}
-
-/// Writes a `double`. NaN and infinities become strings, because JSON numbers cannot represent
-/// them.
-pub(super) fn float(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
-    if matches!(text, b"NaN" | b"Infinity" | b"-Infinity") {
-        json::string(out, text);
-        return Some(());
-    }
-    Decimal::parse(text)?.java(out);
-    Some(())
+fn boolean(out: &mut Vec<u8>, value: bool) {
+    out.extend_from_slice(if value { b"true" } else { b"false" });
 }
 
 fn decimal(
@@ -178,7 +179,7 @@ fn decimal(
             (b"NaN", DecimalMode::String) => b"NAN",
             (b"Infinity", DecimalMode::String) => b"POSITIVE_INFINITY",
             (b"-Infinity", DecimalMode::String) => b"NEGATIVE_INFINITY",
-            (b"NaN" | b"Infinity" | b"-Infinity", _) => text,
+            _ if number::is_non_finite(text) => text,
             _ => return None,
         };
         json::string(out, word);
@@ -188,13 +189,13 @@ fn decimal(
         (DecimalMode::String, _) => json::string(out, text),
         (DecimalMode::Double, _) => double_of(out, text)?,
         (DecimalMode::Precise, Numeric::Fixed { scale, .. }) => {
-            parsed.unscaled(scale, work);
+            parsed.unscaled(scale, &mut work.limbs, &mut work.bytes);
             bytes(out, &work.bytes, BinaryMode::Bytes);
         }
         (DecimalMode::Precise, Numeric::Variable) => {
             let parsed = parsed.stripped();
             let scale = i32::try_from(parsed.fraction.len()).ok()?;
-            parsed.unscaled(scale, work);
+            parsed.unscaled(scale, &mut work.limbs, &mut work.bytes);
             out.extend_from_slice(b"{\"scale\":");
             texts::number(out, scale);
             out.extend_from_slice(b",\"value\":");
@@ -205,45 +206,12 @@ fn decimal(
     Some(())
 }
 
-/// Writes the `double` nearest to a decimal string.
-fn double_of(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
-    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    if number.is_infinite() {
-        json::string(out, if number > 0.0 { b"Infinity" } else { b"-Infinity" });
-        return Some(());
-    }
-    let mut buffer = zmij::Buffer::new();
-    Decimal::parse(buffer.format(number).as_bytes())?.java(out);
-    Some(())
-}
-
-/// Writes a money value from its `lc_monetary=C` form, such as `-$1,234.56`.
 fn money(out: &mut Vec<u8>, text: &[u8], mode: DecimalMode, work: &mut Scratch) -> Option<()> {
     let mut amount = std::mem::take(&mut work.piece);
-    amount.clear();
-    amount.extend(text.iter().filter(|byte| !matches!(byte, b'$' | b',')));
-    let numeric = Numeric::Fixed { precision: 19, scale: 2 };
-    let written = decimal(out, &amount, mode, numeric, work);
+    number::money(text, &mut amount);
+    let written = decimal(out, &amount, mode, Numeric::MONEY, work);
     work.piece = amount;
     written
-}
-
-/// Converts a bit string, most significant bit first, to little-endian bytes without trailing zero
-/// bytes.
-fn bits(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
-    into.clear();
-    for group in text.rchunks(8) {
-        let mut byte = 0;
-        for bit in group {
-            byte =
-                byte << 1 | boolean(&[*bit], b"1", b"0").map(|word| u8::from(word == b"true"))?;
-        }
-        into.push(byte);
-    }
-    while into.last() == Some(&0) {
-        into.pop();
-    }
-    Some(())
 }
 
 /// Writes bytes as a JSON string, encoded according to the `binary` option.
@@ -276,7 +244,7 @@ pub(super) fn base64(
 }
 
 fn date(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
-    let days = temporal::date(text)?.days();
+    let days = days(temporal::date(text)?);
     if precision == Precision::Iso {
         out.push(b'"');
         texts::iso_date(out, days);
@@ -288,7 +256,7 @@ fn date(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
 }
 
 fn time(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
-    let time = temporal::time(text)?;
+    let time = temporal::time(text)?.micros();
     match precision {
         Precision::Iso => {
             out.push(b'"');
@@ -304,32 +272,24 @@ fn time(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
 fn timestamp(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
     let at = temporal::timestamp(text, false)?;
     match precision {
-        Precision::Micros => texts::number(out, at.epoch(1)),
-        Precision::Millis | Precision::Connect => texts::number(out, at.epoch(1_000)),
-        Precision::Iso => {
-            out.push(b'"');
-            at.iso(out, 0);
-            out.push(b'"');
-        }
+        Precision::Micros => texts::number(out, epoch(at, 1)),
+        Precision::Millis | Precision::Connect => texts::number(out, epoch(at, 1_000)),
+        Precision::Iso => iso_timestamp(out, at, 0),
     }
     Some(())
 }
 
 fn zoned_timestamp(out: &mut Vec<u8>, text: &[u8], digits: usize) -> Option<()> {
-    let at = temporal::timestamp(text, true)?;
-    if !matches!(at, temporal::Instant::At(..)) {
-        json::string(out, text);
-        return Some(());
+    match temporal::timestamp(text, true)? {
+        at @ Instant::At(_) => iso_timestamp(out, at, digits),
+        Instant::Future | Instant::Past => json::string(out, text),
     }
-    out.push(b'"');
-    at.iso(out, digits);
-    out.push(b'"');
     Some(())
 }
 
 fn zoned_time(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
     let (time, zone) = temporal::time_with_zone(text)?;
-    let utc = time - zone * 1_000_000;
+    let utc = time.micros() - zone.micros();
     let utc = if utc == DAY_US { utc } else { utc.rem_euclid(DAY_US) };
     out.push(b'"');
     texts::iso_time(out, utc, 0);
@@ -340,108 +300,54 @@ fn zoned_time(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
 fn interval(out: &mut Vec<u8>, text: &[u8], mode: IntervalMode) -> Option<()> {
     let parts = temporal::interval(text)?;
     match mode {
-        IntervalMode::Numeric => texts::number(out, temporal::interval_micros(parts)),
+        IntervalMode::Numeric => texts::number(out, interval_micros(parts)),
         IntervalMode::String => {
             out.push(b'"');
-            temporal::iso_interval(out, parts);
+            iso_interval(out, parts);
             out.push(b'"');
         }
     }
     Some(())
 }
 
-/// Writes an hstore such as `"a"=>"1", "b"=>NULL` as a JSON object.
-fn hstore(out: &mut Vec<u8>, mut text: &[u8], piece: &mut Vec<u8>) -> Option<()> {
+/// Writes an hstore as a JSON object.
+fn hstore(out: &mut Vec<u8>, text: &[u8], buffer: &mut Vec<u8>) -> Option<()> {
     out.push(b'{');
-    let mut first = true;
-    while !text.is_empty() {
-        if !first {
-            text = text.strip_prefix(b", ")?;
+    let start = out.len();
+    collection::hstore(text, buffer, |key, value| {
+        if out.len() > start {
             out.push(b',');
         }
-        first = false;
-        text = quoted(text, piece)?;
-        json::string(out, piece);
+        json::string(out, key);
         out.push(b':');
-        text = text.strip_prefix(b"=>")?;
-        if let Some(rest) = text.strip_prefix(b"NULL") {
-            out.extend_from_slice(b"null");
-            text = rest;
-        } else {
-            text = quoted(text, piece)?;
-            json::string(out, piece);
+        match value {
+            Some(value) => json::string(out, value),
+            None => out.extend_from_slice(b"null"),
         }
-    }
+    })?;
     out.push(b'}');
     Some(())
 }
 
-/// Unescapes a double-quoted, backslash-escaped string into `piece` and returns the remaining
-/// input.
-fn quoted<'a>(text: &'a [u8], piece: &mut Vec<u8>) -> Option<&'a [u8]> {
-    piece.clear();
-    let mut rest = text.strip_prefix(b"\"")?;
-    loop {
-        let special = rest.iter().position(|byte| matches!(byte, b'"' | b'\\'))?;
-        let (plain, tail) = rest.split_at(special);
-        piece.extend_from_slice(plain);
-        match tail {
-            [b'"', after @ ..] => return Some(after),
-            [_, escaped, after @ ..] => {
-                piece.push(*escaped);
-                rest = after;
-            }
-            _ => return None,
-        }
-    }
-}
-
-/// Writes an array literal with any number of dimensions as JSON, ignoring explicit bounds.
+/// Writes an array as JSON, with one level of nesting per dimension.
 fn array(out: &mut Vec<u8>, text: &[u8], element: &Kind, work: &mut Scratch) -> Option<()> {
     let mut innermost = element;
     while let Kind::Array(inner) = innermost {
         innermost = inner;
     }
     let delimiter = if *innermost == Kind::Rectangle { b';' } else { b',' };
-    let mut rest = match text.first()? {
-        b'[' => text.get(text.iter().position(|byte| *byte == b'=')? + 1..)?,
-        _ => text,
-    };
-    let mut depth = 0_usize;
-    let mut piece = std::mem::take(&mut work.element);
-    let mut next = || {
-        while let Some((byte, after)) = rest.split_first() {
-            match byte {
-                b'{' => (depth, rest) = (depth + 1, after),
-                b'}' => (depth, rest) = (depth.checked_sub(1)?, after),
-                _ if *byte == delimiter => rest = after,
-                b'"' => {
-                    rest = quoted(rest, &mut piece)?;
-                    element.write(out, &piece, work)?;
-                    continue;
-                }
-                _ => {
-                    let end = |byte: &u8| *byte == delimiter || *byte == b'}';
-                    let (plain, after) = rest.split_at(rest.iter().position(end)?);
-                    rest = after;
-                    if plain == b"NULL" {
-                        out.extend_from_slice(b"null");
-                    } else {
-                        element.write(out, plain, work)?;
-                    }
-                    continue;
-                }
-            }
-            out.push(match byte {
-                b'{' => b'[',
-                b'}' => b']',
-                _ => b',',
-            });
+    let mut buffer = std::mem::take(&mut work.element);
+    let written = collection::array(text, delimiter, &mut buffer, |token| {
+        match token {
+            ArrayToken::Open => out.push(b'['),
+            ArrayToken::Close => out.push(b']'),
+            ArrayToken::Delimiter => out.push(b','),
+            ArrayToken::Null => out.extend_from_slice(b"null"),
+            ArrayToken::Element(text) => element.write(out, text, work)?,
         }
-        (depth == 0).then_some(())
-    };
-    let written = next();
-    work.element = piece;
+        Some(())
+    });
+    work.element = buffer;
     written
 }
 

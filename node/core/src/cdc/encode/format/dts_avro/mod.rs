@@ -5,18 +5,17 @@
 //! per table; and the positions per transaction.
 
 mod avro;
-mod datetime;
 pub(super) mod reader;
 mod value;
 
-use self::value::ValueKind;
 use tidewire_shared::spec::TimestampUnit;
 
 use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{Operation, Transaction, Value};
+use crate::cdc::data_type::LogicalType;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::{json, text};
-use crate::cdc::schema::Relation;
+use crate::cdc::schema::{Relation, RelationColumn};
 
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
@@ -31,7 +30,7 @@ const NONE_VALUE: [u8; 2] = [24, 2];
 /// The precomputed encoding of one table.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    kinds: Vec<ValueKind>,
+    types: Vec<LogicalType>,
     /// For a row, the fields from `objectName` through `fields`.
     row_middle: Vec<u8>,
     /// For a truncate, the fields from `objectName` through `afterImages`.
@@ -82,9 +81,8 @@ impl RecordFormat for DtsAvro {
     const MARKS_SNAPSHOTS: bool = true;
 
     fn plan(&self, database: &str, relation: &Relation) -> Plan {
-        let kinds = relation.columns.iter().map(|c| ValueKind::of(c.type_oid, c.type_kind));
         Plan {
-            kinds: kinds.collect(),
+            types: relation.columns.iter().map(RelationColumn::logical_type).collect(),
             row_middle: row_middle(database, relation),
             truncate: truncate(database, relation),
         }
@@ -154,14 +152,13 @@ fn image<'a>(
     value: impl Fn(usize) -> Value<'a>,
 ) -> Result<(), InvalidValue> {
     avro::long(out, ARRAY);
-    avro::block(out, plan.kinds.len());
-    for (index, kind) in plan.kinds.iter().enumerate() {
+    avro::block(out, plan.types.len());
+    for (index, logical_type) in plan.types.iter().enumerate() {
         match value(index) {
             Value::Null => out.push(avro::NULL),
             Value::Missing => out.extend_from_slice(&NONE_VALUE),
-            Value::Text(text) => {
-                kind.write(out, text).map_err(|expected| InvalidValue { index, expected })?
-            }
+            Value::Text(text) => value::write(out, *logical_type, text)
+                .map_err(|expected| InvalidValue { index, expected })?,
         }
     }
     out.push(avro::END);
@@ -236,7 +233,6 @@ mod tests {
 
     use super::*;
     use crate::cdc::facts::UniqueKey;
-    use crate::cdc::schema::RelationColumn;
 
     fn orders() -> Relation {
         let types =

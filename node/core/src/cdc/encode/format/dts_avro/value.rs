@@ -1,29 +1,9 @@
-//! Encodes column values as branches of the DTS Avro value union. The branch is chosen once per
-//! column.
-//!
-//! The input is PostgreSQL's text output under the replication session's fixed settings.
+//! Encodes column values as branches of the DTS Avro value union.
 
 use super::avro;
-use super::datetime::{self, ParseOutcome};
-use crate::cdc::encode::format::pg_text;
-
-/// The union branch used for a column.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ValueKind {
-    Integer,
-    Character,
-    Decimal,
-    Float,
-    Date,
-    Time,
-    TimeWithZone,
-    Timestamp,
-    TimestampWithZone,
-    Bytea,
-    Jsonb,
-    /// TextObject, with its type name.
-    Text(&'static [u8]),
-}
+use crate::cdc::data_type::number::{self, Decimal};
+use crate::cdc::data_type::temporal::{self, Date, Instant, Time, Zone};
+use crate::cdc::data_type::{LogicalType, binary};
 
 /// The type name for values without a dedicated branch.
 const XTYPE: &[u8] = b"XTYPE";
@@ -43,60 +23,50 @@ const fn branch(number: u8) -> u8 {
     number * 2
 }
 
-impl ValueKind {
-    /// Selects the branch from a base type's OID and `pg_type.typtype`.
-    pub(super) fn of(type_oid: u32, type_kind: char) -> Self {
-        match type_oid {
-            20 | 21 | 23 => Self::Integer,
-            18 | 25 | 1042 | 1043 => Self::Character,
-            1700 => Self::Decimal,
-            700 | 701 => Self::Float,
-            1082 => Self::Date,
-            1083 => Self::Time,
-            1266 => Self::TimeWithZone,
-            1114 => Self::Timestamp,
-            1184 => Self::TimestampWithZone,
-            17 => Self::Bytea,
-            3802 => Self::Jsonb,
-            16 => Self::Text(b"BOOL"),
-            114 => Self::Text(b"JSON"),
-            142 => Self::Text(b"XML"),
-            2950 => Self::Text(b"UUID"),
-            _ if type_kind == 'e' => Self::Text(b"ENUM"),
-            _ => Self::Text(XTYPE),
+/// Writes a value with its branch. The error describes the value that was expected.
+#[inline]
+pub(super) fn write(
+    out: &mut Vec<u8>,
+    logical_type: LogicalType,
+    text: &[u8],
+) -> Result<(), &'static str> {
+    match logical_type {
+        LogicalType::Int2 | LogicalType::Int4 | LogicalType::Int8 => integer(out, text)?,
+        LogicalType::Text | LogicalType::PaddedText | LogicalType::Char => {
+            out.extend_from_slice(&[branch(CHARACTER), 8]);
+            out.extend_from_slice(b"utf8");
+            avro::bytes(out, text);
         }
-    }
-
-    /// Writes a value with its branch.
-    #[inline]
-    pub(super) fn write(self, out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
-        match self {
-            Self::Integer => return integer(out, text),
-            Self::Character => {
-                out.extend_from_slice(&[branch(CHARACTER), 8]);
-                out.extend_from_slice(b"utf8");
-                avro::bytes(out, text);
-            }
-            Self::Decimal => return decimal(out, text),
-            Self::Float => return float(out, text),
-            Self::Date => date_time(out, text, datetime::date(text)).ok_or("a date")?,
-            Self::Time => date_time(out, text, datetime::time(text)).ok_or("a time")?,
-            Self::Timestamp => {
-                date_time(out, text, datetime::timestamp(text)).ok_or("a timestamp")?
-            }
-            Self::TimeWithZone => date_time(out, text, datetime::time_with_zone(text))
-                .ok_or("a time with time zone")?,
-            Self::TimestampWithZone => date_time(out, text, datetime::timestamp_with_zone(text))
-                .ok_or("a timestamp with time zone")?,
-            Self::Bytea => return bytea(out, text),
-            Self::Jsonb => {
-                object(out, BINARY_OBJECT, b"JSON");
-                avro::bytes(out, text);
-            }
-            Self::Text(name) => text_object(out, name, text),
+        LogicalType::Numeric => decimal(out, text)?,
+        LogicalType::Float4 | LogicalType::Float8 => float(out, text)?,
+        LogicalType::Date => instant(out, text, temporal::date(text).ok_or("a date")?),
+        LogicalType::Timestamp => {
+            instant(out, text, temporal::timestamp(text, false).ok_or("a timestamp")?);
         }
-        Ok(())
+        LogicalType::TimestampTz => {
+            let value = temporal::timestamp(text, true).ok_or("a timestamp with time zone")?;
+            instant(out, text, value);
+        }
+        LogicalType::Time => {
+            date_time(out, None, Some(temporal::time(text).ok_or("a time")?), None)
+        }
+        LogicalType::TimeTz => {
+            let (time, zone) = temporal::time_with_zone(text).ok_or("a time with time zone")?;
+            date_time(out, None, Some(time), Some(zone));
+        }
+        LogicalType::Bytea => bytea(out, text)?,
+        LogicalType::Jsonb => {
+            object(out, BINARY_OBJECT, b"JSON");
+            avro::bytes(out, text);
+        }
+        LogicalType::Bool => text_object(out, b"BOOL", text),
+        LogicalType::Json => text_object(out, b"JSON", text),
+        LogicalType::Xml => text_object(out, b"XML", text),
+        LogicalType::Uuid => text_object(out, b"UUID", text),
+        LogicalType::Enum => text_object(out, b"ENUM", text),
+        _ => text_object(out, XTYPE, text),
     }
+    Ok(())
 }
 
 fn object(out: &mut Vec<u8>, kind: u8, name: &[u8]) {
@@ -123,69 +93,86 @@ fn integer(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
 /// Writes a decimal with the precision and scale that Java's `BigDecimal` would infer. NaN and
 /// infinities are written as text, because the DTS SDK cannot parse them as a Decimal.
 fn decimal(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
-    if matches!(text, b"NaN" | b"Infinity" | b"-Infinity") {
+    if number::is_non_finite(text) {
         text_object(out, XTYPE, text);
         return Ok(());
     }
     let (precision, scale) = precision_and_scale(text).ok_or("a numeric")?;
     out.push(branch(DECIMAL));
     avro::bytes(out, text);
-    avro::long(out, precision);
-    avro::long(out, scale);
+    avro::length(out, precision);
+    avro::length(out, scale);
     Ok(())
 }
 
-fn precision_and_scale(text: &[u8]) -> Option<(i64, i64)> {
-    let number = text.strip_prefix(b"-").unwrap_or(text);
-    let (mut digits, mut precision, mut point) = (0, 0, None);
-    for byte in number {
-        match byte {
-            b'0'..=b'9' => {
-                digits += 1;
-                // Leading zeros do not count toward the precision.
-                if precision > 0 || *byte != b'0' {
-                    precision += 1;
-                }
-            }
-            b'.' if point.is_none() => point = Some(digits),
-            _ => return None,
-        }
-    }
-    let scale = point.map_or(0, |before| digits - before);
-    (digits > 0).then_some((precision.max(1), scale))
+#[inline]
+fn precision_and_scale(text: &[u8]) -> Option<(usize, usize)> {
+    let number = Decimal::parse_plain(text)?;
+    let digits = number.whole.len() + number.fraction.len();
+    Some(((digits - number.leading_zeros()).max(1), number.fraction.len()))
 }
 
 /// Writes a float. A `float4` becomes the double nearest to its shortest decimal representation.
 fn float(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     out.push(branch(FLOAT));
-    avro::double(out, number.ok_or("a floating-point number")?);
+    avro::double(out, number::float(text).ok_or("a floating-point number")?);
     // Alibaba Cloud DTS writes precision 8 and scale 15 for every float.
     out.extend_from_slice(&[16, 30]);
     Ok(())
 }
 
+/// Writes a date or timestamp. `DateTime` cannot represent BC dates and infinities, so they are
+/// written as text.
 #[inline]
-fn date_time(out: &mut Vec<u8>, text: &[u8], parsed: ParseOutcome) -> Option<()> {
-    match parsed {
-        ParseOutcome::Value(value) => {
-            out.push(branch(if value.zone.is_some() {
-                TIMESTAMP_WITH_TIME_ZONE
-            } else {
-                DATE_TIME
-            }));
-            value.write(out);
-        }
-        ParseOutcome::Unrepresentable => text_object(out, XTYPE, text),
-        ParseOutcome::Malformed => return None,
+fn instant(out: &mut Vec<u8>, text: &[u8], value: Instant) {
+    match value {
+        Instant::At(at) if !at.is_bc => date_time(out, Some(at.date), at.time, at.zone),
+        _ => text_object(out, XTYPE, text),
     }
-    Some(())
+}
+
+/// Writes the components from year to microsecond, with null for absent ones, then the offset if
+/// there is one.
+#[inline]
+fn date_time(out: &mut Vec<u8>, date: Option<Date>, time: Option<Time>, zone: Option<Zone>) {
+    out.push(branch(if zone.is_some() { TIMESTAMP_WITH_TIME_ZONE } else { DATE_TIME }));
+    parts(out, date.map(|it| [it.year, it.month, it.day]));
+    parts(out, time.map(|it| [it.hour, it.minute, it.second, it.micro]));
+    if let Some(zone) = zone {
+        offset(out, zone);
+    }
+}
+
+#[inline]
+fn parts<const N: usize>(out: &mut Vec<u8>, values: Option<[i32; N]>) {
+    match values {
+        None => out.extend_from_slice(&[avro::NULL; N]),
+        Some(values) => {
+            for value in values {
+                // Branch 1: an int.
+                out.push(2);
+                avro::long(out, i64::from(value));
+            }
+        }
+    }
+}
+
+/// Writes an offset such as `+08:00`, adding seconds only if they are nonzero.
+fn offset(out: &mut Vec<u8>, zone: Zone) {
+    let [hours, minutes, seconds] = zone.parts;
+    let has_seconds = seconds != *b"00";
+    // The length, zigzag: 6 or 9.
+    out.push(if has_seconds { 18 } else { 12 });
+    out.extend_from_slice(&[zone.sign, hours[0], hours[1], b':', minutes[0], minutes[1]]);
+    if has_seconds {
+        out.extend_from_slice(&[b':', seconds[0], seconds[1]]);
+    }
 }
 
 fn bytea(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
     object(out, BINARY_OBJECT, b"BYTEA");
     avro::length(out, text.len().saturating_sub(2) / 2);
-    pg_text::bytea(text, out).ok_or("bytea in hex form")
+    binary::bytea(text, out).ok_or("bytea in hex form")
 }
 
 #[cfg(test)]
@@ -210,19 +197,48 @@ mod tests {
     }
 
     #[test]
+    fn offsets_include_seconds_only_if_nonzero() {
+        for (text, written) in [
+            (&b"01:02:03+00"[..], &b"\x0c+00:00"[..]),
+            (b"01:02:03-05:30", b"\x0c-05:30"),
+            (b"01:02:03+02:30:15", b"\x12+02:30:15"),
+        ] {
+            let mut out = Vec::new();
+            offset(&mut out, temporal::time_with_zone(text).expect("a time").1);
+            assert_eq!(out, written);
+        }
+    }
+
+    #[test]
+    fn bc_dates_and_infinities_are_written_as_text() {
+        for (kind, text) in [
+            (LogicalType::Date, "infinity"),
+            (LogicalType::Date, "-infinity"),
+            (LogicalType::Date, "0044-03-15 BC"),
+            (LogicalType::Timestamp, "0044-03-15 01:02:03.5 BC"),
+            (LogicalType::TimestampTz, "0044-03-15 01:02:03+00 BC"),
+        ] {
+            let (mut out, mut expected) = (Vec::new(), Vec::new());
+            write(&mut out, kind, text.as_bytes()).expect(text);
+            text_object(&mut expected, XTYPE, text.as_bytes());
+            assert_eq!(out, expected, "{text}");
+        }
+    }
+
+    #[test]
     fn rejects_values_invalid_for_their_type() {
         for (kind, text) in [
-            (ValueKind::Integer, "1.5"),
-            (ValueKind::Integer, "-"),
-            (ValueKind::Decimal, "1e9"),
-            (ValueKind::Float, "abc"),
-            (ValueKind::Date, "10/08/2026"),
-            (ValueKind::Timestamp, "2026-08-10"),
-            (ValueKind::Bytea, "abc"),
-            (ValueKind::Bytea, "\\x1"),
-            (ValueKind::Bytea, "\\x1g"),
+            (LogicalType::Int4, "1.5"),
+            (LogicalType::Int4, "-"),
+            (LogicalType::Numeric, "1e9"),
+            (LogicalType::Float8, "abc"),
+            (LogicalType::Date, "10/08/2026"),
+            (LogicalType::Timestamp, "2026-08-10"),
+            (LogicalType::Bytea, "abc"),
+            (LogicalType::Bytea, "\\x1"),
+            (LogicalType::Bytea, "\\x1g"),
         ] {
-            assert!(kind.write(&mut Vec::new(), text.as_bytes()).is_err(), "{kind:?} {text}");
+            assert!(write(&mut Vec::new(), kind, text.as_bytes()).is_err(), "{kind:?} {text}");
         }
     }
 }
