@@ -52,12 +52,12 @@ impl Owner {
         let name = slot.active_application.as_deref().unwrap_or_default();
         let object = format!("slot {}", slot.name);
         match self.epoch_of(name) {
-            Some(held) if held <= self.epoch => Holder::Terminate(pid),
-            Some(held) => Holder::Other(
+            Some(epoch) if epoch <= self.epoch => Holder::Terminate(pid),
+            Some(epoch) => Holder::Other(
                 Fault::new(
                     FaultKind::Fenced,
                     object,
-                    format!("is held by a newer owner ({held}); this node has {}", self.epoch),
+                    format!("is held by a newer owner ({epoch}); this node has {}", self.epoch),
                 )
                 .remedy(
                     "usually no action is needed, because the node rechecks ownership with the \

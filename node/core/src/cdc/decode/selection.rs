@@ -17,7 +17,7 @@ pub(crate) struct Selection {
     /// The columns as the server sends them.
     pub(super) sent: Vec<RelationColumn>,
     /// Indexes of the selected columns; `None` selects all.
-    kept: Option<Vec<usize>>,
+    selected: Option<Vec<usize>>,
     /// The row filter, if any.
     pub(super) filter: Option<BoundCondition>,
     /// Indexes of the columns that the filter reads.
@@ -27,11 +27,11 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// Selects the columns in `kept` and the rows that match `condition`. Returns `None` if nothing
+    /// Keeps the `selected` columns and the rows that match `condition`. Returns `None` if nothing
     /// is filtered.
     pub(crate) fn new(
         sent: Vec<RelationColumn>,
-        kept: &[RelationColumn],
+        selected: &[RelationColumn],
         condition: Option<&Condition>,
     ) -> Result<Option<Self>, String> {
         let columns: Vec<_> = sent
@@ -54,13 +54,13 @@ impl Selection {
         let hidden = |name: &&str| sent.iter().any(|it| it.name == **name && !it.in_identity);
         let outside_identity = names.iter().copied().find(hidden).map(str::to_owned);
         let is_selected =
-            |column: &RelationColumn| kept.iter().any(|kept| kept.name == column.name);
+            |column: &RelationColumn| selected.iter().any(|it| it.name == column.name);
         let indexes = || sent.iter().enumerate().filter(|(_, c)| is_selected(c)).map(|(at, _)| at);
-        let kept = (kept.len() < sent.len()).then(|| indexes().collect());
-        if kept.is_none() && filter.is_none() {
+        let selected = (selected.len() < sent.len()).then(|| indexes().collect());
+        if selected.is_none() && filter.is_none() {
             return Ok(None);
         }
-        Ok(Some(Self { sent, kept, filter, filter_columns, outside_identity }))
+        Ok(Some(Self { sent, selected, filter, filter_columns, outside_identity }))
     }
 
     /// Detects an excluded column that has another name in `message`, and would now be replicated.
@@ -91,8 +91,8 @@ impl Selection {
     /// that are neither selected nor read by the filter.
     pub(super) fn encoding_defect(&self, invalid_columns: &[usize]) -> Option<RowDefect> {
         let position = |column: usize| {
-            let position = match &self.kept {
-                Some(kept) => kept.iter().position(|index| *index == column)?,
+            let position = match &self.selected {
+                Some(selected) => selected.iter().position(|index| *index == column)?,
                 None => column,
             };
             u16::try_from(position).ok()
@@ -148,11 +148,11 @@ impl Selection {
 
     /// Removes unselected columns from the images at the end of `columns`.
     pub(super) fn project(&self, images: &mut Images, columns: &mut Vec<Column>) {
-        let Some(kept) = &self.kept else { return };
+        let Some(selected) = &self.selected else { return };
         let (old, new, end) = (images.old as usize, images.new as usize, columns.len());
         let mut to = old;
         let mut keep = |from: usize| {
-            for index in kept {
+            for index in selected {
                 if let Some(column) = columns.get(from + index).copied()
                     && let Some(position) = columns.get_mut(to)
                 {

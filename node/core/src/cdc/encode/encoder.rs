@@ -165,9 +165,10 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         out.next_ordinal = self.next_ordinal;
         let mut current = None;
         for change in batch.changes() {
-            let found =
-                self.batch_plans.get(change.relation as usize).zip(batch.transaction(change));
-            let (plan, transaction) = found.ok_or_else(|| orphaned_change(batch, change))?;
+            let plan = self.batch_plans.get(change.relation as usize);
+            let (plan, transaction) = plan
+                .zip(batch.transaction(change))
+                .ok_or_else(|| orphaned_change(batch, change))?;
             if current.replace(change.transaction) != Some(change.transaction) {
                 self.writer.format.begin_transaction(transaction);
             }

@@ -42,9 +42,9 @@ impl<'a> Row<'a> {
     /// those columns are taken from the new row.
     #[inline]
     pub(crate) fn old_value(&self, index: usize) -> Value<'a> {
-        let kept = self.change.old_row == OldRow::Absent
+        let is_unchanged = self.change.old_row == OldRow::Absent
             && self.relation.columns.get(index).is_some_and(|column| column.in_identity);
-        if kept { self.new.value(index) } else { self.old.value(index) }
+        if is_unchanged { self.new.value(index) } else { self.old.value(index) }
     }
 
     pub(crate) fn identity(&self) -> Identity {

@@ -94,9 +94,9 @@ struct Binder<'a> {
 
 impl Binder<'_> {
     fn column(&self, name: &str) -> Result<(usize, TypeClass), String> {
-        let at = self.columns.iter().position(|column| column.name == name);
-        let found = at.and_then(|at| Some((at, self.columns.get(at)?)));
-        let (at, column) = found
+        let mut columns = self.columns.iter().enumerate();
+        let (at, column) = columns
+            .find(|(_, column)| column.name == name)
             .ok_or_else(|| format!("references unknown column {name}{}", self.suggestion(name)))?;
         Ok((at, TypeClass::of(column.type_oid, column.type_kind)))
     }

@@ -19,12 +19,12 @@ pub(super) const MANAGED_SLOT_PREFIX: &str = "tidewire_";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
 pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
-    let new = facts.slot.is_none();
-    let max_age = if new { NEW_SLOT_MAX_AGE_MS } else { EXISTING_SLOT_MAX_AGE_MS };
+    let is_new_slot = facts.slot.is_none();
+    let max_age = if is_new_slot { NEW_SLOT_MAX_AGE_MS } else { EXISTING_SLOT_MAX_AGE_MS };
     let open = &facts.environment.open_transactions;
     let long: Vec<_> = open
         .iter()
-        .filter(|it| it.age_ms.is_some_and(|age| age >= max_age) || (new && it.prepared))
+        .filter(|it| it.age_ms.is_some_and(|age| age >= max_age) || (is_new_slot && it.prepared))
         .collect();
     if long.is_empty() {
         return match open.iter().filter(|it| it.age_ms.is_none()).count() {
@@ -42,7 +42,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
         })
         .collect();
     let statements: Vec<_> = long.iter().map(|it| it.end_statement.clone()).collect();
-    let message = if new {
+    let message = if is_new_slot {
         "slot creation will wait for these transactions to finish"
     } else {
         "the slot retains all WAL since these transactions began"
@@ -100,9 +100,9 @@ fn check_failover_setup(
     attached: String,
 ) -> Finding {
     let awaited = &facts.environment.synchronized_standby_slots;
-    let there =
+    let exists =
         |name: &&String| facts.environment.physical_slots.iter().any(|(slot, _)| slot == *name);
-    let (known, unknown): (Vec<&String>, Vec<&String>) = awaited.iter().partition(there);
+    let (known, unknown): (Vec<&String>, Vec<&String>) = awaited.iter().partition(exists);
     let set = |names: &[&str]| {
         let names = names.join(", ").replace('\'', "''");
         format!("ALTER SYSTEM SET synchronized_standby_slots = '{names}'; SELECT pg_reload_conf();")
@@ -116,8 +116,8 @@ fn check_failover_setup(
         );
     }
     // Startup enables failover on a managed slot.
-    let kept = input.spec.source.slot != Managed::Managed;
-    if let Some(slot) = facts.slot.as_ref().filter(|slot| kept && !slot.failover)
+    let uses_existing_slot = input.spec.source.slot != Managed::Managed;
+    if let Some(slot) = facts.slot.as_ref().filter(|slot| uses_existing_slot && !slot.failover)
         && (input.spec.source.slot_failover == SlotFailover::On || !standbys.is_empty())
     {
         let found = format!("slot {} does not have failover enabled", slot.name);
@@ -148,9 +148,9 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
     let environment = &facts.environment;
     let budget = spec.source.wal_budget.limit;
     let (mut found, mut remedies) = (Vec::new(), Vec::new());
-    if let Some(kept) = environment.wal_keep_bytes.filter(|kept| *kept < budget.0) {
-        let kept = ByteSize(kept);
-        found.push(format!("max_slot_wal_keep_size {kept}, source.walBudget.limit {budget}"));
+    if let Some(limit) = environment.wal_keep_bytes.filter(|bytes| *bytes < budget.0).map(ByteSize)
+    {
+        found.push(format!("max_slot_wal_keep_size {limit}, source.walBudget.limit {budget}"));
         let megabytes = budget.0.div_ceil(1 << 20);
         remedies.push(format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{megabytes}MB';"));
     }
@@ -160,11 +160,11 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
         remedies.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0;".to_owned());
     }
     if found.is_empty() {
-        let kept = environment.wal_keep_bytes.map_or_else(
+        let setting = environment.wal_keep_bytes.map_or_else(
             || "max_slot_wal_keep_size unlimited".to_owned(),
-            |kept| format!("max_slot_wal_keep_size {}", ByteSize(kept)),
+            |bytes| format!("max_slot_wal_keep_size {}", ByteSize(bytes)),
         );
-        return Finding::pass(kept);
+        return Finding::pass(setting);
     }
     remedies.push("SELECT pg_reload_conf();".to_owned());
     Finding::warn(
@@ -256,10 +256,10 @@ fn unpublished(
     facts: &SourcePrecheck,
 ) -> Option<Finding> {
     let (table, privileges) = (qualified(named), facts.environment.heartbeat);
-    let holds = |there: &PublicationFacts| {
-        there.all_tables || there.tables.iter().any(|held| held.name == *named)
+    let includes_table = |publication: &PublicationFacts| {
+        publication.all_tables || publication.tables.iter().any(|it| it.name == *named)
     };
-    if facts.publication.as_ref().is_some_and(holds) {
+    if facts.publication.as_ref().is_some_and(includes_table) {
         return None;
     }
     let (found, remedy) = match &spec.source.publication {

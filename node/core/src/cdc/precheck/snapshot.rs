@@ -28,12 +28,14 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     if input.spec.snapshot.mode == SnapshotMode::Never {
         return Finding::pass("snapshots are off");
     }
-    let read = || {
+    let snapshot_tables = || {
         let tables = tables::present(input, facts);
-        tables.filter(|(_, rule)| rule.is_none_or(|it| it.operations.insert)).map(|it| it.0)
+        tables
+            .filter(|(_, rule)| rule.is_none_or(|it| it.operations.insert))
+            .map(|(table, _)| table)
     };
     let role = &input.spec.source.user;
-    let hidden: Vec<_> = read().filter(|table| table.row_security).collect();
+    let hidden: Vec<_> = snapshot_tables().filter(|table| table.row_security).collect();
     if let Some(first) = hidden.first() {
         let describe =
             |it: &&TableFacts| format!("row-level security applies to {}", qualified(&it.name));
@@ -46,7 +48,9 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             |name: &str| table.columns.iter().any(|it| it.name == name && !it.generated);
         scan_key(table, is_stored).is_none()
     };
-    let keyless = read().filter(is_keyless).map(|it| format!("{} has no key", qualified(&it.name)));
+    let keyless = snapshot_tables()
+        .filter(is_keyless)
+        .map(|it| format!("{} has no key", qualified(&it.name)));
     let keyless: Vec<_> = keyless.collect();
     if keyless.is_empty() {
         return Finding::pass("every table can be read in key order");

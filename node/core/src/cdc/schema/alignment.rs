@@ -91,7 +91,7 @@ impl<'a> Alignment<'a> {
     fn pairs(&self, assumption: Assumption) -> Vec<(usize, usize)> {
         let (attributes, width) = (&self.attributes, self.message.columns.len());
         let namesakes: Vec<_> =
-            attributes.iter().map(|it| it.and_then(|it| self.message.position(&it.name))).collect();
+            attributes.iter().map(|it| self.message.position(&it.as_ref()?.name)).collect();
         let has_namesake: Vec<_> = (0..width).map(|at| namesakes.contains(&Some(at))).collect();
         let may_pair = |attribute: usize, position: usize| {
             assumption == Assumption::NamesReused

@@ -240,8 +240,10 @@ impl Keyed {
             return Some((Mismatch::Unverified, None));
         }
         let source = self.source.as_deref();
-        let at_window_start = self.partitions.iter().map(|it| {
-            it.at_window_start.unwrap_or_else(|| (it.version(), it.compare(source).is_none()))
+        let at_window_start = self.partitions.iter().map(|state| {
+            state
+                .at_window_start
+                .unwrap_or_else(|| (state.version(), state.compare(source).is_none()))
         });
         if self.matched || at_window_start.max().is_some_and(|(_, matches)| matches) {
             return None;
