@@ -55,8 +55,8 @@ pub(crate) struct MergerLink {
 }
 
 impl MergerLink {
-    async fn send(&self, event: ReaderEvent) -> Result<(), Fault> {
-        forward(&self.events, DecodeInput::Snapshot(event)).await
+    async fn send(&self, event: ReaderEvent) {
+        forward(&self.events, DecodeInput::Snapshot(event)).await;
     }
 
     fn view(&self) -> MergerView {

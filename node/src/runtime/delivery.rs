@@ -17,7 +17,7 @@ use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::mpsc;
 
-use super::kill::KillSwitch;
+use super::kill::{KillSwitch, unexpected_exit};
 use super::memory;
 use super::meter::Meter;
 use super::positions::StoredPosition;
@@ -274,7 +274,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
                 }
             };
             // The kill switch is polled first, so a closed channel here is unexpected.
-            let Some(batch) = batch else { break Err(stages_exited()) };
+            let Some(batch) = batch else { break Err(unexpected_exit("input")) };
             if let Err(fault) = self.write_batch(batch) {
                 break Err(fault);
             }
@@ -361,10 +361,4 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         }
         Ok(())
     }
-}
-
-/// Returns the error for upstream stages that exited without reporting one.
-fn stages_exited() -> Fault {
-    Fault::new(FaultKind::Internal, "pipeline", "its stages exited unexpectedly")
-        .remedy("check the node's log for a panic and report it as a bug")
 }

@@ -78,11 +78,15 @@ pub(crate) struct PanicGuard {
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
-        self.switch.trip(
-            Fault::new(FaultKind::Internal, self.stage, "the stage exited unexpectedly")
-                .remedy("check the node's log for a panic and report it as a bug"),
-        );
+        self.switch.trip(unexpected_exit(self.stage));
     }
+}
+
+/// Returns the error for a stage that exited without reporting one.
+pub(super) fn unexpected_exit(stage: &str) -> Fault {
+    let object = format!("{stage} stage of the pipeline");
+    Fault::new(FaultKind::Internal, object, "stopped without reporting an error")
+        .remedy("check the node's log for a panic and report it as a bug")
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use std::future::Future;
 
 use actix::prelude::*;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::Fault;
 
 use super::kill::{KillSwitch, PanicGuard};
 
@@ -77,14 +77,15 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
         let kill = self.kill.clone();
         let work = async move {
             let outcome = tokio::select! {
-                outcome = stage.run(batch) => outcome,
-                () = kill.tripped() => Err(closed()),
+                outcome = stage.run(batch) => Some(outcome),
+                () = kill.tripped() => None,
             };
             (stage, outcome)
         };
         ctx.wait(work.into_actor(self).map(|(stage, outcome), actor, ctx| match outcome {
-            Ok(()) => actor.stage = Some(stage),
-            Err(fault) => {
+            Some(Ok(())) => actor.stage = Some(stage),
+            None => ctx.stop(),
+            Some(Err(fault)) => {
                 actor.kill.trip(fault);
                 ctx.stop();
             }
@@ -93,15 +94,43 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
 }
 
 /// Sends a batch to the next stage and waits until it is accepted.
-pub(crate) async fn forward<T: Send + 'static>(
-    next: &Recipient<Batch<T>>,
-    batch: T,
-) -> Result<(), Fault> {
-    next.send(Batch(batch)).await.map_err(|_| closed())
+///
+/// Never returns if that stage has stopped. It trips the kill switch with the cause, which cancels
+/// the caller, so the caller has no error of its own to report.
+pub(crate) async fn forward<T: Send + 'static>(next: &Recipient<Batch<T>>, batch: T) {
+    if next.send(Batch(batch)).await.is_err() {
+        std::future::pending().await
+    }
 }
 
-/// Returns the error for a stopped downstream stage. The kill switch already holds the original
-/// cause.
-fn closed() -> Fault {
-    Fault::new(FaultKind::Internal, "pipeline", "the next stage has stopped")
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::FaultKind;
+
+    use super::*;
+
+    struct Failing;
+
+    impl Stage for Failing {
+        type Batch = ();
+
+        async fn run(&mut self, (): ()) -> Result<(), Fault> {
+            Err(Fault::new(FaultKind::Encode, "table", "cannot be encoded"))
+        }
+    }
+
+    #[test]
+    fn sender_waits_for_cancellation_after_the_next_stage_fails() {
+        System::new().block_on(async {
+            let kill = KillSwitch::new();
+            let next = StageActor::start("failing", &Arbiter::current(), &kill, Failing);
+            while next.send(Batch(())).await.is_ok() {}
+            tokio::select! {
+                biased;
+                () = forward(&next, ()) => panic!("a stopped stage accepted a batch"),
+                () = kill.tripped() => {}
+            }
+            assert_eq!(kill.fault().map(|fault| fault.kind), Some(FaultKind::Encode));
+        });
+    }
 }

@@ -59,9 +59,9 @@ impl DecodeStage {
         self.merger_view.send_if_modified(|view| std::mem::replace(view, now) != *view);
     }
 
-    async fn flush(&mut self) -> Result<(), Fault> {
+    async fn flush(&mut self) {
         let empty = self.pool.take();
-        forward(&self.next, std::mem::replace(&mut self.batch, empty)).await
+        forward(&self.next, std::mem::replace(&mut self.batch, empty)).await;
     }
 
     /// Looks up the requested table together with the new tables in `rest`, because one transaction
@@ -109,11 +109,14 @@ impl Stage for DecodeStage {
                 self.look_up(need, &bytes).await?;
             } else if fed.snapshot && self.batch.is_empty() {
                 self.decoder.emit_snapshot(&mut self.batch)?;
-                self.flush().await?;
+                self.flush().await;
             } else if fed.full || fed.snapshot {
-                self.flush().await?;
+                self.flush().await;
             } else if bytes.is_empty() {
-                return if fed.held { Ok(()) } else { self.flush().await };
+                if !fed.held {
+                    self.flush().await;
+                }
+                return Ok(());
             } else if fed.consumed == 0 {
                 let remaining = bytes.len();
                 return Err(Fault::new(

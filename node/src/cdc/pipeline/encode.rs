@@ -25,6 +25,7 @@ impl Stage for EncodeStage {
         self.encoder.encode(&changes, now_us(), &mut encoded)?;
         changes.clear();
         self.input_pool.put(changes);
-        forward(&self.next, encoded).await
+        forward(&self.next, encoded).await;
+        Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! librdkafka calls block, so they must not run on an arbiter.
 
 use tidewire_node_core::cdc::encode::EncodedBatch;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 
 use crate::runtime::stage::Stage;
@@ -16,7 +16,10 @@ impl Stage for ProduceStage {
     type Batch = Box<EncodedBatch>;
 
     async fn run(&mut self, batch: Box<EncodedBatch>) -> Result<(), Fault> {
-        let stopped = |_| Fault::new(FaultKind::Internal, "pipeline", "the producer has stopped");
-        self.delivery.send(batch).await.map_err(stopped)
+        if self.delivery.send(batch).await.is_err() {
+            // The delivery thread trips the kill switch with the cause, which cancels this stage.
+            return std::future::pending().await;
+        }
+        Ok(())
     }
 }

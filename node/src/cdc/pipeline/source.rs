@@ -45,7 +45,7 @@ impl Actor for SourceActor {
             let flow = async {
                 loop {
                     let batch = reader.next().await?;
-                    forward(&next, DecodeInput::Stream(batch)).await?;
+                    forward(&next, DecodeInput::Stream(batch)).await;
                 }
             };
             tokio::select! {

@@ -81,7 +81,7 @@ async fn poll(
             false => None,
         };
         status.set_fault(table, None);
-        link.send(ReaderEvent::Joined { table, has_rows, reconnect_lsn }).await?;
+        link.send(ReaderEvent::Joined { table, has_rows, reconnect_lsn }).await;
         reconnect_lsn.into_iter().for_each(|lsn| snapshots.flush_wal(lsn));
         tables.remove(&table);
     }

@@ -85,7 +85,7 @@ impl ReadLoop<'_> {
             None => cached.insert(self.connect().await?),
         };
         self.attempt += 1;
-        self.link.send(ReaderEvent::Begin { attempt: self.attempt, table }).await?;
+        self.link.send(ReaderEvent::Begin { attempt: self.attempt, table }).await;
         while self.link.view().attempt != self.attempt {
             self.link.changed().await;
         }
@@ -122,7 +122,7 @@ impl ReadLoop<'_> {
         loop {
             let now = visibility(sql).await?;
             let open = writers.iter().find(|writer| !now.sees(writer.xid));
-            self.link.send(ReaderEvent::Visible(now)).await?;
+            self.link.send(ReaderEvent::Visible(now)).await;
             let Some((writer, known)) = open.zip(self.snapshots.status.table(table)) else {
                 return Ok(());
             };
@@ -163,7 +163,8 @@ impl ReadLoop<'_> {
             }
             let Some(chunk) = reader.read(&keys, self.chunk_limits()).await? else {
                 self.snapshots.status.remove(|known| known.oid == table);
-                return self.link.send(ReaderEvent::Dropped(table)).await;
+                self.link.send(ReaderEvent::Dropped(table)).await;
+                return Ok(());
             };
             self.retry_at.remove(&table);
             self.snapshots.status.set_reading(table);
@@ -176,7 +177,7 @@ impl ReadLoop<'_> {
             if !keys.is_empty() {
                 last_reread = sent;
             }
-            self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await?;
+            self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await;
             self.snapshots.flush_wal(fence);
         }
         Ok(())

@@ -55,7 +55,11 @@ impl TableStatus {
             None => board.faults.remove(&table).is_some(),
             Some(fault) if board.faults.get(&table) == Some(&fault) => false,
             Some(fault) => {
-                self.meter.log().warn(&fault, "the table waits");
+                let context = match board.durable.joining.contains_key(&table) {
+                    true => "adding a table is delayed",
+                    false => "a table's snapshot is delayed",
+                };
+                self.meter.log().warn(&fault, context);
                 board.faults.insert(table, fault);
                 true
             }
