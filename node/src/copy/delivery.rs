@@ -183,7 +183,7 @@ impl CopyBatchWriter {
         if matches!(decision, Decision::Probe)
             && let Err(fault) = writer.sink.flush(PROBE_TIMEOUT)
         {
-            if writer.sink.oversized() == Some(outgoing.record.size()) {
+            if writer.sink.queue().oversized() == Some(outgoing.record.size()) {
                 self.checks.admission.on_oversized(slot, record.offset);
             }
             return Err(fault);

@@ -181,7 +181,7 @@ impl Writer {
         open.records += 1;
         let mut stalled = Duration::ZERO;
         loop {
-            self.memory.resize(self.sink.queued_bytes());
+            self.memory.resize(self.sink.queue().bytes());
             let sent = if self.memory.is_full() { Sent::Full } else { self.sink.send(outgoing)? };
             match sent {
                 Sent::Queued => return Ok(()),
@@ -208,9 +208,9 @@ impl Writer {
         &mut self,
         entry: &PositionEntry<P>,
     ) -> Result<Option<PositionHint>, Fault> {
-        let (started, partitions) = (Instant::now(), self.sink.queued_partitions());
+        let (started, partitions) = (Instant::now(), self.sink.queue().partitions());
         let at = self.sink.commit(entry)?;
-        let round_trip = self.sink.round_trip();
+        let round_trip = self.sink.queue().round_trip();
         self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);

@@ -9,7 +9,7 @@ mod leased;
 
 use std::time::Duration;
 
-use tidewire_kafka::{Record, Sent};
+use tidewire_kafka::{Queue, Record, Sent};
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_shared::Fault;
 use tidewire_shared::report::PositionHint;
@@ -37,7 +37,7 @@ impl Sink {
     /// Begins the group of records that the next [`Sink::commit`] makes durable.
     pub(crate) fn begin(&mut self) -> Result<(), Fault> {
         match self {
-            Self::Fenced(sink) => sink.begin(),
+            Self::Fenced(sink) => sink.producer.begin(),
             Self::Leased(sink) => sink.check_writable(),
         }
     }
@@ -45,17 +45,19 @@ impl Sink {
     pub(crate) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
         match self {
             Self::Fenced(sink) => sink.send(record),
-            Self::Leased(sink) => sink.send(record),
+            Self::Leased(sink) => sink.producer.send_record(record.topic, &record.record),
         }
     }
 
     /// Waits for space in the producer's queue. Returns whether any record left it within
     /// `timeout`.
     pub(crate) fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        match self {
-            Self::Fenced(sink) => sink.wait_for_capacity(timeout),
-            Self::Leased(sink) => sink.wait_for_capacity(timeout),
-        }
+        let progressed = match self {
+            Self::Fenced(sink) => sink.producer.wait_for_capacity(timeout)?,
+            Self::Leased(sink) => sink.producer.wait_for_capacity(timeout)?,
+        };
+        self.check_writable()?;
+        Ok(progressed)
     }
 
     /// Waits for the delivery of all records sent so far, without committing them.
@@ -66,43 +68,19 @@ impl Sink {
         }
     }
 
-    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
-    pub(crate) fn oversized(&self) -> Option<usize> {
+    /// Returns the producer's queue of undelivered records.
+    pub(crate) fn queue(&self) -> &Queue {
         match self {
-            Self::Fenced(sink) => sink.producer.oversized(),
-            Self::Leased(sink) => sink.producer.oversized(),
+            Self::Fenced(sink) => sink.producer.queue(),
+            Self::Leased(sink) => sink.producer.queue(),
         }
     }
 
     /// Returns the number of in-flight records in the open transaction. Always 0 for at_least_once.
     pub(crate) fn outstanding(&self) -> u32 {
         match self {
-            Self::Fenced(sink) => sink.producer.outstanding(),
+            Self::Fenced(sink) => sink.producer.queue().outstanding(),
             Self::Leased(_) => 0,
-        }
-    }
-
-    /// Returns the memory that undelivered records use.
-    pub(crate) fn queued_bytes(&self) -> u64 {
-        match self {
-            Self::Fenced(sink) => sink.producer.queued_bytes(),
-            Self::Leased(sink) => sink.producer.queued_bytes(),
-        }
-    }
-
-    /// Returns the number of partitions for which a commit may have to send records.
-    pub(crate) fn queued_partitions(&self) -> usize {
-        match self {
-            Self::Fenced(sink) => sink.producer.queued_partitions(),
-            Self::Leased(sink) => sink.producer.queued_partitions(),
-        }
-    }
-
-    /// Returns the network round-trip time to the brokers.
-    pub(crate) fn round_trip(&self) -> Duration {
-        match self {
-            Self::Fenced(sink) => sink.producer.round_trip(),
-            Self::Leased(sink) => sink.producer.round_trip(),
         }
     }
 
@@ -123,7 +101,7 @@ impl Sink {
     pub(crate) fn persisted_serial(&self, durable: u64) -> u64 {
         match self {
             Self::Fenced(_) => durable,
-            Self::Leased(sink) => sink.persisted_serial().min(durable),
+            Self::Leased(sink) => sink.meter.persisted_serial().min(durable),
         }
     }
 

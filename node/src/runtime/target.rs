@@ -112,7 +112,7 @@ impl TargetSide {
     /// Sizes batches for the `max.message.bytes` of the topics that the shard writes to. Returns
     /// whether the transactional producer must be replaced, because it has another batch size.
     pub(crate) fn fit_batches(&mut self, limits: impl Iterator<Item = u64>) -> bool {
-        let round_trip = self.producer.as_ref().map(TransactionalProducer::round_trip);
+        let round_trip = self.producer.as_ref().map(|it| it.queue().round_trip());
         self.settings.fit_batches(limits, round_trip.unwrap_or_default()) && self.producer.is_some()
     }
 

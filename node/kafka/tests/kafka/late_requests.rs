@@ -24,7 +24,7 @@ fn begin_and_send(producer: &mut TransactionalProducer, topic: &str, value: &str
     let handle = producer.topic(topic);
     producer.begin().expect("begin");
     producer.send(&handle, 0, None, value.as_bytes(), &[]).expect("send");
-    while producer.outstanding() > 0 {
+    while producer.queue().outstanding() > 0 {
         producer.wait_for_capacity(Duration::from_millis(10)).expect("queue capacity");
     }
 }

@@ -82,7 +82,7 @@ fn read_waits_for_open_foreign_transaction() {
     commit(&mut ours, &key, 1, 1);
     let mut foreign = producer(&settings, &unique_name("id"));
     write(&mut foreign, "c/other", 1, 1);
-    while foreign.outstanding() > 0 {
+    while foreign.queue().outstanding() > 0 {
         foreign.wait_for_capacity(Duration::from_millis(10)).expect("queue capacity");
     }
     commit(&mut ours, &key, 1, 2);

@@ -25,7 +25,7 @@ fn commit_publishes_all_record_fields() {
     let end = producer.commit(REQUEST_TIMEOUT);
     assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
     assert_eq!(producer.marked_offset(), Some(0));
-    assert_eq!(producer.outstanding(), 0);
+    assert_eq!(producer.queue().outstanding(), 0);
 
     let mut records = crate::broker::committed_records(kafka, &topic);
     records.sort_by_key(|record| (record.partition, record.offset));
@@ -60,7 +60,7 @@ fn an_abort_is_invisible_and_ends_the_producer() {
     first.begin().expect("begin");
     first.send(&handle, 0, None, b"never", &[]).expect("send");
     // Wait for delivery so that the abort applies to a stored record.
-    while first.outstanding() > 0 {
+    while first.queue().outstanding() > 0 {
         first.wait_for_capacity(Duration::from_millis(10)).expect("queue capacity");
     }
     let end = first.abort(REQUEST_TIMEOUT);

@@ -32,18 +32,10 @@ pub(crate) struct FencedSink {
 }
 
 impl FencedSink {
-    pub(super) fn begin(&mut self) -> Result<(), Fault> {
-        self.producer.begin()
-    }
-
     pub(super) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
         let invalid_index = || Fault::new(FaultKind::Internal, "record", "has no topic");
         let topic = *self.topics.get(record.topic).ok_or_else(invalid_index)?;
         self.producer.send_record(&topic, &record.record)
-    }
-
-    pub(super) fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        self.producer.wait_for_capacity(timeout)
     }
 
     pub(super) fn commit<P: StoredPosition>(

@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{PlainProducer, Sent};
+use tidewire_kafka::PlainProducer;
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName};
 
-use super::Outgoing;
 use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::kill::KillSwitch;
@@ -39,16 +38,6 @@ impl LeasedSink {
         check_lease(&self.lease)
     }
 
-    pub(super) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
-        self.producer.send_record(record.topic, &record.record)
-    }
-
-    pub(super) fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let progressed = self.producer.wait_for_capacity(timeout)?;
-        self.check_writable()?;
-        Ok(progressed)
-    }
-
     pub(super) fn commit<P: StoredPosition>(
         &mut self,
         entry: &PositionEntry<P>,
@@ -61,11 +50,6 @@ impl LeasedSink {
         })?;
         fault_point::reach("after_flush");
         Ok(report(entry, (&self.task, &self.node), &self.meter))
-    }
-
-    /// Returns the serial of the latest position that the coordinators have stored.
-    pub(super) fn persisted_serial(&self) -> u64 {
-        self.meter.persisted_serial()
     }
 
     pub(super) fn abandon(&mut self) {

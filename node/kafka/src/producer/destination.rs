@@ -10,15 +10,15 @@ use crate::ffi::{Client, Topic, TopicOptions};
 
 /// A topic name and its lazily created handle.
 #[derive(Debug)]
-pub(crate) struct Destination {
-    pub(crate) name: String,
+pub(super) struct Destination {
+    pub(super) name: String,
     compression: Option<Compression>,
     topic: Option<Topic>,
 }
 
 impl Destination {
     /// Creates a destination. `compression` overrides the producer's codec.
-    pub(crate) fn new(name: &str, compression: Option<Compression>) -> Self {
+    pub(super) fn new(name: &str, compression: Option<Compression>) -> Self {
         Self { name: name.to_owned(), compression, topic: None }
     }
 
@@ -27,7 +27,7 @@ impl Destination {
     /// # Errors
     ///
     /// `TargetState` if the topic name is invalid.
-    pub(crate) fn topic(&mut self, client: &Arc<Client>) -> Result<&Topic, Fault> {
+    pub(super) fn topic(&mut self, client: &Arc<Client>) -> Result<&Topic, Fault> {
         match &mut self.topic {
             Some(topic) => Ok(topic),
             none => {

@@ -5,7 +5,6 @@
 //! the call succeeded and exactly one EndTxn was sent (or none, for an empty transaction). After
 //! any other end, and after every abort, the producer must be replaced (docs/concepts/delivery.md).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -13,35 +12,17 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
+use super::queue::{Queue, SendError, Sent, rejected_record};
 use crate::config::Settings;
-use crate::destination::Destination;
-use crate::drain::Drain;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
 use crate::ffi::{CallError, Client, Headers, Kind, Record};
 use crate::side::Side;
-
-/// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
-/// negligible cost per record.
-const SENDS_PER_POLL: u32 = 64;
 
 /// Maximum duration of one blocking librdkafka call. Connection errors are checked between calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The brokers' default `max.message.bytes`, without the batch header.
-const DEFAULT_LIMIT_BYTES: usize = 1 << 20;
-
-/// Whether a record was queued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
-    /// The record is queued. The commit reports whether it was delivered.
-    Queued,
-    /// The queue is full. Call [`TransactionalProducer::wait_for_capacity`], then send the record
-    /// again.
-    Full,
-}
 
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,19 +50,14 @@ pub struct TopicHandle {
 /// until the next producer with the same ID is initialised, so abort first if there is time.
 #[derive(Debug)]
 pub struct TransactionalProducer {
-    // Declared first so that the topics are dropped before their client.
-    topics: Vec<Destination>,
-    /// For each entry of `topics`, whether the open transaction wrote to it.
+    queue: Queue,
+    /// For each topic of the queue, whether the open transaction wrote to it.
     touched: Vec<bool>,
-    client: Arc<Client>,
     transactional_id: String,
-    record_bytes: u64,
-    drain: Drain,
     number: u64,
     phase: Phase,
     /// Records sent since the transaction began.
     sent: u64,
-    sends_since_poll: u32,
 }
 
 /// The producer state, which determines the valid calls.
@@ -96,9 +72,9 @@ enum Phase {
 impl Phase {
     fn as_str(self) -> &'static str {
         match self {
-            Self::Created => "not initialised",
-            Self::Ready => "outside a transaction",
-            Self::InTransaction => "inside a transaction",
+            Self::Created => "is not initialised",
+            Self::Ready => "has no open transaction",
+            Self::InTransaction => "already has an open transaction",
             Self::Unusable => {
                 "cannot be reused: its last transaction was aborted or did not end cleanly"
             }
@@ -116,16 +92,12 @@ impl TransactionalProducer {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let client = settings.client(Kind::Producer, &settings.producer(transactional_id))?;
         Ok(Self {
-            topics: Vec::new(),
+            queue: Queue::new(settings, client),
             touched: Vec::new(),
-            client,
             transactional_id: transactional_id.to_owned(),
-            record_bytes: settings.record_bytes(),
-            drain: Drain::new(settings.batch_bytes()),
             number: NUMBER.fetch_add(1, Ordering::Relaxed),
             phase: Phase::Created,
             sent: 0,
-            sends_since_poll: 0,
         })
     }
 
@@ -151,7 +123,7 @@ impl TransactionalProducer {
     ) -> Result<(), Fault> {
         self.expect(Phase::Created)?;
         let deadline = Instant::now() + timeout;
-        let outcome = match self.client.connect(timeout.min(CALL_TIMEOUT)) {
+        let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
             Ok(()) => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
                 let attempt = |client: &Client, timeout| {
@@ -177,11 +149,10 @@ impl TransactionalProducer {
     }
 
     fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
-        let known = self.topics.iter().position(|known| known.name == name);
+        let known = self.queue.topics().position(|known| known == name);
         let index = known.unwrap_or_else(|| {
-            self.topics.push(Destination::new(name, compression));
             self.touched.push(false);
-            self.topics.len() - 1
+            self.queue.add_topic(name, compression)
         });
         TopicHandle { producer: self.number, index }
     }
@@ -193,8 +164,8 @@ impl TransactionalProducer {
     /// `Fenced` if a newer producer has the same ID; `Internal` in the wrong phase.
     pub fn begin(&mut self) -> Result<(), Fault> {
         self.expect(Phase::Ready)?;
-        self.client.take_end_requests();
-        self.client.begin_transaction().map_err(|error| self.fault(&error))?;
+        self.queue.client.take_end_requests();
+        self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
         self.sent = 0;
         self.touched.fill(false);
         self.phase = Phase::InTransaction;
@@ -247,7 +218,7 @@ impl TransactionalProducer {
     /// one sent.
     #[must_use]
     pub fn marked_offset(&self) -> Option<i64> {
-        self.client.marked_offset()
+        self.queue.client.marked_offset()
     }
 
     fn enqueue(
@@ -257,39 +228,25 @@ impl TransactionalProducer {
         marked: bool,
     ) -> Result<Sent, Fault> {
         self.expect(Phase::InTransaction)?;
-        self.sends_since_poll += 1;
-        if self.sends_since_poll >= SENDS_PER_POLL {
-            self.sends_since_poll = 0;
-            self.client.poll(Duration::ZERO);
+        if self.queue.poll_if_due() {
             self.check_deliveries()?;
         }
-        let own = handle.producer == self.number;
-        let Some(destination) = self.topics.get_mut(handle.index).filter(|_| own) else {
+        if handle.producer != self.number {
             return Err(self.misuse("the topic handle belongs to another producer"));
-        };
-        let size = record.size();
-        if u64::try_from(size).unwrap_or(u64::MAX) > self.record_bytes {
-            let bound = format!("limits.recordBytes is {}", self.record_bytes);
-            return Err(too_large((&destination.name, record.partition), size, &bound));
         }
-        match destination.topic(&self.client)?.produce(record, marked) {
-            Ok(()) => {
+        match self.queue.send(handle.index, record, marked) {
+            Ok(Sent::Queued) => {
                 self.sent += 1;
-                self.drain.track(handle.index, record, self.client.queued_bytes());
-                if let Some(touched) = self.touched.get_mut(handle.index) {
-                    *touched = true;
-                }
+                self.touched[handle.index] = true;
                 Ok(Sent::Queued)
             }
-            Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
-            Err(call) => {
-                self.client.poll(Duration::ZERO);
+            Ok(Sent::Full) => Ok(Sent::Full),
+            Err(SendError::Invalid(fault)) => Err(fault),
+            Err(SendError::Refused(fault)) => {
                 self.check_fatal()?;
                 self.check_deliveries()?;
                 self.check_transaction()?;
-                let name =
-                    self.topics.get(handle.index).map_or("", |destination| &destination.name);
-                Err(rejected_record(name, record.partition, size, &call.error))
+                Err(fault)
             }
         }
     }
@@ -301,7 +258,7 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let progressed = self.drain.wait_for_capacity(&self.client, timeout);
+        let progressed = self.queue.wait_for_capacity(timeout);
         self.check_deliveries()?;
         Ok(progressed)
     }
@@ -312,32 +269,14 @@ impl TransactionalProducer {
     ///
     /// The error of the first failed delivery.
     pub fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
-        self.drain.flush(&self.client, timeout);
+        self.queue.flush(timeout);
         self.check_deliveries()
     }
 
-    /// Returns the memory that undelivered records use.
+    /// Returns the queue of undelivered records.
     #[must_use]
-    pub fn queued_bytes(&self) -> u64 {
-        self.client.queued_bytes()
-    }
-
-    /// Returns the number of partitions written since the queue was last empty.
-    #[must_use]
-    pub fn queued_partitions(&self) -> usize {
-        self.drain.partitions()
-    }
-
-    /// Returns the network round-trip time to the brokers, or zero before their first response.
-    #[must_use]
-    pub fn round_trip(&self) -> Duration {
-        self.client.round_trip()
-    }
-
-    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
-    #[must_use]
-    pub fn oversized(&self) -> Option<usize> {
-        self.client.failed_delivery()?.oversized()
+    pub fn queue(&self) -> &Queue {
+        &self.queue
     }
 
     /// Commits the transaction. Retries until `timeout` while the outcome is unknown, and aborts if
@@ -379,12 +318,6 @@ impl TransactionalProducer {
         end
     }
 
-    /// Returns the number of undelivered records and unserved delivery reports.
-    #[must_use]
-    pub fn outstanding(&self) -> u32 {
-        self.client.outstanding()
-    }
-
     /// Returns whether the producer must be dropped.
     #[must_use]
     pub fn is_unusable(&self) -> bool {
@@ -392,7 +325,7 @@ impl TransactionalProducer {
     }
 
     fn end(&mut self, outcome: Result<(), Fault>, may_be_clean: bool) -> EndReport {
-        let end_requests = self.client.take_end_requests();
+        let end_requests = self.queue.client.take_end_requests();
         let counted = end_requests == 1 || (end_requests == 0 && self.sent == 0);
         let clean = may_be_clean && outcome.is_ok() && counted;
         self.phase = if clean { Phase::Ready } else { Phase::Unusable };
@@ -401,13 +334,13 @@ impl TransactionalProducer {
 
     /// Waits until every record is delivered or one has failed. A timeout is retriable.
     fn flush_for_commit(&self, timeout: Duration) -> Result<(), CallError> {
-        if self.drain.flush(&self.client, timeout) || self.client.failed_delivery().is_some() {
+        if self.queue.flush(timeout) || self.queue.client.failed_delivery().is_some() {
             return Ok(());
         }
-        if let Some(cause) = self.client.failed_transaction() {
+        if let Some(cause) = self.queue.client.failed_transaction() {
             return Err(cause);
         }
-        let text = format!("{} records were not acknowledged in time", self.client.outstanding());
+        let text = format!("{} records were not acknowledged in time", self.queue.outstanding());
         let error = KafkaError { code: Code::OperationTimedOut, text };
         Err(CallError { error, retriable: true, requires_abort: false })
     }
@@ -415,7 +348,7 @@ impl TransactionalProducer {
     /// Tries to abort a failed transaction so that it does not block consumers until it times out.
     /// The producer is unusable either way.
     fn try_abort(&self) {
-        if let Err(call) = self.client.abort_transaction(ABORT_TIMEOUT) {
+        if let Err(call) = self.queue.client.abort_transaction(ABORT_TIMEOUT) {
             tracing::debug!(id = self.transactional_id, error = call.error.text, "abort failed");
         }
     }
@@ -429,11 +362,11 @@ impl TransactionalProducer {
         let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let outcome = call(&self.client, remaining.min(CALL_TIMEOUT));
-            self.client.poll(Duration::ZERO);
+            let outcome = call(&self.queue.client, remaining.min(CALL_TIMEOUT));
+            self.queue.client.poll(Duration::ZERO);
             match outcome {
                 Err(error) if error.retriable => {
-                    if let Err(error) = self.client.check_authentication() {
+                    if let Err(error) = self.queue.client.check_authentication() {
                         return Err(CallError { error, retriable: false, requires_abort: false });
                     }
                     if Instant::now() >= deadline {
@@ -448,7 +381,7 @@ impl TransactionalProducer {
     /// Fails if a delivery failed. Reports the root cause, such as fencing or a failed transaction,
     /// in preference to the resulting delivery errors.
     fn check_deliveries(&self) -> Result<(), Fault> {
-        let Some(failed) = self.client.failed_delivery() else { return Ok(()) };
+        let Some(failed) = self.queue.client.failed_delivery() else { return Ok(()) };
         self.check_fatal()?;
         if failed.is_purged() {
             self.check_transaction()?;
@@ -458,11 +391,11 @@ impl TransactionalProducer {
 
     /// Fails with the underlying cause if the open transaction has failed.
     fn check_transaction(&self) -> Result<(), Fault> {
-        self.client.failed_transaction().map_or(Ok(()), |cause| Err(self.fault(&cause)))
+        self.queue.client.failed_transaction().map_or(Ok(()), |cause| Err(self.fault(&cause)))
     }
 
     fn check_fatal(&self) -> Result<(), Fault> {
-        match self.client.fatal() {
+        match self.queue.client.fatal() {
             Some(error) => Err(error.fault(self.object())),
             None => Ok(()),
         }
@@ -484,7 +417,7 @@ impl TransactionalProducer {
             _ => self.object(),
         };
         let is_generic = kind_of(call.error.code) == FaultKind::TargetBusy;
-        match self.client.last_error() {
+        match self.queue.client.last_error() {
             Some(cause) if is_generic && kind_of(cause.code) != FaultKind::TargetBusy => {
                 cause.fault(object)
             }
@@ -510,8 +443,8 @@ impl TransactionalProducer {
     /// Names the topics of the open transaction, for errors that do not identify one.
     fn written_topics(&self) -> String {
         const MAX_NAMES: usize = 10;
-        let touched = self.topics.iter().zip(&self.touched).filter(|(_, touched)| **touched);
-        let names: Vec<&str> = touched.map(|(topic, _)| topic.name.as_str()).collect();
+        let touched = self.queue.topics().zip(&self.touched).filter(|(_, touched)| **touched);
+        let names: Vec<&str> = touched.map(|(topic, _)| topic).collect();
         let first = names.get(..MAX_NAMES).unwrap_or(&names).join(", ");
         match names.len() {
             0 => self.object(),
@@ -529,51 +462,4 @@ fn record<'a>(
     headers: &'a [(&'a str, &'a [u8])],
 ) -> Record<'a> {
     Record { partition, key, value, headers: Headers::Pairs(headers), timestamp: None }
-}
-
-/// Returns the error for a record rejected by a broker or by librdkafka.
-pub(crate) fn rejected_record(
-    topic: &str,
-    partition: u32,
-    size: usize,
-    error: &KafkaError,
-) -> Fault {
-    let is_size_error = matches!(
-        error.code,
-        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize
-    );
-    if is_size_error {
-        const BOUND: &str = "with batch overhead, it exceeds the topic's max.message.bytes";
-        // The limit applies to whole batches, so only a large record is the likely cause.
-        return match size >= DEFAULT_LIMIT_BYTES / 2 {
-            true => too_large((topic, partition), size, BOUND),
-            false => batch_too_large((topic, partition), size, BOUND),
-        };
-    }
-    let object = format!("topic {topic}, partition {partition}");
-    // A newly started broker may not know the topic yet. If it was deleted, the next startup
-    // reports that.
-    if is_unknown(error.code) {
-        return metadata_not_propagated(Side::Target, object);
-    }
-    error.fault(object)
-}
-
-fn batch_too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
-    let message = format!("a batch whose largest record has {size} bytes is too large: {bound}");
-    Fault::new(FaultKind::Encode, format!("topic {topic}, partition {partition}"), message).remedy(
-        format!(
-            "raise the topic's max.message.bytes to at least {DEFAULT_LIMIT_BYTES} and above the \
-             task's limits.recordBytes"
-        ),
-    )
-}
-
-pub(crate) fn too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
-    Fault::new(
-        FaultKind::Encode,
-        format!("topic {topic}, partition {partition}"),
-        format!("a record of {size} bytes is too large: {bound}"),
-    )
-    .remedy("raise limits.recordBytes of the task and max.message.bytes of the topic")
 }

@@ -18,7 +18,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Tracks how a producer's queue is spread over partitions, to choose when to flush it.
 #[derive(Debug)]
-pub(crate) struct Drain {
+pub(super) struct Drain {
     batch_bytes: u64,
     /// Bytes queued since the queue was last empty, by topic index and partition.
     queued: BTreeMap<(usize, u32), u64>,
@@ -27,12 +27,12 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    pub(crate) fn new(batch_bytes: u64) -> Self {
+    pub(super) fn new(batch_bytes: u64) -> Self {
         Self { batch_bytes, queued: BTreeMap::new(), largest: 0 }
     }
 
     /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
-    pub(crate) fn track(&mut self, topic: usize, record: &Record<'_>, queued_bytes: u64) {
+    pub(super) fn track(&mut self, topic: usize, record: &Record<'_>, queued_bytes: u64) {
         let bytes = queued_size(record.size());
         if queued_bytes <= bytes {
             *self = Self::new(self.batch_bytes);
@@ -43,20 +43,20 @@ impl Drain {
     }
 
     /// Returns the number of partitions written since the queue was last empty.
-    pub(crate) fn partitions(&self) -> usize {
+    pub(super) fn partitions(&self) -> usize {
         self.queued.len()
     }
 
     /// Waits until all records are delivered, a delivery fails or `timeout` expires. Returns
     /// whether the queue is empty.
-    pub(crate) fn flush(&self, client: &Client, timeout: Duration) -> bool {
+    pub(super) fn flush(&self, client: &Client, timeout: Duration) -> bool {
         self.drain_to(0, client, timeout);
         client.queued_bytes() == 0
     }
 
     /// Waits until an eighth of the queue has drained, a delivery fails or `timeout` expires.
     /// Returns `false` if the queue holds records and none was delivered.
-    pub(crate) fn wait_for_capacity(&self, client: &Client, timeout: Duration) -> bool {
+    pub(super) fn wait_for_capacity(&self, client: &Client, timeout: Duration) -> bool {
         let before = client.queued_bytes();
         self.drain_to(before - before / 8, client, timeout);
         client.queued_bytes() < before.max(1)

@@ -1,0 +1,203 @@
+//! A producer's queue of undelivered records: adding to it, waiting for it to drain, and its
+//! statistics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_shared::spec::Compression;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::destination::Destination;
+use super::drain::Drain;
+use crate::config::Settings;
+use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
+use crate::ffi::{Client, Record};
+use crate::side::Side;
+
+/// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
+/// negligible cost per record.
+const SENDS_PER_POLL: u32 = 64;
+
+/// The brokers' default `max.message.bytes`, without the batch header.
+const DEFAULT_LIMIT_BYTES: usize = 1 << 20;
+
+/// Whether a record was queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// The record is queued. The next commit or flush reports whether it was delivered.
+    Queued,
+    /// The queue is full. Call the producer's `wait_for_capacity`, then send the record again.
+    Full,
+}
+
+/// Why a record was not queued.
+pub(super) enum SendError {
+    /// The record or its topic is invalid.
+    Invalid(Fault),
+    /// librdkafka refused the record. An earlier failure of the producer may be the cause.
+    Refused(Fault),
+}
+
+/// The records that a producer has not delivered yet.
+#[derive(Debug)]
+pub struct Queue {
+    // Declared first so that the topics are dropped before their client.
+    topics: Vec<Destination>,
+    pub(super) client: Arc<Client>,
+    record_bytes: u64,
+    drain: Drain,
+    sends_since_poll: u32,
+}
+
+impl Queue {
+    pub(super) fn new(settings: &Settings, client: Arc<Client>) -> Self {
+        Self {
+            topics: Vec::new(),
+            client,
+            record_bytes: settings.record_bytes(),
+            drain: Drain::new(settings.batch_bytes()),
+            sends_since_poll: 0,
+        }
+    }
+
+    /// Appends a topic and returns its index. `compression` overrides the producer's codec.
+    pub(super) fn add_topic(&mut self, name: &str, compression: Option<Compression>) -> usize {
+        self.topics.push(Destination::new(name, compression));
+        self.topics.len() - 1
+    }
+
+    /// Returns the names of the topics, in index order.
+    pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.topics.iter().map(|topic| topic.name.as_str())
+    }
+
+    /// Counts a send, and serves delivery reports if they are due. Returns whether it served them.
+    pub(super) fn poll_if_due(&mut self) -> bool {
+        self.sends_since_poll += 1;
+        if self.sends_since_poll < SENDS_PER_POLL {
+            return false;
+        }
+        self.sends_since_poll = 0;
+        self.client.poll(Duration::ZERO);
+        true
+    }
+
+    /// Queues a copy of a record. The client remembers the delivered offset of a `marked` one.
+    pub(super) fn send(
+        &mut self,
+        topic: usize,
+        record: &Record<'_>,
+        marked: bool,
+    ) -> Result<Sent, SendError> {
+        let Some(destination) = self.topics.get_mut(topic) else {
+            let message = format!("has no topic with index {topic}");
+            return Err(SendError::Invalid(Fault::new(FaultKind::Internal, "producer", message)));
+        };
+        let size = record.size();
+        if u64::try_from(size).unwrap_or(u64::MAX) > self.record_bytes {
+            let bound = format!("limits.recordBytes is {}", self.record_bytes);
+            let fault = too_large((&destination.name, record.partition), size, &bound);
+            return Err(SendError::Invalid(fault));
+        }
+        match destination.topic(&self.client).map_err(SendError::Invalid)?.produce(record, marked) {
+            Ok(()) => {
+                self.drain.track(topic, record, self.client.queued_bytes());
+                Ok(Sent::Queued)
+            }
+            Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
+            Err(call) => {
+                self.client.poll(Duration::ZERO);
+                let fault = rejected_record(&destination.name, record.partition, size, &call.error);
+                Err(SendError::Refused(fault))
+            }
+        }
+    }
+
+    /// See [`Drain::wait_for_capacity`].
+    pub(super) fn wait_for_capacity(&self, timeout: Duration) -> bool {
+        self.drain.wait_for_capacity(&self.client, timeout)
+    }
+
+    /// See [`Drain::flush`].
+    pub(super) fn flush(&self, timeout: Duration) -> bool {
+        self.drain.flush(&self.client, timeout)
+    }
+
+    /// Returns the number of undelivered records and unserved delivery reports.
+    #[must_use]
+    pub fn outstanding(&self) -> u32 {
+        self.client.outstanding()
+    }
+
+    /// Returns the memory that undelivered records use.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.client.queued_bytes()
+    }
+
+    /// Returns the number of partitions written since the queue was last empty.
+    #[must_use]
+    pub fn partitions(&self) -> usize {
+        self.drain.partitions()
+    }
+
+    /// Returns the network round-trip time to the brokers, or zero before their first response.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.client.round_trip()
+    }
+
+    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
+    #[must_use]
+    pub fn oversized(&self) -> Option<usize> {
+        self.client.failed_delivery()?.oversized()
+    }
+}
+
+/// Returns the error for a record rejected by a broker or by librdkafka.
+pub(super) fn rejected_record(
+    topic: &str,
+    partition: u32,
+    size: usize,
+    error: &KafkaError,
+) -> Fault {
+    let is_size_error = matches!(
+        error.code,
+        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize
+    );
+    if is_size_error {
+        const BOUND: &str = "with batch overhead, it exceeds the topic's max.message.bytes";
+        // The limit applies to whole batches, so only a large record is the likely cause.
+        return match size >= DEFAULT_LIMIT_BYTES / 2 {
+            true => too_large((topic, partition), size, BOUND),
+            false => batch_too_large((topic, partition), size, BOUND),
+        };
+    }
+    let object = format!("topic {topic}, partition {partition}");
+    // A newly started broker may not know the topic yet. If it was deleted, the next startup
+    // reports that.
+    if is_unknown(error.code) {
+        return metadata_not_propagated(Side::Target, object);
+    }
+    error.fault(object)
+}
+
+fn batch_too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
+    let message = format!("a batch whose largest record has {size} bytes is too large: {bound}");
+    Fault::new(FaultKind::Encode, format!("topic {topic}, partition {partition}"), message).remedy(
+        format!(
+            "raise the topic's max.message.bytes to at least {DEFAULT_LIMIT_BYTES} and above the \
+             task's limits.recordBytes"
+        ),
+    )
+}
+
+fn too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
+    Fault::new(
+        FaultKind::Encode,
+        format!("topic {topic}, partition {partition}"),
+        format!("a record of {size} bytes is too large: {bound}"),
+    )
+    .remedy("raise limits.recordBytes of the task and max.message.bytes of the topic")
+}
