@@ -12,10 +12,10 @@ pub mod facts;
 mod groups;
 mod layout;
 mod new_partitions;
-mod open;
 pub mod precheck;
 mod predecessors;
 mod progress;
+mod resume;
 mod rewind;
 mod start;
 mod target_limits;
@@ -37,12 +37,12 @@ pub use layout::{
     CopiedPartition, CopiedTopic, Layout, SourceTopic, rule_of, selected_topics, shard_of,
 };
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
-pub use open::{
+pub use predecessors::{LastPosition, PredecessorPositions};
+pub use progress::CopyProgress;
+pub use resume::{
     PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
     check_same_topic, source_faults, unlisted, verify_source,
 };
-pub use predecessors::{LastPosition, PredecessorPositions};
-pub use progress::CopyProgress;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};

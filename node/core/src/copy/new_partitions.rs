@@ -12,7 +12,7 @@ use tidewire_shared::spec::ExistingData;
 use tidewire_shared::{Fault, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout};
-use super::open::PartitionFacts;
+use super::resume::PartitionFacts;
 use super::start::{TargetPartition, clearing, set_offset};
 use crate::facts::topic_ids_differ;
 

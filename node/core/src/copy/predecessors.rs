@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::{Clearing, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout, shard_of};
-use super::open::clusters_differ;
+use super::resume::clusters_differ;
 use crate::delivery::takeover::{PositionEntry, TopicPin};
 
 /// A shard's latest position record, or `None` if the shard never started.

@@ -6,7 +6,7 @@
 use tidewire_shared::{Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition};
 
 use super::layout::Layout;
-use super::open::SourcePartition;
+use super::resume::SourcePartition;
 use crate::delivery::takeover::{PositionEntry, TopicPin};
 
 /// The progress of one shard under one owner.

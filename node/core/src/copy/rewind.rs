@@ -13,7 +13,7 @@ use tidewire_shared::{
 };
 
 use super::layout::rule_of;
-use super::open::{PartitionFacts, check_same_cluster, clusters_differ};
+use super::resume::{PartitionFacts, check_same_cluster, clusters_differ};
 use crate::delivery::takeover::PositionEntry;
 use crate::facts::topic_ids_differ;
 

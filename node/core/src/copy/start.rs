@@ -7,8 +7,8 @@ use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, PartitionPosition};
 
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
-use super::open::PartitionFacts;
 use super::predecessors::PredecessorPositions;
+use super::resume::PartitionFacts;
 
 /// One partition of a target topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use tidewire_shared::{Fault, FaultKind, KafkaPosition, TopicProblem};
 
 use super::configs::compacts;
 use super::layout::Layout;
-use super::open::SourcePartition;
+use super::resume::SourcePartition;
 
 /// An idle shard renews the recorded time of a compacted topic after this part of the retention,
 /// but no more often than [`MIN_RENEWAL_MS`].

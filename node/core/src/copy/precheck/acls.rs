@@ -2,7 +2,7 @@
 
 use tidewire_shared::Fault;
 
-use super::permissions::grant;
+use super::permissions::AclCommand;
 use super::{CopyContext, Finding, listed, principal};
 use crate::copy::facts::AclFacts;
 use crate::copy::missing_acls;
@@ -40,7 +40,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
             "adding a topic's first ACL could lock the task out \
              (allow.everyone.if.no.acl.found), so none are copied until the task's principal has \
              one",
-            grant((&target.brokers, &target.security), &["Write"], ("topic", &plan.skipped)),
+            AclCommand::for_target(context.task).allow_on_topics(&["Write"], &plan.skipped),
         );
     }
     Finding::pass(match plan.rules.len() {

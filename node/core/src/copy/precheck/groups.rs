@@ -2,7 +2,7 @@
 
 use tidewire_shared::spec::NamePattern;
 
-use super::permissions::grant;
+use super::permissions::AclCommand;
 use super::{CopyContext, Finding, listed};
 use crate::copy::facts::GroupSyncFacts;
 use crate::precheck::counted;
@@ -12,7 +12,6 @@ use crate::precheck::counted;
 pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Finding {
     const CONSEQUENCE: &str =
         "consumers that move to the target would not resume from their committed offsets";
-    let (source, target) = (&context.task.source, &context.task.target);
     let known = match &facts.listed {
         Ok(known) => known,
         Err(fault) => return Finding::warn(&fault.object, &fault.message, &fault.remedy),
@@ -27,7 +26,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
         let mut remedy = "correct syncGroups.match".to_owned();
         if !exact.is_empty() {
             let command =
-                grant((&source.brokers, &source.security), &["Describe"], ("group", &exact));
+                AclCommand::for_source(context.task).allow_on_groups(&["Describe"], &exact);
             remedy = format!("{remedy}, or grant access to the groups: {command}");
         }
         let found = format!("no visible consumer group matches {}", listed(&names, ", "));
@@ -40,11 +39,8 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
                 listed(&facts.hidden, ", ")
             ),
             CONSEQUENCE,
-            grant(
-                (&target.brokers, &target.security),
-                &["Describe", "Read"],
-                ("group", &facts.hidden),
-            ),
+            AclCommand::for_target(context.task)
+                .allow_on_groups(&["Describe", "Read"], &facts.hidden),
         );
     }
     let selected = known.iter().filter(|group| sync.selects(group)).count();

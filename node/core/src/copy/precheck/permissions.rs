@@ -1,7 +1,7 @@
 //! Checks the task's ACLs on both clusters. Brokers report authorized operations since Kafka 2.3.
 
 use tidewire_shared::FaultKind;
-use tidewire_shared::spec::{ExistingData, KafkaSecurity};
+use tidewire_shared::spec::{ExistingData, KafkaSecurity, KafkaTask};
 
 use super::clusters::without_settings;
 use super::{CopyContext, Finding, count, data, listed, partitions, principal};
@@ -11,30 +11,45 @@ use crate::copy::facts::Operation;
 /// grant too much.
 const MAX_RESOURCES: usize = 10;
 
-/// Returns the command that grants operations on `topic` or `group` resources.
-pub(super) fn grant(
-    (brokers, security): (&[String], &KafkaSecurity),
-    operations: &[&str],
-    (kind, names): (&str, &[String]),
-) -> String {
-    let operations: String =
-        operations.iter().map(|operation_name| format!(" --operation {operation_name}")).collect();
-    let named: String =
-        names.iter().take(MAX_RESOURCES).map(|name| format!(" --{kind} {name}")).collect();
-    let more = if names.len() > MAX_RESOURCES { format!(" --{kind} …") } else { String::new() };
-    format!(
-        "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{operations}{named}{more}",
-        brokers.join(","),
-        principal(security)
-    )
+/// Writes the `kafka-acls.sh` commands that grant operations to the task's user on one cluster.
+pub(super) struct AclCommand<'a> {
+    brokers: &'a [String],
+    security: &'a KafkaSecurity,
+}
+
+impl<'a> AclCommand<'a> {
+    pub(super) fn for_source(task: &'a KafkaTask) -> Self {
+        Self { brokers: &task.source.brokers, security: &task.source.security }
+    }
+
+    pub(super) fn for_target(task: &'a KafkaTask) -> Self {
+        Self { brokers: &task.target.brokers, security: &task.target.security }
+    }
+
+    pub(super) fn allow_on_topics(&self, operations: &[&str], topics: &[String]) -> String {
+        self.allow(operations, "--topic", topics)
+    }
+
+    pub(super) fn allow_on_groups(&self, operations: &[&str], groups: &[String]) -> String {
+        self.allow(operations, "--group", groups)
+    }
+
+    fn allow(&self, operations: &[&str], flag: &str, names: &[String]) -> String {
+        let operations: String = operations.iter().map(|it| format!(" --operation {it}")).collect();
+        let named: String =
+            names.iter().take(MAX_RESOURCES).map(|name| format!(" {flag} {name}")).collect();
+        let more = if names.len() > MAX_RESOURCES { format!(" {flag} …") } else { String::new() };
+        format!(
+            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{operations}{named}{more}",
+            self.brokers.join(","),
+            principal(self.security)
+        )
+    }
 }
 
 /// Checks that the task may read the source topics and, if needed, their settings.
 pub(super) fn source(context: &CopyContext<'_>) -> Finding {
-    let (source, facts) = (&context.task.source, &context.facts.source);
-    let grant = |operations: &[&str], topics: &[String]| {
-        grant((&source.brokers, &source.security), operations, ("topic", topics))
-    };
+    let (command, facts) = (AclCommand::for_source(context.task), &context.facts.source);
     let hidden: Vec<String> = facts
         .topics
         .iter()
@@ -51,7 +66,7 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         return Finding::fail(
             format!("not authorized to read {}", listed(&unreadable, ", ")),
             "the task cannot copy these topics",
-            grant(&["Read", "Describe", "DescribeConfigs"], &unreadable),
+            command.allow_on_topics(&["Read", "Describe", "DescribeConfigs"], &unreadable),
         );
     }
     let to_create =
@@ -60,7 +75,7 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         return Finding::fail(
             format!("not authorized to read the settings of {}", listed(&to_create, ", ")),
             "the source settings are required to create the target topics",
-            grant(&["DescribeConfigs"], &to_create),
+            command.allow_on_topics(&["DescribeConfigs"], &to_create),
         );
     }
     let settings_denied = without_settings(context.copies.iter().map(|it| {
@@ -73,7 +88,7 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
             "changes to these settings would not reach the target topics",
             format!(
                 "{}, or set syncConfigs.enabled: false",
-                grant(&["DescribeConfigs"], &settings_denied)
+                command.allow_on_topics(&["DescribeConfigs"], &settings_denied)
             ),
         );
     }
@@ -92,12 +107,9 @@ struct MissingAcl {
 
 /// Checks the ACLs that the task needs to create, write to, expand and empty its target topics.
 pub(super) fn target(context: &CopyContext<'_>) -> Finding {
-    let target = &context.task.target;
+    let command = AclCommand::for_target(context.task);
     let missing_acls: Vec<MissingAcl> =
         missing_acls(context).into_iter().filter(|it| !it.topics.is_empty()).collect();
-    let grant = |operations: &[&str], topics: &[String]| {
-        grant((&target.brokers, &target.security), operations, ("topic", topics))
-    };
     if !missing_acls.is_empty() {
         let found: Vec<String> = missing_acls
             .iter()
@@ -105,8 +117,10 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
                 format!("{} (to {}) on {}", it.operation_name, it.purpose, listed(&it.topics, ", "))
             })
             .collect();
-        let remedies: Vec<String> =
-            missing_acls.iter().map(|it| grant(&[it.operation_name], &it.topics)).collect();
+        let remedies: Vec<String> = missing_acls
+            .iter()
+            .map(|it| command.allow_on_topics(&[it.operation_name], &it.topics))
+            .collect();
         return Finding::fail(
             format!("missing ACLs: {}", found.join("; ")),
             "the task requires these operations on the target topics",
@@ -124,7 +138,10 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
         return Finding::warn(
             format!("missing ACLs: AlterConfigs on {}", listed(&unaltered, ", ")),
             "changes to source settings would not reach these target topics",
-            format!("{}, or set syncConfigs.enabled: false", grant(&["AlterConfigs"], &unaltered)),
+            format!(
+                "{}, or set syncConfigs.enabled: false",
+                command.allow_on_topics(&["AlterConfigs"], &unaltered)
+            ),
         );
     }
     if context.pairs().any(|(_, _, copy)| copy.operations.is_none()) {
