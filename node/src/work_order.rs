@@ -3,7 +3,7 @@
 
 mod connection;
 mod probe;
-pub(crate) mod source_end;
+mod source_end;
 mod tail;
 
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! exactly-once delivery needs: the number of EndTxn requests actually sent, topic IDs, and the log
 //! position of a `read_committed` consumer.
 //!
-//! * [`source`]: consumes source partitions from given offsets.
+//! * [`source`]: consumes partitions from given offsets, continuously or up to given ends.
 //! * [`codec`]: detects the compression codec of source topics.
 //! * [`TransactionalProducer`]: writes transactions and reports whether each ended cleanly.
 //! * [`PlainProducer`]: writes without transactions, for `at_least_once`.
@@ -38,5 +38,7 @@ pub use limits::{BusyPartitionPolicy, SourceLimits};
 pub use positions::{PositionRead, Positions};
 pub use producer::{EndReport, PlainProducer, Queue, Sent, TopicHandle, TransactionalProducer};
 pub use side::Side;
-pub use source::{Consumer, Fetched, Item, SourcePartition, SourceRecord, Unreachable};
+pub use source::{
+    Consumer, Fetched, Item, PartitionReader, SourcePartition, SourceRecord, Unreachable,
+};
 pub use topic_identity::TopicIdentity;

@@ -1,6 +1,6 @@
 //! Reads a server's identity, WAL position and settings over SQL.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_node_core::cdc::facts::ServerFacts;
 use tidewire_node_core::cdc::flavor::{DetectedFlavor, FlavorFacts, detect_flavor};
@@ -91,12 +91,30 @@ pub async fn keeps_timeline(source: &Source, sql: &Sql) -> Result<bool, Fault> {
     Ok(matches!(detect_flavor(source.login.flavor, &reported), DetectedFlavor::PolarDb { .. }))
 }
 
-/// Returns the WAL insert position, and how long an asynchronous commit may stay unflushed: three
-/// times `wal_writer_delay`.
+/// Returns an LSN that follows every commit so far, and that a replication stream can reach.
+///
+/// With `synchronous_commit = off`, a commit is acknowledged before it is flushed, so the flush
+/// position gets a bounded time to reach the insert position.
 ///
 /// # Errors
-/// `SourceUnreachable` when the connection breaks.
-pub async fn insert_position(sql: &Sql) -> Result<(Lsn, Duration), Fault> {
+/// See [`facts`].
+pub async fn flushed_end(sql: &Sql) -> Result<Lsn, Fault> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    let (inserted, flush_timeout) = insert_position(sql).await?;
+    let deadline = Instant::now() + flush_timeout;
+    loop {
+        let expired = Instant::now() >= deadline;
+        let flushed = facts(sql).await?.flush_lsn;
+        if flushed >= inserted || expired {
+            return Ok(flushed.min(inserted));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the WAL insert position, and how long an asynchronous commit may stay unflushed: three
+/// times `wal_writer_delay`.
+async fn insert_position(sql: &Sql) -> Result<(Lsn, Duration), Fault> {
     let query = "SELECT pg_current_wal_insert_lsn()::text, setting::int8 FROM pg_settings \
                  WHERE name = 'wal_writer_delay'";
     let row = sql.one(query, &[]).await?;

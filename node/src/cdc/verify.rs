@@ -19,6 +19,7 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::schema::TableRule;
 use tidewire_node_core::cdc::verify::{Caveat, Collector, Fold, Mismatch, Tally, Verdict};
+use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::open_writers;
 use tidewire_postgres::{Source, Sql, Writable, slot};
 use tidewire_proto::node::v1::VerifyStart;
@@ -31,7 +32,6 @@ use super::objects::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
-use crate::work_order::source_end::flushed_end;
 use spill::Spill;
 use target::Window;
 

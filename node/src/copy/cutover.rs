@@ -15,7 +15,6 @@ use tidewire_shared::{ClusterId, Fault};
 
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use crate::fault_point;
-use crate::work_order::source_end::offsets;
 use groups::GroupInspection;
 
 /// A partition that does not grow for this long has no producers, and a group that does not commit has
@@ -69,7 +68,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
 fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {
     let names: Vec<_> =
         layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect();
-    let fetch = |isolation| offsets(&task.source.topics, &names, OffsetSpec::Latest(isolation));
+    let fetch = |isolation| task.source.topics.all_offsets(&names, OffsetSpec::Latest(isolation));
     let (high, stable) = (fetch(Isolation::Uncommitted)?, fetch(Isolation::Committed)?);
     let ends = names
         .iter()

@@ -16,8 +16,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 use super::groups::{ClusterClient, REQUEST_TIMEOUT};
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use crate::runtime::verification::{self, Verification};
-use crate::work_order::source_end::{offsets, stable_ends};
-use partition_log::Reader;
+use partition_log::ClusterReader;
 use verdict::{Evidence, inconclusive};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
@@ -32,8 +31,8 @@ pub(crate) fn start(
     verification::start(id, async move |verification: &Verification| {
         verification.progress("reading the task's positions".to_owned())?;
         let mut run = Run {
-            source: Reader::new(&task.source.settings, verification),
-            target: Reader::new(&task.target.settings, verification),
+            source: ClusterReader::new(&task.source.settings, verification),
+            target: ClusterReader::new(&task.target.settings, verification),
             copied: task.copied()?,
             task: &task,
             cut_over_topics,
@@ -48,8 +47,8 @@ struct Run<'a> {
     task: &'a InspectedTask,
     copied: TopicPositions,
     cut_over_topics: Vec<String>,
-    source: Reader<'a>,
-    target: Reader<'a>,
+    source: ClusterReader<'a>,
+    target: ClusterReader<'a>,
     verification: &'a Verification,
 }
 
@@ -120,11 +119,11 @@ impl Run<'_> {
                     "see `tidewire task get <task>`, and verify again once it is being copied",
                 )
             })?;
-        let (target_ends, is_held_back) = stable_ends(&target.topics, &to)?;
+        let (target_ends, is_held_back) = target.topics.stable_ends(&to)?;
         let source_end =
-            offsets(&source.topics, &from, OffsetSpec::Latest(Isolation::Committed))?[0];
-        let source_low = offsets(&source.topics, &from, OffsetSpec::Earliest)?[0];
-        let target_low = offsets(&target.topics, &to, OffsetSpec::Earliest)?[0];
+            source.topics.all_offsets(&from, OffsetSpec::Latest(Isolation::Committed))?[0];
+        let source_low = source.topics.all_offsets(&from, OffsetSpec::Earliest)?[0];
+        let target_low = target.topics.all_offsets(&to, OffsetSpec::Earliest)?[0];
         let is_compacted =
             |config: &Config| config.get("cleanup.policy").is_some_and(|it| compacts(it));
         let is_cut_over = self.cut_over_topics.contains(&topic.source.name);

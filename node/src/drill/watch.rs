@@ -9,7 +9,7 @@ use prost::Message;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_kafka::{
-    Consumer, Isolation, Item, Positions, Settings, SourceLimits, SourcePartition, SourceRecord,
+    Isolation, Item, PartitionReader, Positions, Settings, SourcePartition, SourceRecord,
     Timestamp, positions,
 };
 use tidewire_node_core::drill::{
@@ -26,7 +26,6 @@ use crate::clock::{ClockReading, mono_ms};
 use crate::copy::startup::source_settings;
 use crate::runtime::positions::entry;
 use crate::runtime::work_order::{first_shard, invalid, parse};
-use crate::work_order::source_end::{offsets, stable_ends};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to reach the end of the target, or to read a copy's source.
@@ -45,8 +44,8 @@ type Partition = (String, u32);
 pub(super) struct Watch {
     spec: TaskSpec,
     topics: Topics,
-    consumer: Consumer,
-    /// In the order of the consumer's slots.
+    reader: PartitionReader,
+    /// In the order of the reader's slots.
     slots: Vec<Slot>,
     shards: Vec<WatchedShard>,
     started: ClockReading,
@@ -56,7 +55,6 @@ pub(super) struct Watch {
 /// A target partition that is being read.
 struct Slot {
     partition: Partition,
-    next_offset: i64,
     contents: Contents,
 }
 
@@ -115,32 +113,26 @@ impl Watch {
         if slots.is_empty() && spec.as_postgres().is_some() {
             return Err(unverifiable("target topics", "none exists yet"));
         }
-        let (ends, _) = stable_ends(&topics, &partitions(&slots))?;
-        slots.iter_mut().zip(ends).for_each(|(slot, end)| slot.next_offset = end);
-        slots.extend(position_starts.into_iter().map(|(partition, next_offset)| Slot {
-            partition: (positions::TOPIC.to_owned(), partition),
-            next_offset,
-            contents: Contents::Positions,
-        }));
-
-        let limits = SourceLimits { fetch_wait: FETCH_TIMEOUT, ..SourceLimits::default() };
-        let mut consumer = Consumer::open(&settings, limits)?;
-        let from: Vec<_> = slots.iter().map(|it| start_at(&it.partition, it.next_offset)).collect();
-        consumer.assign(&from, REQUEST_TIMEOUT)?;
+        let outputs = partitions(&slots);
+        let (ends, _) = topics.stable_ends(&outputs)?;
+        let from = outputs.iter().zip(ends).map(|(at, end)| SourcePartition::new(at.0, at.1, end));
+        let mut from: Vec<_> = from.collect();
+        for (number, offset) in position_starts {
+            from.push(SourcePartition::new(positions::TOPIC, number, offset));
+            let partition = (positions::TOPIC.to_owned(), number);
+            slots.push(Slot { partition, contents: Contents::Positions });
+        }
+        let mut reader = PartitionReader::open(&settings, FETCH_TIMEOUT)?;
+        reader.follow(&from)?;
         let started = ClockReading::now();
-        Ok(Self { spec, topics, consumer, slots, shards, started, copied_records: 0 })
+        Ok(Self { spec, topics, reader, slots, shards, started, copied_records: 0 })
     }
 
-    /// Takes the next batch from the consumer, if there is one.
+    /// Takes the next batch from the reader, if there is one.
     pub(super) fn poll(&mut self) -> Result<(), Fault> {
-        let Some(fetched) = self.consumer.next(POLL_TIMEOUT)? else { return Ok(()) };
+        let Some(fetched) = self.reader.next(POLL_TIMEOUT)? else { return Ok(()) };
         let now_ms = mono_ms();
-        for item in &fetched {
-            match item {
-                Item::EndOfPartition { slot, offset } => self.slots[slot].next_offset = offset,
-                Item::Record(record) => self.accept(&record, now_ms)?,
-            }
-        }
+        fetched.records().try_for_each(|record| self.accept(&record, now_ms))?;
         if self.copied_records > COPIED_RECORDS_MAX {
             let reason =
                 format!("received more than {COPIED_RECORDS_MAX} records during the drill");
@@ -151,7 +143,6 @@ impl Watch {
 
     fn accept(&mut self, record: &SourceRecord<'_>, now_ms: u64) -> Result<(), Fault> {
         let slot = &mut self.slots[record.slot];
-        slot.next_offset = record.offset + 1;
         match &mut slot.contents {
             Contents::Positions => {
                 let shard = self.shards.iter_mut().find(|it| record.key == Some(it.key.as_bytes()));
@@ -251,10 +242,10 @@ impl Watch {
     fn read_to_end(&mut self) -> Result<(), Fault> {
         let written = OffsetSpec::Latest(Isolation::Uncommitted);
         let requested_ms = mono_ms();
-        let ends = offsets(&self.topics, &partitions(&self.slots), written)?;
+        let ends = self.topics.all_offsets(&partitions(&self.slots), written)?;
         self.shards.iter_mut().for_each(|shard| shard.pauses.await_end(requested_ms, mono_ms()));
         let deadline = Instant::now() + READ_TIMEOUT;
-        while self.slots.iter().zip(&ends).any(|(slot, end)| slot.next_offset < *end) {
+        while self.reader.unread().zip(&ends).any(|(unread, end)| unread.start < *end) {
             if Instant::now() >= deadline {
                 return Err(too_slow("target topics"));
             }
@@ -314,7 +305,7 @@ impl WatchedShard {
             let offset = |at: &ShardPosition| at.source.offset(&partition).unwrap_or_default();
             let offsets = offset(&self.begin)..offset(end);
             if !offsets.is_empty() || !target.is_empty() {
-                from.push(start_at(&partition, offset(&self.initial)));
+                from.push(SourcePartition::new(&partition.0, partition.1, offset(&self.initial)));
                 copied.push(CopiedPartition { target, offsets, ..CopiedPartition::default() });
             }
         }
@@ -337,7 +328,7 @@ impl WatchedShard {
 fn output_slots(spec: &TaskSpec, shard: usize, record: &PositionRecord) -> Vec<Slot> {
     let mut slots = Vec::new();
     let mut add = |topic: &str, partition, contents| {
-        slots.push(Slot { partition: (topic.to_owned(), partition), next_offset: 0, contents });
+        slots.push(Slot { partition: (topic.to_owned(), partition), contents });
     };
     if let Some(format) = spec.as_postgres().map(|task| task.format.kind) {
         for topic in &record.topics {
@@ -361,10 +352,6 @@ fn output_slots(spec: &TaskSpec, shard: usize, record: &PositionRecord) -> Vec<S
 
 fn partitions(slots: &[Slot]) -> Vec<(&str, u32)> {
     slots.iter().map(|slot| (slot.partition.0.as_str(), slot.partition.1)).collect()
-}
-
-fn start_at((topic, partition): &Partition, offset: i64) -> SourcePartition {
-    SourcePartition { topic: topic.clone(), partition: *partition, offset, leader_epoch: None }
 }
 
 fn change_of(

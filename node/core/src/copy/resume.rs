@@ -31,6 +31,14 @@ pub struct SourcePartition {
     pub leader_epoch: Option<i32>,
 }
 
+impl SourcePartition {
+    /// Returns a position without a leader epoch, at which log truncation is not detected.
+    #[must_use]
+    pub fn new(topic: &str, partition: u32, offset: i64) -> Self {
+        Self { topic: topic.to_owned(), partition, offset, leader_epoch: None }
+    }
+}
+
 impl SourcePosition for KafkaPosition {
     type StreamParams = Vec<SourcePartition>;
 }

@@ -161,8 +161,7 @@ mod tests {
     const RETENTION_MS: i64 = 100_000;
 
     fn watch(position: &KafkaPosition, policy: &str, now_ms: i64) -> TombstoneWatch {
-        let start =
-            SourcePartition { topic: "t".into(), partition: 0, offset: 0, leader_epoch: None };
+        let start = SourcePartition::new("t", 0, 0);
         let config = [
             ("cleanup.policy".into(), policy.into()),
             ("delete.retention.ms".into(), RETENTION_MS.to_string()),

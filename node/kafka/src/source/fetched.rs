@@ -34,6 +34,30 @@ pub enum Item<'a> {
     },
 }
 
+impl<'a> Item<'a> {
+    fn of(message: &'a Message) -> Self {
+        let slot = message.slot as usize;
+        match message.event_code() {
+            Some(_) => Self::EndOfPartition { slot, offset: message.offset() },
+            None => Self::Record(SourceRecord {
+                slot,
+                offset: message.offset(),
+                leader_epoch: message.leader_epoch(),
+                timestamp: message.timestamp(),
+                key: message.key(),
+                value: message.value(),
+                headers: HeaderList::of(message),
+            }),
+        }
+    }
+
+    pub(super) fn slot(&self) -> usize {
+        match *self {
+            Self::Record(SourceRecord { slot, .. }) | Self::EndOfPartition { slot, .. } => slot,
+        }
+    }
+}
+
 /// A consumed record, borrowed from its [`Fetched`].
 #[derive(Clone, Copy, Debug)]
 pub struct SourceRecord<'a> {
@@ -113,6 +137,20 @@ impl Fetched {
     pub fn items(&self) -> Items<'_> {
         Items(self.messages.iter())
     }
+
+    /// Iterates over the records, skipping end-of-partition events.
+    pub fn records(&self) -> impl Iterator<Item = SourceRecord<'_>> {
+        self.items().filter_map(|item| match item {
+            Item::Record(record) => Some(record),
+            Item::EndOfPartition { .. } => None,
+        })
+    }
+
+    /// Visits the items in order, and frees those that `keep` declines.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(Item<'_>) -> bool) {
+        self.messages.retain(|message| keep(Item::of(message)));
+        self.bytes = self.messages.iter().map(size).sum();
+    }
 }
 
 impl<'a> IntoIterator for &'a Fetched {
@@ -132,20 +170,7 @@ impl<'a> Iterator for Items<'a> {
     type Item = Item<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let message = self.0.next()?;
-        let slot = message.slot as usize;
-        Some(match message.event_code() {
-            Some(_) => Item::EndOfPartition { slot, offset: message.offset() },
-            None => Item::Record(SourceRecord {
-                slot,
-                offset: message.offset(),
-                leader_epoch: message.leader_epoch(),
-                timestamp: message.timestamp(),
-                key: message.key(),
-                value: message.value(),
-                headers: HeaderList::of(message),
-            }),
-        })
+        self.0.next().map(Item::of)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -14,12 +14,12 @@ mod fetched;
 mod fetcher;
 mod leaders;
 mod load;
-mod scan;
+mod reader;
 mod slots;
 
 pub use consumer::Consumer;
 pub use fetched::{Fetched, Item, Items, SourceRecord};
-pub use scan::scan;
+pub use reader::{PartitionReader, scan};
 pub use tidewire_node_core::copy::SourcePartition;
 
 use std::time::Instant;

@@ -27,6 +27,12 @@ pub enum OffsetSpec {
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Timeout of the requests of [`Topics::all_offsets`].
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long brokers get to write the markers of a committed transaction.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(3);
+const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Special ListOffsets timestamps.
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
@@ -55,6 +61,40 @@ impl Topics {
         let requested: Vec<_> =
             partitions.iter().map(|(topic, it)| (*topic, *it, timestamp)).collect();
         self.list_offsets(&requested, isolation, timeout)
+    }
+
+    /// Like [`Self::offsets`], for callers that need the start or end of every partition.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unreachable, or with the first error of a partition.
+    pub fn all_offsets(
+        &self,
+        partitions: &[(&str, u32)],
+        at: OffsetSpec,
+    ) -> Result<Vec<i64>, Fault> {
+        let offsets = self.offsets(partitions, at, REQUEST_TIMEOUT)?;
+        offsets.into_iter().map(|offset| offset.map(Option::unwrap_or_default)).collect()
+    }
+
+    /// Returns the last stable offsets after waiting for pending transaction markers, and whether a
+    /// transaction that is still open holds any of them back.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::all_offsets`].
+    pub fn stable_ends(&self, partitions: &[(&str, u32)]) -> Result<(Vec<i64>, bool), Fault> {
+        let written = self.all_offsets(partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let deadline = Instant::now() + MARKER_TIMEOUT;
+        loop {
+            let expired = Instant::now() >= deadline;
+            let stable = self.all_offsets(partitions, OffsetSpec::Latest(Isolation::Committed))?;
+            let held_back = stable.iter().zip(&written).any(|(stable, written)| stable < written);
+            if expired || !held_back {
+                return Ok((stable, held_back));
+            }
+            std::thread::sleep(MARKER_POLL_INTERVAL);
+        }
     }
 
     /// Like [`Self::offsets`], with a separate timestamp per partition, in milliseconds since the

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{OffsetSpec, Topics};
-use tidewire_kafka::{Consumer, Isolation, Item, Settings, SourceLimits, SourcePartition};
+use tidewire_kafka::{
+    Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
+};
 use tidewire_node_core::cdc::verify::TopicRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::runtime::verification::Verification;
-use crate::work_order::source_end::{offsets, stable_ends};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -30,7 +31,7 @@ impl<'a> Window<'a> {
         topics: &'a Topics,
         topic: &'a str,
     ) -> Result<Self, Fault> {
-        let (starts, _) = stable_ends(topics, &partitions(topics, topic)?)?;
+        let (starts, _) = topics.stable_ends(&partitions(topics, topic)?)?;
         Ok(Self { settings, topics, topic, starts })
     }
 
@@ -43,42 +44,31 @@ impl<'a> Window<'a> {
     ) -> Result<bool, Fault> {
         let partitions = partitions(self.topics, self.topic)?;
         // The last stable offset can still be before a transaction that has just committed.
-        let ends = offsets(self.topics, &partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
-        let mut next = offsets(self.topics, &partitions, OffsetSpec::Earliest)?;
-        let trimmed = next.iter().any(|offset| *offset > 0);
-        let from = partitions.iter().zip(&next).map(|(&(topic, partition), &offset)| {
-            SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
-        });
-        let limits = SourceLimits { fetch_wait: POLL_TIMEOUT, ..SourceLimits::default() };
-        let mut consumer = Consumer::open(self.settings, limits)?;
-        consumer.assign(&from.collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
+        let ends =
+            self.topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let lows = self.topics.all_offsets(&partitions, OffsetSpec::Earliest)?;
+        let trimmed = lows.iter().any(|offset| *offset > 0);
+        let from =
+            partitions.iter().zip(lows).map(|(at, low)| SourcePartition::new(at.0, at.1, low));
+        let mut reader = PartitionReader::open(self.settings, POLL_TIMEOUT)?;
+        reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
-        let remaining = |next: &[i64]| -> i64 {
-            next.iter().zip(&ends).map(|(next, end)| (end - next).max(0)).sum()
-        };
-        let (total, mut advanced_at) = (remaining(&next), Instant::now());
-        while let before @ 1.. = remaining(&next) {
+        let remaining =
+            |reader: &PartitionReader| -> i64 { reader.unread().map(|it| it.end - it.start).sum() };
+        let (total, mut advanced_at) = (remaining(&reader), Instant::now());
+        while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
             verification.progress(format!("reading topic {}: {percent}%", self.topic))?;
-            for item in consumer.next(POLL_TIMEOUT)?.iter().flatten() {
-                match item {
-                    Item::EndOfPartition { slot, offset } => next[slot] = next[slot].max(offset),
-                    Item::Record(record) => {
-                        let (slot, offset) = (record.slot, record.offset);
-                        next[slot] = offset + 1;
-                        if offset < ends[slot] {
-                            let in_window = self.starts.get(slot).is_none_or(|it| offset >= *it);
-                            let (partition, key, value) =
-                                (partitions[slot].1, record.key, record.value);
-                            accept(TopicRecord { partition, offset, in_window, key, value })?;
-                        }
-                    }
-                }
+            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
+                let SourceRecord { slot, offset, key, value, .. } = record;
+                let in_window = self.starts.get(slot).is_none_or(|start| offset >= *start);
+                let (_, partition) = partitions[slot];
+                accept(TopicRecord { partition, offset, in_window, key, value })?;
             }
-            if remaining(&next) < before {
+            if remaining(&reader) < before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {
-                return Err(consumer.unreachable().map_or_else(|| self.stalled(), |it| it.fault));
+                return Err(reader.unreachable().map_or_else(|| self.stalled(), |it| it.fault));
             }
         }
         Ok(trimmed)

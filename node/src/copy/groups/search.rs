@@ -172,7 +172,7 @@ impl OffsetSearch {
         let from = search.iter().enumerate().filter(|(_, search)| search.is_pending());
         let from = from.map(|(number, search)| {
             let SearchRequest { at, group, .. } = search.request;
-            (number, partition(at.topic, at.partition, *group))
+            (number, SourcePartition::new(at.topic, at.partition, *group))
         });
         let (numbers, from): (Vec<usize>, Vec<_>) = from.unzip();
         let source = &self.source.settings;
@@ -230,7 +230,7 @@ impl OffsetSearch {
                 None => request.bounds.low,
             };
             let start = by_timestamp.max(request.floor).max(request.searched);
-            from.push(partition(request.at.target_topic, request.at.partition, start));
+            from.push(SourcePartition::new(request.at.target_topic, request.at.partition, start));
         }
         scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
             let PartitionSearch { request, unread, outcome, .. } = &mut *search[position];
@@ -280,10 +280,6 @@ impl PartitionSearch<'_, '_> {
     fn is_pending(&self) -> bool {
         matches!(self.outcome, SearchOutcome::Pending(_))
     }
-}
-
-pub(super) fn partition(topic: &str, partition: u32, offset: i64) -> SourcePartition {
-    SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
 }
 
 pub(crate) fn fingerprint(record: &SourceRecord<'_>) -> RecordFingerprint {

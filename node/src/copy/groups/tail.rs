@@ -5,14 +5,12 @@ use std::collections::BTreeSet;
 
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_kafka::{Item, Timestamp};
+use tidewire_kafka::{Item, SourcePartition, Timestamp};
 use tidewire_node_core::copy::TailSearch;
 use tidewire_shared::Fault;
 
 use super::REQUEST_TIMEOUT;
-use super::search::{
-    OffsetSearch, READ_TIMEOUT, SearchOutcome, SearchRequest, fingerprint, partition,
-};
+use super::search::{OffsetSearch, READ_TIMEOUT, SearchOutcome, SearchRequest, fingerprint};
 
 impl OffsetSearch {
     /// Returns the target offset after the last copied record of each partition, or `None` if the
@@ -65,7 +63,7 @@ impl OffsetSearch {
             let start =
                 by_timestamp?.filter(|_| tail.oldest_timestamp().is_some()).unwrap_or(*floor);
             numbers.push(number);
-            from.push(partition(at.target_topic, at.partition, start.max(*floor)));
+            from.push(SourcePartition::new(at.target_topic, at.partition, start.max(*floor)));
         }
         let finished =
             scan(&self.target.settings, &from, READ_TIMEOUT, is_cancelled, |position, item| {
@@ -92,16 +90,14 @@ impl OffsetSearch {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<BTreeSet<usize>, Fault> {
         let names: Vec<_> = requests.iter().map(|it| (it.at.topic, it.at.partition)).collect();
-        let lows = self.source.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
-        let lows = lows.into_iter().map(|low| Ok(low?.unwrap_or_default()));
-        let lows = lows.collect::<Result<Vec<_>, Fault>>()?;
+        let lows = self.source.topics.all_offsets(&names, OffsetSpec::Earliest)?;
         let (mut sampled, mut open) = (BTreeSet::new(), Vec::from_iter(0..requests.len()));
         for window in TailSearch::WINDOWS {
             let start =
                 |number: usize| (requests[number].bounds.source_end - window).max(lows[number]);
             let from = open.iter().map(|number| {
                 let at = requests[*number].at;
-                partition(at.topic, at.partition, start(*number))
+                SourcePartition::new(at.topic, at.partition, start(*number))
             });
             let (source, from) = (&self.source.settings, from.collect::<Vec<_>>());
             let finished =

@@ -4,28 +4,30 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Consumer, Item, Settings, SourceLimits, SourcePartition};
+use tidewire_kafka::{Fetched, PartitionReader, Settings, SourcePartition, SourceRecord};
 use tidewire_node_core::copy::verify::{Log, LogRecord};
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::copy::groups::{REQUEST_TIMEOUT, fingerprint};
+use crate::copy::groups::fingerprint;
 use crate::runtime::verification::Verification;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Short, because a new partition is fetched only after the pending fetch of the previous one.
+const FETCH_WAIT: Duration = Duration::from_millis(20);
 /// A partition that delivers nothing for this long is given up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The consumer of one cluster.
-pub(super) struct Reader<'a> {
+pub(super) struct ClusterReader<'a> {
     settings: &'a Settings,
     verification: &'a Verification,
-    /// Absent at first and after an error, which ends a consumer. With the slot that it reads.
-    consumer: Option<(Consumer, usize)>,
+    /// Absent at first and after an error, which ends a consumer.
+    reader: Option<PartitionReader>,
 }
 
 /// A range of one partition.
 pub(super) struct PartitionLog<'r, 'a> {
-    reader: &'r mut Reader<'a>,
+    cluster: &'r mut ClusterReader<'a>,
     at: (&'r str, u32),
     /// The offsets that have not been fetched yet.
     unread: Range<i64>,
@@ -33,9 +35,9 @@ pub(super) struct PartitionLog<'r, 'a> {
     fetched: VecDeque<LogRecord>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ClusterReader<'a> {
     pub(super) fn new(settings: &'a Settings, verification: &'a Verification) -> Self {
-        Self { settings, verification, consumer: None }
+        Self { settings, verification, reader: None }
     }
 
     pub(super) fn open<'r>(
@@ -46,7 +48,7 @@ impl<'a> Reader<'a> {
     ) -> Result<PartitionLog<'r, 'a>, Fault> {
         let (start, fetched) = (offsets.start, VecDeque::new());
         let mut log =
-            PartitionLog { reader: self, at, unread: offsets, ignores_timestamps, fetched };
+            PartitionLog { cluster: self, at, unread: offsets, ignores_timestamps, fetched };
         log.seek(start)?;
         Ok(log)
     }
@@ -59,41 +61,31 @@ impl PartitionLog<'_, '_> {
         while self.fetched.is_empty() && !self.unread.is_empty() {
             let Range { start, end } = self.unread;
             let activity = format!("reading {topic}/{partition} at offset {start} of {end}");
-            self.reader.verification.progress(activity)?;
-            let Some((mut consumer, slot)) =
-                self.reader.consumer.take().filter(|_| Instant::now() < deadline)
-            else {
-                let object = format!("topic {topic}, partition {partition}");
-                return Err(Fault::new(
-                    FaultKind::SourceBusy,
-                    object,
-                    "has stopped delivering records",
-                )
-                .remedy("check its leader, then verify again"));
-            };
-            for item in consumer.next(POLL_TIMEOUT)?.iter().flatten() {
-                self.unread.start = match item {
-                    Item::Record(record) if record.slot == slot => {
-                        let mut fingerprint = fingerprint(&record);
-                        if self.ignores_timestamps {
-                            fingerprint = fingerprint.without_timestamp();
-                        }
-                        let summary = LogRecord::new(
-                            record.offset,
-                            fingerprint,
-                            record.key,
-                            record.value.is_some(),
-                        );
-                        self.fetched.extend((record.offset < end).then_some(summary));
-                        record.offset + 1
-                    }
-                    Item::EndOfPartition { slot: ended, offset } if ended == slot => offset,
-                    Item::Record(_) | Item::EndOfPartition { .. } => continue,
-                };
+            self.cluster.verification.progress(activity)?;
+            let reader = self.cluster.reader.take().filter(|_| Instant::now() < deadline);
+            let mut reader = reader.ok_or_else(|| self.stalled())?;
+            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
+                self.fetched.push_back(self.summarize(&record));
             }
-            self.reader.consumer = Some((consumer, slot));
+            self.unread = reader.unread().next().unwrap_or(end..end);
+            self.cluster.reader = Some(reader);
         }
         Ok(())
+    }
+
+    fn summarize(&self, record: &SourceRecord<'_>) -> LogRecord {
+        let mut fingerprint = fingerprint(record);
+        if self.ignores_timestamps {
+            fingerprint = fingerprint.without_timestamp();
+        }
+        LogRecord::new(record.offset, fingerprint, record.key, record.value.is_some())
+    }
+
+    fn stalled(&self) -> Fault {
+        let (topic, partition) = self.at;
+        let message = format!("returned no records for {STALL_TIMEOUT:?}");
+        Fault::new(FaultKind::SourceBusy, format!("topic {topic}, partition {partition}"), message)
+            .remedy("check that the partition has a leader, then verify again")
     }
 }
 
@@ -109,24 +101,13 @@ impl Log for PartitionLog<'_, '_> {
         if self.unread.is_empty() {
             return Ok(());
         }
-        let mut consumer = match self.reader.consumer.take() {
-            Some((mut consumer, slot)) => {
-                consumer.remove(&[slot]);
-                consumer
-            }
-            None => {
-                // A new partition is fetched only after the pending fetch of the previous one.
-                let limits = SourceLimits {
-                    fetch_wait: Duration::from_millis(20),
-                    ..SourceLimits::default()
-                };
-                Consumer::open(self.reader.settings, limits)?
-            }
+        let mut reader = match self.cluster.reader.take() {
+            Some(reader) => reader,
+            None => PartitionReader::open(self.cluster.settings, FETCH_WAIT)?,
         };
-        let (topic, partition) = (self.at.0.to_owned(), self.at.1);
-        let from = SourcePartition { topic, partition, offset, leader_epoch: None };
-        let slot = consumer.assign(&[from], REQUEST_TIMEOUT)?.start;
-        self.reader.consumer = Some((consumer, slot));
+        let (topic, partition) = self.at;
+        reader.assign(&[SourcePartition::new(topic, partition, offset)], [self.unread.end])?;
+        self.cluster.reader = Some(reader);
         Ok(())
     }
 }

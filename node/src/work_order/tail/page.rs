@@ -12,8 +12,6 @@ use tidewire_node_core::record_merge::{Entry, RecordMerge};
 use tidewire_proto::tail::v1::{self as pb, record::Value};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
-use crate::work_order::source_end::{offsets, stable_ends};
-
 const PAGE_BYTES_MAX: usize = 16 << 20;
 /// The contents of a larger record are omitted.
 const RECORD_BYTES_MAX: usize = 4 << 20;
@@ -44,7 +42,7 @@ impl<'a> PageReader<'a> {
     /// without a record, so this searches backwards in growing steps. A partition is finished at its
     /// start, or when one of its records is too old for the page.
     pub(super) fn last(&self) -> Result<pb::TailTaskResponse, Fault> {
-        let (ends, held_back) = stable_ends(self.topics, self.partitions)?;
+        let (ends, held_back) = self.topics.stable_ends(self.partitions)?;
         let mut unread = self.retained(&ends)?;
         let (mut merge, mut exceeded_bytes) = (RecordMerge::default(), false);
         // One step is enough even if a marker follows every record.
@@ -88,7 +86,8 @@ impl<'a> PageReader<'a> {
         let entries = cursor.partitions.iter();
         let mut next: BTreeMap<_, _> =
             entries.map(|at| ((at.topic.as_str(), at.partition), at.offset)).collect();
-        let ends = offsets(self.topics, self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let ends =
+            self.topics.all_offsets(self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
         let mut unread = self.retained(&ends)?;
         let mut warnings = Vec::new();
         for (key @ (topic, partition), range) in self.partitions.iter().zip(&mut unread) {
@@ -117,7 +116,7 @@ impl<'a> PageReader<'a> {
 
     /// Returns each partition's offsets from its start to the given end.
     fn retained(&self, ends: &[i64]) -> Result<Vec<Range<i64>>, Fault> {
-        let starts = offsets(self.topics, self.partitions, OffsetSpec::Earliest)?;
+        let starts = self.topics.all_offsets(self.partitions, OffsetSpec::Earliest)?;
         Ok(starts.into_iter().zip(ends).map(|(start, end)| start..*end).collect())
     }
 

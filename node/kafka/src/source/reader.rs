@@ -1,0 +1,158 @@
+//! Reads bounded ranges of partitions, for verifications, drills and searches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use tidewire_shared::Fault;
+
+use super::{Consumer, Fetched, Item, SourceLimits, SourcePartition, Unreachable};
+use crate::config::Settings;
+
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a scan waits for records before checking for cancellation.
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A consumer that reads the committed records in one offset range per partition.
+///
+/// Transaction markers, aborted records and compaction leave offsets without a record, so a range
+/// also ends at a later record or at an end-of-partition event. The caller decides how long to wait.
+#[derive(Debug)]
+pub struct PartitionReader {
+    consumer: Consumer,
+    /// The remaining offsets of each unfinished partition, by slot. No range is empty.
+    unread: BTreeMap<usize, Range<i64>>,
+}
+
+impl PartitionReader {
+    /// Creates a reader without partitions. `fetch_wait` bounds the delay with which it notices the
+    /// end of a partition.
+    ///
+    /// # Errors
+    ///
+    /// See [`Consumer::open`].
+    pub fn open(settings: &Settings, fetch_wait: Duration) -> Result<Self, Fault> {
+        Self::with_limits(settings, SourceLimits { fetch_wait, ..SourceLimits::default() })
+    }
+
+    fn with_limits(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
+        Ok(Self { consumer: Consumer::open(settings, limits)?, unread: BTreeMap::new() })
+    }
+
+    /// Replaces the assignment with partitions that are each read up to the corresponding one of
+    /// `ends`, exclusively. In the first assignment, a slot is an index into `from`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Consumer::assign`].
+    pub fn assign(
+        &mut self,
+        from: &[SourcePartition],
+        ends: impl IntoIterator<Item = i64>,
+    ) -> Result<(), Fault> {
+        self.consumer.remove(&Vec::from_iter(std::mem::take(&mut self.unread).into_keys()));
+        let slots = self.consumer.assign(from, ASSIGN_TIMEOUT)?;
+        self.unread = slots.zip(from.iter().zip(ends).map(|(at, end)| at.offset..end)).collect();
+        self.remove_finished();
+        Ok(())
+    }
+
+    /// Like [`Self::assign`], for partitions whose ends are not known yet.
+    ///
+    /// # Errors
+    ///
+    /// See [`Consumer::assign`].
+    pub fn follow(&mut self, from: &[SourcePartition]) -> Result<(), Fault> {
+        self.assign(from, iter::repeat(i64::MAX))
+    }
+
+    /// Returns the next batch, without records beyond their range. Returns `None` if nothing arrives
+    /// within `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Consumer::next`].
+    pub fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+        let Some(mut fetched) = self.consumer.next(timeout)? else { return Ok(None) };
+        fetched.retain(|item| {
+            let Some(unread) = self.unread.get_mut(&item.slot()) else { return false };
+            let (next, is_in_range) = match item {
+                Item::Record(record) => (record.offset + 1, record.offset < unread.end),
+                Item::EndOfPartition { offset, .. } => (offset, true),
+            };
+            unread.start = unread.start.max(next);
+            is_in_range
+        });
+        self.remove_finished();
+        Ok(Some(fetched))
+    }
+
+    /// Returns the remaining offsets of each unfinished partition, in the order of the assignment.
+    pub fn unread(&self) -> impl Iterator<Item = Range<i64>> {
+        self.unread.values().cloned()
+    }
+
+    /// See [`Consumer::unreachable`].
+    #[must_use]
+    pub fn unreachable(&self) -> Option<Unreachable> {
+        self.consumer.unreachable()
+    }
+
+    /// Stops reading a partition before the end of its range.
+    fn finish(&mut self, slot: usize) {
+        self.unread.remove(&slot);
+        self.consumer.remove(&[slot]);
+    }
+
+    fn remove_finished(&mut self) {
+        let finished = self.unread.extract_if(.., |_, unread| unread.is_empty());
+        self.consumer.remove(&Vec::from_iter(finished.map(|(slot, _)| slot)));
+    }
+}
+
+/// Reads partitions concurrently. Passes each one's index, committed records and end-of-partition
+/// events to `wants_more` until it returns `false`. Returns the indexes of the partitions that
+/// finished before the timeout or a cancellation.
+///
+/// # Errors
+///
+/// See [`Consumer::assign`] and [`Consumer::next`].
+pub fn scan(
+    settings: &Settings,
+    from: &[SourcePartition],
+    timeout: Duration,
+    is_cancelled: &dyn Fn() -> bool,
+    mut wants_more: impl FnMut(usize, Item<'_>) -> bool,
+) -> Result<BTreeSet<usize>, Fault> {
+    let mut done = BTreeSet::new();
+    if from.is_empty() {
+        return Ok(done);
+    }
+    let mut reader = PartitionReader::with_limits(settings, scan_limits())?;
+    reader.follow(from)?;
+    let started = Instant::now();
+    while done.len() < from.len() && started.elapsed() < timeout && !is_cancelled() {
+        let Some(fetched) = reader.next(POLL_TIMEOUT)? else { continue };
+        for item in &fetched {
+            let slot = item.slot();
+            if !done.contains(&slot) && !wants_more(slot, item) {
+                done.insert(slot);
+                reader.finish(slot);
+            }
+        }
+    }
+    Ok(done)
+}
+
+/// Returns small prefetch limits, because a scan usually needs only a few records.
+fn scan_limits() -> SourceLimits {
+    SourceLimits {
+        queue_bytes: 4 << 20,
+        queue_records: 10_000,
+        fetch_bytes: 1 << 20,
+        partition_bytes: 256 << 10,
+        fetch_wait: Duration::from_millis(50),
+        ..SourceLimits::default()
+    }
+}
