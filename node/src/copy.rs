@@ -2,6 +2,7 @@
 
 mod admission;
 mod bad_records;
+pub(crate) mod clients;
 pub(crate) mod cutover;
 mod delivery;
 pub(crate) mod end_offsets;
@@ -10,7 +11,9 @@ mod inspection;
 mod metadata_sync;
 mod monitor;
 pub(crate) mod pipeline;
+mod positions;
 mod read;
+mod slot;
 pub(crate) mod startup;
 pub(crate) mod state;
 pub(crate) mod verify;

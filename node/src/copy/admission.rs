@@ -11,7 +11,7 @@ use tidewire_node_core::copy::{CopiedTopic, RecordShape, TargetLimits, Violation
 use tidewire_shared::spec::{KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, RetryClass};
 
-use super::delivery::PartitionSlot;
+use super::slot::PartitionSlot;
 use super::state::CopyState;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;

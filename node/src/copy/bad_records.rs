@@ -5,7 +5,7 @@ use tidewire_node_core::copy::RejectedRecord;
 use tidewire_shared::spec::BadCopyRecord;
 use tidewire_shared::{Counters, Fault};
 
-use super::delivery::PartitionSlot;
+use super::slot::PartitionSlot;
 use crate::runtime::delivery::Writer;
 use crate::runtime::meter::Meter;
 use crate::runtime::sink::Outgoing;

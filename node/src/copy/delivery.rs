@@ -14,6 +14,7 @@ use super::admission::{Admission, Decision};
 use super::bad_records::BadRecords;
 use super::end_offsets::merge_end_offsets;
 use super::monitor::SourceIdentity;
+use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
 use crate::runtime::meter::{CommitStats, Meter};
@@ -75,24 +76,6 @@ pub(crate) struct CopyBatchWriter {
     /// Whether any partition's offsets have changed since the last report.
     progress_changed: bool,
     last_report: Instant,
-}
-
-/// A partition that is being copied.
-pub(crate) struct PartitionSlot {
-    pub(crate) topic: String,
-    pub(crate) partition: u32,
-    /// Index of the target topic in the sink.
-    pub(crate) target: usize,
-    /// Whether the partition has been read to its end.
-    at_end: bool,
-    /// The latest known end offset.
-    end: i64,
-}
-
-impl PartitionSlot {
-    pub(crate) fn new(topic: &str, partition: u32, target: usize, end: i64) -> Self {
-        Self { topic: topic.to_owned(), partition, target, at_end: false, end }
-    }
 }
 
 #[derive(Default)]

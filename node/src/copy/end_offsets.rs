@@ -15,7 +15,7 @@ use tidewire_shared::report::{PartitionProgress, ShardReport};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, TaskSpec};
 
-use super::startup::source_settings;
+use super::clients::source_settings;
 use super::state::CopyState;
 use crate::clock::ClockReading;
 use crate::runtime::meter::Meter;

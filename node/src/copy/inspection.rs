@@ -9,8 +9,8 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec, TopicPosition, spelling};
 
-use super::groups::ClusterClient;
-use super::startup::{latest_positions, source_settings};
+use super::clients::{ClusterClient, source_settings};
+use super::positions::latest_positions;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
 

@@ -3,7 +3,7 @@
 use tidewire_shared::Fault;
 
 use super::delivery::CopyBatchWriter;
-use super::groups::GroupSync;
+use super::groups::sync::GroupSync;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, Reader};
 use crate::runtime::delivery::Delivery;

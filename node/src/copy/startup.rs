@@ -1,8 +1,7 @@
 //! The startup steps of a Kafka copy task.
 
 mod parts;
-mod predecessors;
-mod rewind;
+pub(super) mod rewind;
 mod target_topics;
 
 use std::collections::BTreeSet;
@@ -21,19 +20,17 @@ use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, 
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName};
 
 use super::admission::producer_capacity;
+use super::clients::{Clients, source_settings};
 use super::monitor::SourceIdentity;
 use super::pipeline::CopyParts;
+use super::positions::final_positions;
 use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
-use predecessors::final_positions;
 use target_topics::TargetTopics;
-
-pub(crate) use predecessors::latest_positions;
-pub(crate) use rewind::rewind;
 
 /// The source and target state of a copy shard during startup.
 pub(crate) struct KafkaStartup<'a> {
@@ -52,13 +49,6 @@ pub(crate) struct KafkaStartup<'a> {
     facts: Vec<PartitionFacts>,
     log_lines: Vec<String>,
     state: CopyState,
-}
-
-/// Admin clients for the source and target clusters.
-#[derive(Clone)]
-struct Clients {
-    source: Arc<Topics>,
-    target: Arc<Topics>,
 }
 
 impl<'a> KafkaStartup<'a> {
@@ -245,12 +235,6 @@ impl<'a> KafkaStartup<'a> {
         let position = self.with_new_partitions(position).await?;
         Ok(Fact::StartInherited(position, inherited.pins(&self.layout)))
     }
-}
-
-/// Returns the client settings for the task's source cluster.
-pub(crate) fn source_settings(task: &KafkaTask) -> Result<Settings, Fault> {
-    let from = &task.source;
-    Settings::source(&from.brokers, &from.security, &from.properties, task.limits.record_bytes)
 }
 
 /// Applies the topic rules to the source's current topic list.

@@ -13,7 +13,8 @@ use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 
-use super::groups::{ClusterClient, REQUEST_TIMEOUT};
+use super::clients::ClusterClient;
+use super::groups::REQUEST_TIMEOUT;
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use crate::runtime::verification::{self, Verification};
 use partition_log::ClusterReader;

@@ -12,7 +12,9 @@ use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, NodeName, ShardId, TaskSpec};
 
-use super::startup::{self, source_settings};
+use super::clients::source_settings;
+use super::positions::latest_positions;
+use super::startup;
 use crate::runtime::assignment::{Assignment, generations};
 use crate::runtime::earlier_position::{TaskOrigin, search};
 use crate::runtime::target::blocking;
@@ -32,7 +34,7 @@ pub(crate) async fn previous_targets(
     }
     let (task, first, cluster) = (task.clone(), first.clone(), cluster.clone());
     let previous = blocking(move || {
-        let positions = startup::latest_positions(&task, &first, shards, &cluster)?;
+        let positions = latest_positions(&task, &first, shards, &cluster)?;
         let topics = positions.into_iter().flat_map(|position| position.topics);
         Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
     });
@@ -89,7 +91,8 @@ pub(crate) async fn rewind(
     let targets: Result<Vec<_>, _> =
         order.places.into_iter().map(CopyRewindTarget::try_from).collect();
     let (shards, targets) = (shards.map_err(invalid)?, targets.map_err(invalid)?);
-    let done = startup::rewind(task, (&shards, &predecessors), &targets, cluster, node).await?;
+    let done =
+        startup::rewind::rewind(task, (&shards, &predecessors), &targets, cluster, node).await?;
     if let Some(first_assignment) = shards.first() {
         log_rewind(log, first_assignment, &done.moved);
     }

@@ -23,7 +23,7 @@ use tidewire_shared::spec::{Delivery, FormatKind};
 use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};
 
 use crate::clock::{ClockReading, mono_ms};
-use crate::copy::startup::source_settings;
+use crate::copy::clients::source_settings;
 use crate::runtime::positions::entry;
 use crate::runtime::work_order::{first_shard, invalid, parse};
 

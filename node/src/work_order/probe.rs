@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, FaultKind, TaskSpec};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::copy::startup::source_settings;
+use crate::copy::clients::source_settings;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
 

@@ -16,7 +16,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec};
 
 use crate::cdc::objects::SourceObjects;
 use crate::cdc::work_order::{SourceNames, source};
-use crate::copy::startup::source_settings;
+use crate::copy::clients::source_settings;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, parse};
 

@@ -8,10 +8,11 @@ use tidewire_node_core::copy::Layout;
 use tidewire_proto::cutover::v1::{Group, GroupOffset, GroupState, Partition};
 use tidewire_shared::Fault;
 
+use crate::copy::clients::ClusterClient;
+use crate::copy::groups::REQUEST_TIMEOUT;
 use crate::copy::groups::commit::{GroupOffsets, is_inexact, parse_translated};
-use crate::copy::groups::{
-    ClusterClient, GroupOutcome, GroupResults, OffsetSearch, REQUEST_TIMEOUT, Translator,
-};
+use crate::copy::groups::search::OffsetSearch;
+use crate::copy::groups::translator::{GroupOutcome, GroupResults, Translator};
 use crate::copy::inspection::{InspectedTask, Selection, TopicPositions};
 
 /// How long one step keeps searching. It must end before the leader gives up on it.

@@ -7,7 +7,8 @@ use tidewire_kafka::topics::GroupOffset;
 use tidewire_node_core::copy::TranslatedOffset;
 use tidewire_shared::Fault;
 
-use super::{ClusterClient, PartitionPair, REQUEST_TIMEOUT};
+use super::{PartitionPair, REQUEST_TIMEOUT};
+use crate::copy::clients::ClusterClient;
 
 /// Prefix of the commit metadata that Tidewire writes. The group's source offset follows it.
 const METADATA_PREFIX: &str = "tidewire ";

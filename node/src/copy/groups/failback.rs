@@ -14,8 +14,10 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
 
 use super::commit::{SUPERSEDED_METADATA, parse_translated, translated_commit};
-use super::search::{Durable, SearchOutcome, SearchRequest};
-use super::{ClusterClient, OffsetSearch, PartitionPair, REQUEST_TIMEOUT, warning_text};
+use super::search::{Durable, OffsetSearch, SearchOutcome, SearchRequest};
+use super::sync::warning_text;
+use super::{PartitionPair, REQUEST_TIMEOUT};
+use crate::copy::clients::ClusterClient;
 use crate::copy::inspection::{
     InspectedTask, Selection, TopicPositions, copied_offset, copy_spec, target_client,
 };

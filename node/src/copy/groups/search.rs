@@ -2,16 +2,16 @@
 //! records that it has not consumed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::source::scan;
-use tidewire_kafka::topics::{OffsetSpec, Topics};
-use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord, Timestamp};
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_kafka::{Isolation, Item, SourcePartition, SourceRecord, Timestamp};
 use tidewire_node_core::copy::{RecordFingerprint, TranslationBounds, UnreadSample};
 use tidewire_shared::Fault;
 
 use super::{PartitionPair, REQUEST_TIMEOUT};
+use crate::copy::clients::ClusterClient;
 
 /// Time limit for reading from one cluster. An unfinished search continues at the next poll.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,19 +30,6 @@ pub(crate) type Durable = BTreeMap<(String, u32), i64>;
 
 /// The offset bounds of each partition in which some group has a committed offset.
 pub(super) type PartitionBounds<'l> = BTreeMap<PartitionPair<'l>, TranslationBounds>;
-
-/// Client settings and an admin client for one cluster.
-#[derive(Clone)]
-pub(crate) struct ClusterClient {
-    pub(crate) settings: Settings,
-    pub(crate) topics: Arc<Topics>,
-}
-
-impl ClusterClient {
-    pub(crate) fn new(settings: Settings) -> Result<Self, Fault> {
-        Ok(Self { topics: Arc::new(Topics::new(&settings)?), settings })
-    }
-}
 
 /// A group offset that can only be translated by searching the target partition.
 #[derive(Clone, Copy, Debug)]

@@ -9,8 +9,10 @@ use tidewire_shared::Fault;
 use tidewire_shared::spec::SyncGroups;
 
 use super::commit::{GroupOffsets, inexact_commit, key_of, parse_translated, translated_commit};
-use super::search::{Durable, PartitionBounds, SearchOutcome, SearchProgress, SearchRequest};
-use super::{OffsetSearch, PartitionPair, REQUEST_TIMEOUT};
+use super::search::{
+    Durable, OffsetSearch, PartitionBounds, SearchOutcome, SearchProgress, SearchRequest,
+};
+use super::{PartitionPair, REQUEST_TIMEOUT};
 
 /// How often unchanged offsets are committed again. Brokers expire the offsets of an empty group
 /// after `offsets.retention.minutes`, usually a week.

@@ -15,7 +15,8 @@ use tidewire_shared::{
     ShardId,
 };
 
-use super::{KafkaStartup, bounds, layout, source_settings};
+use super::{KafkaStartup, bounds, layout};
+use crate::copy::clients::source_settings;
 use crate::copy::state::CopyState;
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};

@@ -8,7 +8,7 @@ use tidewire_kafka::{Fetched, PartitionReader, Settings, SourcePartition, Source
 use tidewire_node_core::copy::verify::{Log, LogRecord};
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::copy::groups::fingerprint;
+use crate::copy::groups::search::fingerprint;
 use crate::runtime::verification::Verification;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);

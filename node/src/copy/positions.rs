@@ -56,7 +56,7 @@ async fn fence_and_read(
 
 /// Returns the latest positions of these shards, in order. Does not fence the shards, so they may be
 /// running. Blocks.
-pub(crate) fn latest_positions(
+pub(super) fn latest_positions(
     task: &KafkaTask,
     first: &ShardId,
     shards: Vec<pb::ShardAtRest>,

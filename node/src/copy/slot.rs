@@ -1,0 +1,19 @@
+//! The delivery thread's state for one of the consumer's slots.
+
+/// A partition that is being copied.
+pub(super) struct PartitionSlot {
+    pub(super) topic: String,
+    pub(super) partition: u32,
+    /// Index of the target topic in the sink.
+    pub(super) target: usize,
+    /// Whether the partition has been read to its end.
+    pub(super) at_end: bool,
+    /// The latest known end offset.
+    pub(super) end: i64,
+}
+
+impl PartitionSlot {
+    pub(super) fn new(topic: &str, partition: u32, target: usize, end: i64) -> Self {
+        Self { topic: topic.to_owned(), partition, target, at_end: false, end }
+    }
+}
