@@ -1,13 +1,11 @@
 //! Tests reading and creating topic ACLs on a real broker.
 
-use std::thread;
-use std::time::{Duration, Instant};
-
 use tidewire_kafka::topics::{Operation, Topics};
 use tidewire_node_core::copy::TopicAcl;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, settings};
+use crate::wait_until;
 
 fn read_by_ann() -> TopicAcl {
     TopicAcl {
@@ -23,16 +21,11 @@ fn read_by_ann() -> TopicAcl {
 /// Waits until the broker reports the sorted `expected` ACLs, which propagate from the controller
 /// with a delay.
 fn wait_for_acls(topics: &Topics, expected: &[TopicAcl]) {
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    loop {
+    wait_until(&format!("the ACLs {expected:?}"), || {
         let mut actual = topics.acls(REQUEST_TIMEOUT).expect("ACLs");
         actual.sort();
-        if actual == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{actual:?}");
-        thread::sleep(Duration::from_millis(50));
-    }
+        actual == expected
+    });
 }
 
 #[test]

@@ -1,21 +1,82 @@
-//! Test helpers and the broker shared by tests that do not disrupt it.
+//! Test helpers and shared brokers. Starting a broker takes several seconds of CPU time.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use tidewire_kafka::{Settings, TransactionalProducer};
+use tidewire_kafka::topics::Topics;
+use tidewire_kafka::{Settings, TransactionalProducer, positions};
 use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{Compression, KafkaTarget};
+use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::servers::kafka_security::SecuredKafka;
+
+use crate::wait_until;
 
 /// A generous timeout for any broker request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+fn start_broker() -> Kafka {
+    Kafka::start(KafkaOptions::default()).expect("a broker")
+}
+
+/// Returns the broker of all tests that use only their own topics, groups and transactional IDs.
 pub(crate) fn broker() -> &'static Kafka {
     static SHARED: OnceLock<Kafka> = OnceLock::new();
-    SHARED.get_or_init(|| Kafka::start(KafkaOptions::default()).expect("a broker"))
+    SHARED.get_or_init(start_broker)
+}
+
+/// Returns a second cluster. Only the copy precheck creates topics on it.
+pub(crate) fn other_cluster() -> &'static Kafka {
+    static SHARED: OnceLock<Kafka> = OnceLock::new();
+    SHARED.get_or_init(start_broker)
+}
+
+/// Returns a broker that requires SASL and ACLs. Tests share its user, but not its topics.
+pub(crate) fn secured_broker() -> &'static SecuredKafka {
+    static SHARED: OnceLock<SecuredKafka> = OnceLock::new();
+    SHARED.get_or_init(|| SecuredKafka::start_with_acls().expect("a broker"))
+}
+
+/// Lends out a broker that a test may freeze or restart. The test must leave it running.
+pub(crate) fn exclusive_broker() -> MutexGuard<'static, Kafka> {
+    static EXCLUSIVE: OnceLock<Mutex<Kafka>> = OnceLock::new();
+    lend(&EXCLUSIVE, start_broker)
+}
+
+/// Like [`exclusive_broker`], for tests that need a cluster without a positions topic.
+pub(crate) fn broker_without_positions() -> MutexGuard<'static, Kafka> {
+    let kafka = exclusive_broker();
+    if kafka.topics().expect("topics").iter().any(|topic| topic == positions::TOPIC) {
+        kafka.delete_topic(positions::TOPIC).expect("deleted");
+    }
+    kafka
+}
+
+/// Lends out a broker and the proxy through which clients reach it.
+pub(crate) fn proxied_broker() -> MutexGuard<'static, (KafkaProxy, Kafka)> {
+    static EXCLUSIVE: OnceLock<Mutex<(KafkaProxy, Kafka)>> = OnceLock::new();
+    lend(&EXCLUSIVE, || {
+        let proxy = KafkaProxy::reserve(1).expect("port");
+        let advertised = Some(proxy.ports().expect("port"));
+        let kafka = Kafka::start(KafkaOptions { advertised, ..KafkaOptions::default() });
+        let kafka = kafka.expect("a broker");
+        proxy.serve(&kafka.broker_ports()).expect("serve");
+        (proxy, kafka)
+    })
+}
+
+/// Gives one test at a time a server. Replaces it after a failed test, which may have broken it.
+fn lend<T>(server: &OnceLock<Mutex<T>>, start: fn() -> T) -> MutexGuard<'_, T> {
+    let server = server.get_or_init(|| Mutex::new(start()));
+    server.lock().unwrap_or_else(|poisoned| {
+        let mut guard = poisoned.into_inner();
+        *guard = start();
+        server.clear_poison();
+        guard
+    })
 }
 
 pub(crate) fn settings_at(bootstrap: &str, record_bytes: u64) -> Settings {
@@ -50,8 +111,37 @@ pub(crate) fn producer(settings: &Settings, id: &str) -> TransactionalProducer {
     producer
 }
 
-/// Reads a topic with an independent `read_committed` consumer.
+/// Waits until the brokers have acknowledged every record of the open transaction.
+pub(crate) fn wait_for_delivery(producer: &mut TransactionalProducer) {
+    wait_until("the acknowledgements", || {
+        producer.flush(REQUEST_TIMEOUT).expect("delivery");
+        producer.queue().outstanding() == 0
+    });
+}
+
+/// Sets or removes a topic setting, and waits until the broker has learned of it from the controller.
+pub(crate) fn set_config(kafka: &Kafka, topic: &str, name: &str, value: Option<&str>) {
+    kafka.alter_topic_config(topic, &[(name, value)]).expect("altered");
+    wait_until("the altered setting", || {
+        kafka.config_overrides(topic).expect("settings").get(name).map(String::as_str) == value
+    });
+}
+
+/// Grants an operation on a topic, and waits until the broker has learned of it from the controller.
+pub(crate) fn allow(kafka: &Kafka, principal: &str, operation: &str, topic: &str) {
+    kafka.allow(principal, operation, topic).expect("allowed");
+    let acl = format!("{principal} {operation}");
+    wait_until(&acl, || kafka.acls(topic).expect("ACLs").contains(&acl));
+}
+
+/// Reads a topic with an independent `read_committed` consumer. First gives the brokers a few seconds
+/// to end its transactions, because they write the markers after acknowledging a commit.
 pub(crate) fn committed_records(kafka: &Kafka, topic: &str) -> Vec<Record> {
+    let topics = Topics::new(&settings(kafka)).expect("topics");
+    let (_, identity) = topics.identify(&[topic], REQUEST_TIMEOUT).expect("request").remove(0);
+    let count = identity.expect("described").expect("the topic exists").partitions;
+    let partitions: Vec<_> = (0..count).map(|partition| (topic, partition)).collect();
+    topics.stable_ends(&partitions).expect("offsets");
     Reader::all(kafka, &[topic]).expect("reader")
 }
 

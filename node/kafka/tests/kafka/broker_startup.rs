@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_kafka::TopicIdentity;
 use tidewire_kafka::topics::Topics;
@@ -16,6 +16,7 @@ use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};
 
 use crate::broker::{REQUEST_TIMEOUT, settings, settings_at};
 use crate::target::pins;
+use crate::wait_for;
 
 const API_VERSIONS: i16 = 18;
 const METADATA: i16 = 3;
@@ -91,11 +92,12 @@ fn topics_are_not_reported_deleted_during_broker_startup() {
     let pins = pins(&settings(&kafka), &["wide"]);
     kafka.stop_broker(0);
     kafka.restart_broker(0).expect("again");
-    let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
-    while let Err(fault) =
-        identity.check(&pins, PinPolicy::Keyed(TopicChange::Stop), REQUEST_TIMEOUT)
-    {
-        assert_ne!(fault.retry_class(), RetryClass::Permanent, "{fault:?}");
-        assert!(Instant::now() < deadline, "{fault:?}");
-    }
+    wait_for("the restarted broker", 3 * REQUEST_TIMEOUT, || {
+        identity
+            .check(&pins, PinPolicy::Keyed(TopicChange::Stop), REQUEST_TIMEOUT)
+            .inspect_err(|fault| {
+                assert_ne!(fault.retry_class(), RetryClass::Permanent, "{fault:?}")
+            })
+            .ok()
+    });
 }

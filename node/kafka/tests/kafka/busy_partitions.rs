@@ -3,15 +3,16 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{BusyPartitionPolicy, Consumer, Item, SourceLimits};
+use tidewire_kafka::{BusyPartitionPolicy, Consumer, Fetched, Item, SourceLimits};
 use tidewire_shared::FaultKind;
-use tidewire_testbed::process::{self, Signal};
-use tidewire_testbed::proxy::KafkaProxy;
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
-use crate::source::{fast_limits, from, read_to_ends, source};
+use crate::broker::{
+    REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, proxied_broker, unique_name,
+};
+use crate::source::{fast_limits, from, poll_until_error, read_records, source};
+use crate::{wait_for, wait_until};
 
 /// Idle time after which a partition returns to the main client.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
@@ -70,8 +71,7 @@ impl Fixture {
     /// Polls once and asserts that each partition's records arrive in sequence.
     fn read(&mut self) {
         let fetched = self.consumer.next(POLL_INTERVAL).expect("next");
-        for item in fetched.iter().flatten() {
-            let Item::Record(record) = item else { continue };
+        for record in fetched.iter().flat_map(Fetched::records) {
             let number = std::str::from_utf8(record.value.expect("a value")).expect("text");
             assert_eq!(number.parse(), Ok(self.read[record.slot]), "of slot {}", record.slot);
             self.read[record.slot] += 1;
@@ -80,13 +80,14 @@ impl Fixture {
 
     /// Alternates between `step` and polling until `done` holds.
     fn until(&mut self, mut step: impl FnMut(&mut Self), done: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + 2 * REQUEST_TIMEOUT;
-        while !done(self) {
-            let (clients, read) = (self.consumer.clients(), &self.read);
-            assert!(Instant::now() < deadline, "{clients} clients, read {read:?}");
+        wait_for("the consumer", 2 * REQUEST_TIMEOUT, || {
+            if done(self) {
+                return Some(());
+            }
             step(self);
             self.read();
-        }
+            None
+        });
     }
 
     fn run(&mut self, time: Duration, step: impl FnMut(&mut Self)) {
@@ -131,7 +132,7 @@ fn busy_partition_keeps_position_across_clients() {
 #[test]
 #[ignore = "long"]
 fn hand_over_after_leader_change_reports_no_truncation() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = exclusive_broker();
     let topic = fresh_topic(&kafka, 1);
     let mut writer = Writer::start(&kafka, "none", Some(&unique_name("id"))).expect("writer");
     let mut consumer = Consumer::open(&source(&kafka), limits()).expect("consumer");
@@ -145,27 +146,22 @@ fn hand_over_after_leader_change_reports_no_truncation() {
     writer.commit().expect("commit");
 
     let (mut read, mut reached, mut epoch) = (0, 0, None);
-    let deadline = Instant::now() + 2 * REQUEST_TIMEOUT;
     for clients in [2, 1] {
-        while consumer.clients() != clients {
-            assert!(Instant::now() < deadline, "{} clients, read {read}", consumer.clients());
+        wait_until(&format!("{clients} clients"), || {
             for item in consumer.next(POLL_INTERVAL).expect("no truncation").iter().flatten() {
                 match item {
                     Item::Record(record) => (read, epoch) = (read + 1, record.leader_epoch),
                     Item::EndOfPartition { offset, .. } => reached = offset,
                 }
             }
-        }
+            consumer.clients() == clients
+        });
     }
     assert_eq!((read, reached), (100, 101));
     writer.begin().expect("begin");
     writer.send(&topic, &[ProducerRecord::value("later")]).expect("sent");
     writer.commit().expect("commit");
-    // An earlier end-of-partition event may precede the record.
-    let mut later = Vec::new();
-    while later.is_empty() && Instant::now() < deadline {
-        later = read_to_ends(&mut consumer, 0..1).0;
-    }
+    let later = read_records(&mut consumer, 0..1, 1);
     assert_eq!(later.len(), 1, "{later:?}");
     assert!(later[0].leader_epoch > epoch, "the restart increases the leader epoch: {epoch:?}");
 }
@@ -173,12 +169,8 @@ fn hand_over_after_leader_change_reports_no_truncation() {
 #[test]
 #[ignore = "long"]
 fn failed_second_client_is_retried_without_stalling() {
-    let proxy = KafkaProxy::reserve(1).expect("port");
-    let advertised = Some(proxy.ports().expect("port"));
-    let kafka = Kafka::start(KafkaOptions { advertised, ..KafkaOptions::default() });
-    let kafka = kafka.expect("a dedicated broker");
-    proxy.serve(&kafka.broker_ports()).expect("serve");
-    let mut fixture = Fixture::start(&kafka, 2);
+    let (proxy, kafka) = &*proxied_broker();
+    let mut fixture = Fixture::start(kafka, 2);
     fixture.write(0, 1, 0);
     fixture.drain();
 
@@ -228,13 +220,7 @@ fn busy_partition_error_ends_consumer() {
     }
     let end = u64::try_from(fixture.written[0]).expect("in range");
     kafka.delete_records(&fixture.topic, 0, end).expect("deleted");
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let fault = loop {
-        assert!(Instant::now() < deadline, "the consumer did not fail");
-        if let Err(fault) = fixture.consumer.next(POLL_INTERVAL) {
-            break fault;
-        }
-    };
+    let fault = poll_until_error(&mut fixture.consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     fixture.write(1, 100, 0);
     for _ in 0..20 {
@@ -256,58 +242,10 @@ fn reassigned_busy_partition_has_no_duplicates() {
     let mut offsets = Vec::new();
     // Wait long enough for a duplicate from the other client to arrive.
     let end = Instant::now() + REQUEST_TIMEOUT / 10;
-    while offsets.len() < 3 || Instant::now() < end {
-        assert!(Instant::now() < end + REQUEST_TIMEOUT, "{offsets:?}");
-        for item in fixture.consumer.next(POLL_INTERVAL).expect("next").iter().flatten() {
-            if let Item::Record(record) = item {
-                offsets.push((record.slot, record.offset));
-            }
-        }
-    }
+    wait_until("three records", || {
+        let fetched = fixture.consumer.next(POLL_INTERVAL).expect("next");
+        offsets.extend(fetched.iter().flat_map(Fetched::records).map(|it| (it.slot, it.offset)));
+        offsets.len() >= 3 && Instant::now() >= end
+    });
     assert_eq!(offsets, [(2, next), (2, next + 1), (2, next + 2)]);
-}
-
-#[test]
-fn reports_frozen_broker_while_others_respond() {
-    let kafka = Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() });
-    let kafka = kafka.expect("a dedicated cluster");
-    let topic = fresh_topic(&kafka, 3);
-    let leaders: Vec<_> =
-        (0..3).map(|partition| kafka.leader_of(&topic, partition).expect("a leader")).collect();
-    let (healthy, frozen) = (0, (1..3).find(|it| leaders[*it as usize] != leaders[0]));
-    let frozen = frozen.expect("more than one leader");
-    let mut writer = Writer::start(&kafka, "none", None).expect("writer");
-    // Use small records: with a full queue, no fetch would be sent to the frozen broker.
-    let record = ProducerRecord { partition: healthy, ..ProducerRecord::value([7; 100]) };
-    for _ in 0..5 {
-        writer.send(&topic, &vec![record.clone(); 500]).expect("sent");
-    }
-    let limits = SourceLimits { batch_records: 16, batch_bytes: 1, ..fast_limits() };
-    let mut consumer = Consumer::open(&source(&kafka), limits).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, frozen, 0)], REQUEST_TIMEOUT).expect("slots");
-    read_to_ends(&mut consumer, slots);
-    consumer.assign(&[from(&topic, healthy, 0)], REQUEST_TIMEOUT).expect("slots");
-    assert!(consumer.unresponsive().is_none());
-
-    let pid = kafka.broker_pid(leaders[frozen as usize]).expect("runs");
-    process::signal(pid, Signal::STOP).expect("stopped");
-    let since = Instant::now();
-    let mut last_batch = since;
-    let outage = loop {
-        assert!(since.elapsed() < REQUEST_TIMEOUT, "the frozen broker was not reported");
-        if consumer.next(POLL_INTERVAL).expect("no fault").is_some() {
-            last_batch = Instant::now();
-        }
-        if let Some(outage) = consumer.unresponsive() {
-            break outage;
-        }
-        std::thread::sleep(2 * POLL_INTERVAL);
-    };
-    assert!(
-        last_batch.elapsed() < Duration::from_secs(1),
-        "records stopped arriving from the healthy broker"
-    );
-    process::signal(pid, Signal::CONT).expect("resumed");
-    assert_eq!(outage.fault.kind, FaultKind::SourceUnreachable, "{outage:?}");
-    assert!(outage.since + Duration::from_secs(1) > since);
 }

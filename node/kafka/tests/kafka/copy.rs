@@ -9,7 +9,7 @@ use tidewire_shared::spec::Compression;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, unique_name};
-use crate::source::{fast_limits, from, read_records, source};
+use crate::source::{consumer_at, from, read_records, source};
 
 /// Returns records with unusual headers, an empty value and a tombstone.
 fn edge_case_records() -> Vec<ProducerRecord> {
@@ -70,13 +70,11 @@ fn copy_preserves_all_record_fields() {
         (fresh_topic(kafka, 1), fresh_topic(kafka, 1), fresh_topic(kafka, 1));
     let mut writer = Writer::start(kafka, "lz4", None).expect("writer");
     writer.send(&original, &edge_case_records()).expect("sent");
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[from(&original, 0, 0)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&original, 0, 0));
     let mut transactional = producer(&settings(kafka), &unique_name("id"));
     send_all(&mut transactional, &mut consumer, &copy, 3);
 
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[from(&original, 0, 0)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&original, 0, 0));
     let mut plain = PlainProducer::create(&settings(kafka), Idempotence::On).expect("producer");
     let index = plain.topic(&plain_copy, Some(Compression::None));
     let mut sent = 0;
@@ -90,9 +88,8 @@ fn copy_preserves_all_record_fields() {
     plain.flush(REQUEST_TIMEOUT, || Ok(())).expect("acknowledged");
 
     let read = |topic: &str| {
-        let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-        let slots = consumer.assign(&[from(topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-        read_records(&mut consumer, slots, 3)
+        let mut consumer = consumer_at(kafka, from(topic, 0, 0));
+        read_records(&mut consumer, 0..1, 3)
     };
     assert_eq!(read(&copy), read(&original));
     assert_eq!(read(&plain_copy), read(&original));
@@ -131,9 +128,8 @@ fn preserves_missing_and_negative_timestamps() {
         assert_eq!(producer.send_record(&handle, &record), Ok(Sent::Queued));
     }
     assert!(producer.commit(REQUEST_TIMEOUT).clean);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let records = read_records(&mut consumer, slots, expected.len());
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
+    let records = read_records(&mut consumer, 0..1, expected.len());
     let actual: Vec<i64> = records.iter().map(|record| record.timestamp.millis()).collect();
     assert_eq!(actual, expected);
     assert!(consumer.next(Duration::ZERO).is_ok());

@@ -1,6 +1,6 @@
 //! Tests the copy precheck, from gathering facts to evaluating them, against two real clusters.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_kafka::topics::{Config, NewTopic, OffsetSpec, Topics};
 use tidewire_kafka::{Settings, positions, precheck};
@@ -18,7 +18,8 @@ use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::broker::settings;
+use crate::broker::{broker, other_cluster, secured_broker, set_config, settings};
+use crate::{wait_for, wait_until};
 
 use CheckResult::{Fail, Pass, Warn};
 
@@ -77,17 +78,12 @@ fn fill(kafka: &Kafka, topic: &str, records: i64) {
     writer.send(topic, &records).expect("sent");
 }
 
-fn two_clusters() -> (Kafka, Kafka) {
-    let start = || Kafka::start(KafkaOptions::default()).expect("a broker");
-    (start(), start())
-}
-
 #[test]
 fn reports_each_problem_in_its_precheck_item() {
-    let (source, target) = two_clusters();
+    let (source, target) = (other_cluster(), broker());
     source.create_topic("orders", 2, &[("min.insync.replicas", "1")]).expect("topic");
     source.create_topic("clicks_a", 1, &[]).expect("topic");
-    fill(&source, "orders", 3);
+    fill(source, "orders", 3);
     let rules = [rule(&["orders", "clicks_*"], "dr.{topic}")];
     let plain = task(&source.bootstrap(), &target.bootstrap(), &rules);
 
@@ -114,9 +110,9 @@ fn reports_each_problem_in_its_precheck_item() {
 
     check_start_positions(&plain);
     check_missing_topics(&plain);
-    check_existing_data(&plain, &target);
-    check_topic_mismatches(&plain, &target);
-    check_loops(&source, &target);
+    check_existing_data(&plain, target);
+    check_topic_mismatches(&plain, target);
+    check_loops(source, target);
 }
 
 /// Checks start positions: out-of-range offsets, omitted partitions and timestamps.
@@ -172,24 +168,12 @@ fn check_existing_data(plain: &KafkaTask, target: &Kafka) {
     assert!(item.message.contains("deletes up to 5 records from 1 topic"), "{item:?}");
     let item = named(&run_precheck(&under(ExistingData::Stop), true, &[]), "topic_data");
     assert_eq!(item.result, Pass, "{item:?}");
-    target.alter_topic_config("dr.orders", &[("cleanup.policy", Some("compact"))]).expect("config");
-    until(|| {
-        let all = items(&under(ExistingData::Rewrite));
-        let item = named(&all, "topic_data");
-        item.result == Fail && item.message.contains("only compacted")
-    });
+    set_config(target, "dr.orders", "cleanup.policy", Some("compact"));
+    let item = named(&items(&under(ExistingData::Rewrite)), "topic_data");
+    assert!(item.result == Fail && item.message.contains("only compacted"), "{item:?}");
     let item = named(&items(&under(ExistingData::Append)), "topic_configs");
     assert_eq!((item.result, item.overridable), (Fail, true), "{item:?}");
-    target.alter_topic_config("dr.orders", &[("cleanup.policy", None)]).expect("config");
-}
-
-/// Polls until the condition holds, because broker changes propagate with a delay.
-fn until(mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting for the condition");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    set_config(target, "dr.orders", "cleanup.policy", None);
 }
 
 /// Checks a target topic with more partitions, a lower size limit and `LogAppendTime`.
@@ -242,11 +226,11 @@ fn login(password: &str) -> KafkaSecurity {
 
 #[test]
 fn reports_missing_acls_with_grant_commands() {
-    let (source, target) = (SecuredKafka::start_with_acls(), SecuredKafka::start_with_acls());
-    let (source, target) = (source.expect("a broker"), target.expect("a broker"));
+    let source = secured_broker();
+    let target = SecuredKafka::start_with_acls().expect("a broker without ACLs");
     source.kafka.create_topic("orders", 2, &[]).expect("topic");
     let at = |secured: &SecuredKafka| format!("127.0.0.1:{}", secured.sasl_plaintext);
-    let mut task = task(&at(&source), &at(&target), &[rule(&["orders"], "{topic}")]);
+    let mut task = task(&at(source), &at(&target), &[rule(&["orders"], "{topic}")]);
     task.source.security = login(PASSWORD);
     task.target.security = login(PASSWORD);
     task.existing_data = ExistingData::Rewrite;
@@ -263,13 +247,15 @@ fn reports_missing_acls_with_grant_commands() {
 
     let grant_source = |what| source.kafka.allow(&principal, what, "orders").expect("allowed");
     grant_source("DESCRIBE");
-    until(|| named(&items(&task), "topics_match").result == Pass);
+    wait_until("the precheck to notice", || named(&items(&task), "topics_match").result == Pass);
     assert_eq!(named(&items(&task), "source_rights").found, "not authorized to read orders");
     grant_source("READ");
     // The source settings are needed to create the target topic.
-    until(|| named(&items(&task), "source_rights").found.contains("settings of orders"));
+    wait_until("the precheck to notice", || {
+        named(&items(&task), "source_rights").found.contains("settings of orders")
+    });
     grant_source("DESCRIBE_CONFIGS");
-    until(|| named(&items(&task), "source_rights").result == Pass);
+    wait_until("the precheck to notice", || named(&items(&task), "source_rights").result == Pass);
 
     // Start with no ACLs on the target, then grant them one at a time.
     let acl_item = || named(&items(&task), "topic_rights");
@@ -278,19 +264,21 @@ fn reports_missing_acls_with_grant_commands() {
     assert!(item.remedy.contains("--operation Describe --topic orders"), "{item:?}");
     let grant_target = |what| target.kafka.allow(&principal, what, "orders").expect("allowed");
     grant_target("DESCRIBE");
-    until(|| acl_item().found == "missing ACLs: Create (to create the topic) on orders");
+    wait_until("the precheck to notice", || {
+        acl_item().found == "missing ACLs: Create (to create the topic) on orders"
+    });
     target.kafka.create_topic("orders", 1, &[]).expect("topic");
     fill(&target.kafka, "orders", 2);
     let everything = "missing ACLs: Write (to produce records) on orders; DescribeConfigs (to read settings) \
          on orders; Alter (to add partitions) on orders; Delete (to delete records) on orders";
-    until(|| acl_item().found == everything);
+    wait_until("the precheck to notice", || acl_item().found == everything);
     for right in ["WRITE", "DESCRIBE_CONFIGS", "ALTER", "DELETE"] {
         grant_target(right);
     }
-    until(|| acl_item().result == Warn);
+    wait_until("the precheck to notice", || acl_item().result == Warn);
     assert!(acl_item().found.contains("AlterConfigs on orders"), "{:?}", acl_item());
     grant_target("ALTER_CONFIGS");
-    until(|| acl_item().result == Pass);
+    wait_until("the precheck to notice", || acl_item().result == Pass);
     check_positions_acls(&task, &target, &principal);
 }
 
@@ -299,22 +287,26 @@ fn check_positions_acls(task: &KafkaTask, target: &SecuredKafka, principal: &str
     let fault = || gather_facts(task).positions_topic.expect_err("refused");
     let grant = |what| target.kafka.allow(principal, what, positions::TOPIC).expect("allowed");
     grant("DESCRIBE");
-    until(|| fault().remedy.contains("grant the task's user Create"));
+    wait_until("the precheck to notice", || {
+        fault().remedy.contains("grant the task's user Create")
+    });
     target
         .kafka
         .create_topic(positions::TOPIC, 1, &[("cleanup.policy", "compact")])
         .expect("topic");
     grant("DESCRIBE_CONFIGS");
     grant("READ");
-    until(|| fault().message == "the task's user is missing the Write ACL");
+    wait_until("the precheck to notice", || {
+        fault().message == "the task's user is missing the Write ACL"
+    });
     grant("WRITE");
-    until(|| gather_facts(task).positions_topic.is_ok());
+    wait_until("the precheck to notice", || gather_facts(task).positions_topic.is_ok());
 }
 
 #[test]
 #[ignore = "long"]
 fn distinguishes_connection_and_authentication_failures() {
-    let secured = SecuredKafka::start_with_acls().expect("a broker");
+    let secured = secured_broker();
     let remote = format!("127.0.0.1:{}", secured.sasl_plaintext);
     let closed_port = "127.0.0.1:1";
     let mut task = task(closed_port, &remote, &[rule(&["orders"], "{topic}")]);
@@ -350,7 +342,9 @@ fn reports_limitations_of_old_brokers() {
     let rules = [rule(&["orders"], "{topic}"), rule(&["ord*"], "copy.{topic}")];
     let mut task = task(&source.bootstrap(), &target.bootstrap(), &rules);
     task.delivery = Delivery::AtLeastOnce;
-    until(|| named(&items(&task), "topics_exist").found == "1 target topic exists");
+    wait_until("the precheck to notice", || {
+        named(&items(&task), "topics_exist").found == "1 target topic exists"
+    });
     let all = items(&task);
     let expected =
         ["source_version", "target_version", "topic_configs", "message_size"].map(|it| (it, Warn));
@@ -392,7 +386,8 @@ fn a_thousand_topics_are_checked_without_timeouts() {
 
 /// Times the precheck with missing target topics and with existing ones.
 fn time_precheck(number: u32) {
-    let (source, target) = two_clusters();
+    let source = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let target = broker();
     let topics = Topics::new(&settings(&source)).expect("topics");
     let many = (0..number).map(|number| NewTopic {
         name: format!("many_{number}"),
@@ -403,13 +398,11 @@ fn time_precheck(number: u32) {
     let created = topics.create(&many.collect::<Vec<_>>(), SETUP_TIMEOUT).expect("request");
     assert!(created.iter().all(|(_, outcome)| *outcome == Ok(true)));
     // The broker creates the logs after the controller has confirmed the topics.
-    let deadline = Instant::now() + SETUP_TIMEOUT;
     let last = format!("many_{}", number - 1);
-    let ready = |last: &str| matches!(topics.offsets(&[(last, 2)], OffsetSpec::Earliest, SETUP_TIMEOUT), Ok(it) if it[0].is_ok());
-    while topics.list(SETUP_TIMEOUT).expect("list").len() < number as usize || !ready(&last) {
-        assert!(Instant::now() < deadline, "the topics did not become ready");
-        std::thread::sleep(Duration::from_millis(500));
-    }
+    wait_for("the topics", SETUP_TIMEOUT, || {
+        let is_listed = topics.list(SETUP_TIMEOUT).expect("list").len() >= number as usize;
+        topics.all_offsets(&[(&last, 2)], OffsetSpec::Earliest).ok().filter(|_| is_listed)
+    });
     let rules = [rule(&["many_*"], "{topic}")];
     let to_create = task(&source.bootstrap(), &target.bootstrap(), &rules);
     let remote = task(&source.bootstrap(), &source.bootstrap(), &rules);

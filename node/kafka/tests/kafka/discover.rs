@@ -6,9 +6,8 @@ use tidewire_kafka::discover;
 use tidewire_shared::FaultKind;
 use tidewire_shared::connection::{KafkaEndpoint, Verdict};
 use tidewire_shared::spec::KafkaSecurity;
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
-use crate::broker::{broker, fresh_topic};
+use crate::broker::{broker, fresh_topic, other_cluster};
 
 fn endpoint(brokers: &[&str]) -> KafkaEndpoint {
     KafkaEndpoint {
@@ -29,7 +28,7 @@ fn probes_each_broker_and_lists_topics_with_permissions() {
     assert_eq!(verdicts, [Verdict::Failed, Verdict::Usable], "{tested:?}");
     let fault = tested.first().and_then(|broker| broker.fault.clone()).expect("a fault");
     assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
-    let other = Kafka::start(KafkaOptions::default()).expect("another cluster");
+    let other = other_cluster();
     let mixed = discover::try_brokers(&self::endpoint(&[&bootstrap, &other.bootstrap()]));
     let verdicts: Vec<_> = mixed.iter().map(|broker| broker.verdict).collect();
     assert_eq!(verdicts, [Verdict::Usable, Verdict::Failed], "{mixed:?}");

@@ -1,14 +1,16 @@
 //! Tests listing consumer groups and altering their offsets.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use tidewire_kafka::topics::{GroupOffset, Topics};
 use tidewire_shared::FaultKind;
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
-use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, settings, unique_name};
+use crate::broker::{
+    REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, settings, unique_name,
+};
+use crate::{wait_for, wait_until};
 
 fn group_offset(topic: &str, partition: u32, offset: i64, metadata: &str) -> GroupOffset {
     GroupOffset { topic: topic.to_owned(), partition, offset, metadata: metadata.to_owned() }
@@ -16,15 +18,12 @@ fn group_offset(topic: &str, partition: u32, offset: i64, metadata: &str) -> Gro
 
 /// Returns a group's offsets, retrying while a newly started coordinator loads its groups.
 fn committed_offsets(topics: &Topics, group: &str) -> Vec<GroupOffset> {
-    let end = Instant::now() + REQUEST_TIMEOUT;
-    loop {
+    wait_for("the group coordinator", REQUEST_TIMEOUT, || {
         match topics.group_offsets(group, REQUEST_TIMEOUT) {
-            Err(fault) if fault.kind == FaultKind::TargetBusy && Instant::now() < end => {
-                std::thread::sleep(Duration::from_millis(100));
-            }
-            offsets => return offsets.expect("group offsets"),
+            Err(fault) if fault.kind == FaultKind::TargetBusy => None,
+            offsets => Some(offsets.expect("group offsets")),
         }
-    }
+    })
 }
 
 #[test]
@@ -56,11 +55,10 @@ fn cannot_alter_offsets_of_active_group() {
         .create()
         .expect("a consumer");
     consumer.subscribe(&[&topic]).expect("subscribed");
-    let end = Instant::now() + REQUEST_TIMEOUT;
-    while consumer.assignment().expect("an assignment").count() == 0 {
-        assert!(Instant::now() < end, "the consumer never joined");
-        drop(consumer.poll(Duration::from_millis(100)));
-    }
+    wait_until("the consumer to join", || {
+        drop(consumer.poll(Duration::ZERO));
+        consumer.assignment().expect("an assignment").count() > 0
+    });
     let fault = topics
         .alter_group_offsets(&group, &[group_offset(&topic, 0, 1, "")], REQUEST_TIMEOUT)
         .expect_err("in use");
@@ -74,7 +72,7 @@ fn cannot_alter_offsets_of_active_group() {
 #[test]
 #[ignore = "long"]
 fn requests_that_time_out_have_no_effect_when_the_coordinator_returns() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a broker");
+    let kafka = exclusive_broker();
     let (topic, group) = (fresh_topic(&kafka, 1), unique_name("group"));
     let topics = Topics::new(&settings(&kafka)).expect("topics");
     assert_eq!(committed_offsets(&topics, &group), []);

@@ -13,6 +13,7 @@ mod late_requests;
 mod manage;
 mod old_brokers;
 mod old_source;
+mod partition_reader;
 mod positions;
 mod precheck;
 mod properties;
@@ -22,5 +23,29 @@ mod source;
 mod source_acls;
 mod source_faults;
 mod target;
+mod three_brokers;
 mod transactions;
 mod unknown_codes;
+
+use std::time::{Duration, Instant};
+
+/// Polls until `check` returns a value. Panics if `event` has not happened within `timeout`.
+#[track_caller]
+fn wait_for<T>(event: &str, timeout: Duration, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + timeout;
+    loop {
+        // The last check begins after the deadline, in case this thread was not scheduled.
+        let is_last = Instant::now() >= deadline;
+        if let Some(value) = check() {
+            return value;
+        }
+        assert!(!is_last, "waited {timeout:?} for {event}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Like [`wait_for`], for a condition that should hold within one request timeout.
+#[track_caller]
+fn wait_until(event: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(event, broker::REQUEST_TIMEOUT, || holds().then_some(()));
+}

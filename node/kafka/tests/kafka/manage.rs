@@ -1,18 +1,18 @@
 //! Tests topic administration, offset lookup and codec detection.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{NewTopic, OffsetSpec, Topics};
+use tidewire_shared::FaultKind;
 use tidewire_shared::spec::Compression;
-use tidewire_shared::{FaultKind, RetryClass};
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, settings, unique_name};
 use crate::source::source;
+use crate::wait_until;
 
 fn config(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -55,12 +55,9 @@ fn creates_matching_topic_and_alters_it() {
     assert_eq!(altered[0].1, Ok(()));
     // The change propagates to the broker with a delay.
     let expected = Ok(Some(config(&[("retention.ms", "88000")])));
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while target.config_overrides(&[&copy.name], REQUEST_TIMEOUT).expect("configs")[0].1 != expected
-    {
-        assert!(Instant::now() < deadline, "never altered");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("the altered settings", || {
+        target.config_overrides(&[&copy.name], REQUEST_TIMEOUT).expect("configs")[0].1 == expected
+    });
     let grown =
         target.add_partitions(&[(copy.name.as_str(), 5)], REQUEST_TIMEOUT).expect("request");
     assert_eq!(grown[0].1, Ok(()));
@@ -125,34 +122,6 @@ fn rejected_requests_report_the_reason() {
     assert!(fault.remedy.contains("compacted"), "{fault:?}");
 }
 
-/// A partition's leader may be the last broker to learn of a new topic. On a busy machine that can
-/// take a while, and the error must be transient.
-#[test]
-fn lists_offsets_of_new_partitions_on_three_brokers() {
-    let kafka = Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() });
-    let kafka = kafka.expect("brokers");
-    let topics = Topics::new(&settings(&kafka)).expect("topics");
-    for _ in 0..8 {
-        let name = unique_name("new");
-        let replicas = Some(3);
-        let new = NewTopic { name: name.clone(), partitions: 6, replicas, configs: config(&[]) };
-        assert_eq!(topics.create(&[new], REQUEST_TIMEOUT).expect("request")[0].1, Ok(true));
-        let partitions: Vec<_> = (0..6).map(|number| (name.as_str(), number)).collect();
-        let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
-        loop {
-            let ends = topics.offsets(
-                &partitions,
-                OffsetSpec::Latest(Isolation::Uncommitted),
-                REQUEST_TIMEOUT,
-            );
-            let fault = ends.and_then(|ends| ends.into_iter().collect::<Result<Vec<_>, _>>());
-            let Err(fault) = fault.map(|ends| assert_eq!(ends, [Some(0); 6])) else { break };
-            assert_eq!(fault.retry_class(), RetryClass::Other, "{fault:?}");
-            assert!(Instant::now() < deadline, "{fault:?}");
-        }
-    }
-}
-
 #[test]
 fn lists_offsets_and_deletes_records() {
     let kafka = broker();
@@ -175,6 +144,7 @@ fn lists_offsets_and_deletes_records() {
     assert_eq!(offsets(OffsetSpec::Earliest), [Some(0), Some(0)]);
     assert_eq!(offsets(OffsetSpec::Latest(Isolation::Committed)), [Some(0), Some(4)]);
     assert_eq!(offsets(OffsetSpec::Latest(Isolation::Uncommitted)), [Some(0), Some(5)]);
+    assert_eq!(topics.stable_ends(&partitions), Ok((vec![0, 4], true)));
     assert_eq!(offsets(OffsetSpec::Timestamp(1_500)), [None, Some(1)]);
     // The commit marker after the records has the current time as its timestamp.
     assert_eq!(offsets(OffsetSpec::Timestamp(9_000)), [None, Some(3)]);
@@ -185,6 +155,7 @@ fn lists_offsets_and_deletes_records() {
     assert_eq!(fault.kind, FaultKind::SourceBusy, "{fault:?}");
     assert_eq!(results[1], Ok(Some(0)));
     writer.commit().expect("commit");
+    wait_until("the commit marker", || topics.stable_ends(&partitions) == Ok((vec![0, 6], false)));
     let below = [(topic.as_str(), 0, 2), (topic.as_str(), 1, -1)];
     let lows = topics.delete_records(&below, REQUEST_TIMEOUT).expect("request");
     assert_eq!(lows, [Ok(2), Ok(0)]);

@@ -1,7 +1,5 @@
 //! Tests `at_least_once` delivery to Kafka 0.10 and 1.0 across a broker crash and restart.
 
-use std::time::{Duration, Instant};
-
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
 use tidewire_node_core::delivery::takeover::PinPolicy;
@@ -14,6 +12,7 @@ use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 use crate::broker::{REQUEST_TIMEOUT, settings_at};
 use crate::precheck::{only_finding, task_at};
 use crate::target::pins;
+use crate::wait_for;
 
 const ROWS: u32 = 500;
 
@@ -35,15 +34,10 @@ fn expected_values(partition: u32) -> Vec<String> {
 /// Waits until the broker has learned of the topic from ZooKeeper, and describes it.
 fn wait_for_topic(settings: &Settings) -> TopicFacts {
     let topics = Topics::new(settings).expect("topics");
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    loop {
+    wait_for("the topic", REQUEST_TIMEOUT, || {
         let results = topics.describe(&["orders"], REQUEST_TIMEOUT).expect("results");
-        match results[0].1.clone().expect("described") {
-            Some(facts) => return facts,
-            None => assert!(Instant::now() < deadline, "the topic did not appear on the broker"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        results[0].1.clone().expect("described")
+    })
 }
 
 /// Produces rows, kills and restarts the broker while some are in flight, and returns each

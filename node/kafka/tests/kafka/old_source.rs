@@ -1,7 +1,6 @@
 //! Tests consuming from and administering Kafka 0.10, 1.0 and 2.0.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{NewTopic, OffsetSpec, Topics};
@@ -14,6 +13,7 @@ use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0, V2_0};
 
 use crate::broker::{REQUEST_TIMEOUT, settings_at};
 use crate::source::{fast_limits, from, read_to_ends, source_at, values_of};
+use crate::wait_until;
 
 /// Starts a broker and waits until it lists a new topic with two partitions.
 fn start(version: &str) -> (OldKafka, Settings, Topics) {
@@ -21,11 +21,9 @@ fn start(version: &str) -> (OldKafka, Settings, Topics) {
     let settings = source_at(&kafka.bootstrap());
     kafka.create_topic("orders", 2).expect("topic");
     let topics = Topics::new(&settings).expect("topics");
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while !topics.list(REQUEST_TIMEOUT).expect("list").iter().any(|topic| topic.name == "orders") {
-        assert!(Instant::now() < deadline, "the topic did not appear on the broker");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the topic", || {
+        topics.list(REQUEST_TIMEOUT).expect("list").iter().any(|topic| topic.name == "orders")
+    });
     (kafka, settings, topics)
 }
 
@@ -128,11 +126,7 @@ fn check_alter(topics: &Topics) {
     let expected = [("retention.ms", "77000"), ("segment.ms", "60000")];
     let expected: BTreeMap<String, String> =
         expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while overrides(topics) != expected {
-        assert!(Instant::now() < deadline, "{:?}", overrides(topics));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the altered settings", || overrides(topics) == expected);
     assert_eq!(
         topics.add_partitions(&[("made", 3)], REQUEST_TIMEOUT).expect("request")[0].1,
         Ok(())

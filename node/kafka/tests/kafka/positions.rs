@@ -8,9 +8,11 @@ use tidewire_kafka::positions::{self, Positions, TOPIC};
 use tidewire_kafka::{PositionRead, Settings, TransactionalProducer};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{FaultKind, PositionHint};
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
-use crate::broker::{REQUEST_TIMEOUT, broker, producer, settings, unique_name};
+use crate::broker::{
+    REQUEST_TIMEOUT, broker, broker_without_positions, producer, set_config, settings, unique_name,
+    wait_for_delivery,
+};
 
 fn ensure_positions(settings: &Settings) -> Positions {
     Positions::ensure(settings, 4, REQUEST_TIMEOUT).expect("positions topic")
@@ -82,9 +84,7 @@ fn read_waits_for_open_foreign_transaction() {
     commit(&mut ours, &key, 1, 1);
     let mut foreign = producer(&settings, &unique_name("id"));
     write(&mut foreign, "c/other", 1, 1);
-    while foreign.queue().outstanding() > 0 {
-        foreign.wait_for_capacity(Duration::from_millis(10)).expect("queue capacity");
-    }
+    wait_for_delivery(&mut foreign);
     commit(&mut ours, &key, 1, 2);
 
     // The read must time out rather than return the stale serial 1.
@@ -126,7 +126,7 @@ fn rejects_hint_that_does_not_match_log() {
 
 #[test]
 fn detects_recreated_positions_topic() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = broker_without_positions();
     let settings = settings(&kafka);
     let key = "c/t/0";
     commit(&mut positions_producer(&settings), key, 0, 1);
@@ -139,7 +139,7 @@ fn detects_recreated_positions_topic() {
         .expect_err("another topic");
     assert_eq!(fault.kind, FaultKind::TargetHistory);
 
-    kafka.alter_topic_config(TOPIC, &[("cleanup.policy", Some("compact,delete"))]).expect("alter");
+    set_config(&kafka, TOPIC, "cleanup.policy", Some("compact,delete"));
     let fault = Positions::ensure(&settings, 4, REQUEST_TIMEOUT).expect_err("policy");
     assert_eq!(fault.kind, FaultKind::TargetState);
     assert!(fault.remedy.contains("cleanup.policy=compact"), "{fault:?}");

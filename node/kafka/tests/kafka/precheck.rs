@@ -1,7 +1,7 @@
 //! Tests each target precheck item on a real broker: its trigger, its text, and that it passes
 //! after the remedy.
 
-use tidewire_kafka::{Settings, precheck};
+use tidewire_kafka::{Settings, TransactionalProducer, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
 use tidewire_shared::precheck::{CheckItem, CheckResult};
@@ -9,10 +9,15 @@ use tidewire_shared::spec::{
     CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
     SecurityProtocol,
 };
+use tidewire_shared::{FaultKind, SecretRef};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
-use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
+use tidewire_testbed::servers::kafka_security::{PASSWORD, USER};
 
-use crate::broker::{broker, fresh_topic, unique_name};
+use crate::broker::{
+    REQUEST_TIMEOUT, allow, broker, broker_without_positions, fresh_topic, secured_broker,
+    set_config, unique_name,
+};
+use crate::wait_until;
 
 /// Returns a task that replicates one table to `topic`.
 pub(crate) fn task(kafka: &Kafka, topic: &str) -> PostgresTask {
@@ -101,11 +106,9 @@ fn topic_problems_are_reported_until_repaired() {
     let item = only_finding(&spec, "topic_partitions");
     assert_eq!(summary(&item), (&*format!("{topic} has 2 partitions instead of 3"), Warn, false));
     kafka.set_partitions(&topic, 3).expect("grown");
-    assert_eq!(non_passing(&spec), []);
+    wait_until("the new partition", || non_passing(&spec).is_empty());
 
-    let set = |name: &str, value: Option<&str>| {
-        kafka.alter_topic_config(&topic, &[(name, value)]).expect("configured");
-    };
+    let set = |name: &str, value: Option<&str>| set_config(kafka, &topic, name, value);
     set("max.message.bytes", Some("2000"));
     let item = only_finding(&spec, "topic_policy");
     let found = format!(
@@ -134,7 +137,7 @@ fn topic_problems_are_reported_until_repaired() {
 
 #[test]
 fn rejects_positions_topic_with_delete_policy() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = broker_without_positions();
     let topic = fresh_topic(&kafka, 1);
     let spec = task(&kafka, &topic);
     assert_eq!(non_passing(&spec), [], "the task creates the topic at startup");
@@ -144,13 +147,13 @@ fn rejects_positions_topic_with_delete_policy() {
     assert_eq!(summary(&item), (&*format!("topic {positions}"), CheckResult::Fail, false));
     assert_eq!(item.message, "cleanup.policy is `delete`: retention would delete positions");
     assert!(item.remedy.contains("cleanup.policy=compact"), "{item:?}");
-    kafka.alter_topic_config(positions, &[("cleanup.policy", Some("compact"))]).expect("repaired");
+    set_config(&kafka, positions, "cleanup.policy", Some("compact"));
     assert_eq!(non_passing(&spec), []);
 }
 
 #[test]
-fn transactions_require_acls_and_sufficient_max_timeout() {
-    let secured = SecuredKafka::start_with_acls().expect("a broker");
+fn transactions_require_acls() {
+    let secured = secured_broker();
     let (kafka, principal) = (&secured.kafka, format!("User:{USER}"));
     let topic = fresh_topic(kafka, 1);
     for (topic, operations) in [
@@ -158,7 +161,7 @@ fn transactions_require_acls_and_sufficient_max_timeout() {
         ("__tidewire_positions", &["CREATE", "READ", "WRITE", "DESCRIBE_CONFIGS"]),
     ] {
         for operation in operations {
-            kafka.allow(&principal, operation, topic).expect("allowed");
+            allow(kafka, &principal, operation, topic);
         }
     }
     let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, PASSWORD);
@@ -181,9 +184,11 @@ fn transactions_require_acls_and_sufficient_max_timeout() {
         "Describe alone is not enough"
     );
     kafka.allow_transactions(&principal, "WRITE", "tidewire-").expect("allowed");
-    assert_eq!(non_passing(&spec), []);
-    drop(secured);
+    wait_until("the Write ACL", || non_passing(&spec).is_empty());
+}
 
+#[test]
+fn transactions_require_a_sufficient_max_timeout() {
     let settings = vec![("transaction.max.timeout.ms".to_owned(), "20000".to_owned())];
     let short_timeout =
         Kafka::start(KafkaOptions { settings, ..KafkaOptions::default() }).expect("a broker");
@@ -192,6 +197,10 @@ fn transactions_require_acls_and_sufficient_max_timeout() {
     assert_eq!((item.result, item.overridable), (CheckResult::Fail, false), "{item:?}");
     let remedy = "raise transaction.max.timeout.ms on the brokers to at least 30000";
     assert_eq!(item.remedy, remedy, "{item:?}");
+    let settings = crate::broker::settings(&short_timeout);
+    let mut producer = TransactionalProducer::create(&settings, "id").expect("producer");
+    let fault = producer.init(REQUEST_TIMEOUT).expect_err("refused");
+    assert_eq!((fault.kind, fault.remedy.as_str()), (FaultKind::Configuration, remedy));
     spec.delivery = Delivery::AtLeastOnce;
     assert_eq!(non_passing(&spec), [], "at_least_once uses no transactions");
 }

@@ -108,7 +108,9 @@ fn sasl_and_tls_accept_only_valid_credentials() {
     }
     let topics: Vec<_> = clients.iter().map(|client| exercise_clients(&secured, client)).collect();
     let topics: Vec<_> = topics.iter().map(String::as_str).collect();
-    assert_eq!(Reader::all(&secured.kafka, &topics).expect("reader").len(), clients.len());
+    crate::wait_until("one committed record per client", || {
+        Reader::all(&secured.kafka, &topics).expect("reader").len() == clients.len()
+    });
     let facts = precheck::inspect(clients.first().expect("client"), &topics);
     assert_eq!((facts.brokers, facts.transactions), (Ok(1), Ok(())));
 

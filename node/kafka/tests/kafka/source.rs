@@ -1,17 +1,21 @@
 //! Tests the source consumer's record contents, ordering and positions.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{
     Consumer, Item, Settings, SourceLimits, SourcePartition, SourceRecord, Timestamp,
 };
-use tidewire_shared::ByteSize;
 use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::{ByteSize, Fault};
 use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
+use crate::{wait_for, wait_until};
+
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn source_at(bootstrap: &str) -> Settings {
     let brokers: Vec<String> = bootstrap.split(',').map(str::to_owned).collect();
@@ -24,7 +28,24 @@ pub(crate) fn source(kafka: &Kafka) -> Settings {
 }
 
 pub(crate) fn from(topic: &str, partition: u32, offset: i64) -> SourcePartition {
-    SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
+    SourcePartition::new(topic, partition, offset)
+}
+
+/// Opens a consumer of one partition, which gets slot 0.
+pub(crate) fn consumer_at(kafka: &Kafka, position: SourcePartition) -> Consumer {
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    consumer.assign(&[position], REQUEST_TIMEOUT).expect("slots");
+    consumer
+}
+
+pub(crate) fn poll_until_error(consumer: &mut Consumer) -> Fault {
+    wait_for("the consumer to fail", 3 * REQUEST_TIMEOUT, || consumer.next(POLL_TIMEOUT).err())
+}
+
+/// Waits until the brokers have written the markers of all transactions in partition 0.
+pub(crate) fn wait_for_markers(kafka: &Kafka, topic: &str) {
+    let topics = Topics::new(&source(kafka)).expect("topics");
+    wait_until("the transaction markers", || !topics.stable_ends(&[(topic, 0)]).expect("ends").1);
 }
 
 /// Returns limits with a short fetch wait, so that end-of-partition events arrive quickly.
@@ -67,13 +88,8 @@ pub(crate) fn read_to_ends(
     slots: std::ops::Range<usize>,
 ) -> (Vec<OwnedRecord>, BTreeMap<usize, i64>) {
     let (mut records, mut ends) = (Vec::new(), BTreeMap::new());
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while !slots.clone().all(|slot| ends.contains_key(&slot)) {
-        assert!(Instant::now() < deadline, "{} records, ends {ends:?}", records.len());
-        let Some(fetched) = consumer.next(Duration::from_millis(100)).expect("next") else {
-            continue;
-        };
-        for item in &fetched {
+    wait_until("the ends of the partitions", || {
+        for item in consumer.next(POLL_TIMEOUT).expect("next").iter().flatten() {
             match item {
                 Item::Record(record) => {
                     ends.remove(&record.slot);
@@ -82,7 +98,8 @@ pub(crate) fn read_to_ends(
                 Item::EndOfPartition { slot, offset } => drop(ends.insert(slot, offset)),
             }
         }
-    }
+        slots.clone().all(|slot| ends.contains_key(&slot))
+    });
     (records, ends)
 }
 
@@ -108,7 +125,7 @@ pub(crate) fn values_of(records: &[OwnedRecord], slot: usize) -> Vec<String> {
     of_slot.map(value).collect()
 }
 
-fn numbered(partition: u32, numbers: std::ops::Range<u32>) -> Vec<ProducerRecord> {
+pub(crate) fn numbered(partition: u32, numbers: std::ops::Range<u32>) -> Vec<ProducerRecord> {
     numbers
         .map(|n| ProducerRecord { partition, ..ProducerRecord::value(format!("v{n}")) })
         .collect()
@@ -182,9 +199,9 @@ fn skips_aborted_records_and_markers() {
     send(3, false);
     send(6, true);
     send(9, false);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let (records, ends) = read_to_ends(&mut consumer, slots);
+    wait_for_markers(kafka, &topic);
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
+    let (records, ends) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(values_of(&records, 0), ["v0", "v1", "v2", "v6", "v7", "v8"]);
     assert_eq!(ends, BTreeMap::from([(0, 16)]));
 
@@ -242,12 +259,11 @@ fn batch_outlives_consumer_on_another_thread() {
     let topic = fresh_topic(kafka, 1);
     let mut writer = Writer::start(kafka, "zstd", None).expect("writer");
     writer.send(&topic, &numbered(0, 0..1000)).expect("sent");
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
     let fetched = consumer.next(REQUEST_TIMEOUT).expect("next").expect("something");
     drop(consumer);
     let counter = std::thread::spawn(move || {
-        let records = fetched.items().filter(|item| matches!(item, Item::Record(_))).count();
+        let records = fetched.records().count();
         (records, fetched.bytes())
     });
     let (records, bytes) = counter.join().expect("thread");
@@ -264,14 +280,13 @@ fn consumes_large_records_with_bounded_prefetch() {
     for byte in 0..12 {
         writer.send(&topic, &[large(byte)]).expect("sent");
     }
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
     // While the caller is not polling, prefetching is limited to the queue plus one response.
     std::thread::sleep(Duration::from_millis(1500));
     let fetched = consumer.next(REQUEST_TIMEOUT).expect("next").expect("something");
     assert!(fetched.bytes() <= 27_000_000, "{}", fetched.bytes());
-    let first = fetched.items().filter(|item| matches!(item, Item::Record(_))).count();
-    let (records, _) = read_to_ends(&mut consumer, slots);
+    let first = fetched.records().count();
+    let (records, _) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(first + records.len(), 12);
     let last = records.last().and_then(|record| record.value.clone()).expect("a value");
     assert!(last.len() == 9_000_000 && last.iter().all(|byte| *byte == 11));

@@ -10,8 +10,9 @@ use tidewire_shared::{ByteSize, FaultKind};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::broker::REQUEST_TIMEOUT;
+use crate::broker::{REQUEST_TIMEOUT, allow, secured_broker};
 use crate::source::{fast_limits, from, read_to_ends};
+use crate::wait_for;
 
 fn source(secured: &SecuredKafka, password: &str) -> Settings {
     let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, password);
@@ -28,9 +29,9 @@ fn source(secured: &SecuredKafka, password: &str) -> Settings {
 fn read_and_describe_suffice_and_missing_acls_are_named() {
     let secured = SecuredKafka::start_with_acls().expect("a broker");
     let kafka = &secured.kafka;
+    let mut writer = Writer::start(kafka, "none", None).expect("writer");
     for topic in ["mine", "hidden"] {
         kafka.create_topic(topic, 1, &[("retention.ms", "77000")]).expect("topic");
-        let mut writer = Writer::start(kafka, "none", None).expect("writer");
         writer.send(topic, &[ProducerRecord::value("v")]).expect("sent");
     }
     let settings = source(&secured, PASSWORD);
@@ -38,7 +39,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     assert!(topics.list(REQUEST_TIMEOUT).expect("list").is_empty());
 
     let principal = format!("User:{USER}");
-    kafka.allow(&principal, "DESCRIBE", "mine").expect("allowed");
+    allow(kafka, &principal, "DESCRIBE", "mine");
     let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
     let fault = consumer
         .assign(&[from("hidden", 0, 0)], REQUEST_TIMEOUT)
@@ -49,16 +50,14 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     // With Describe but not Read, the first fetch fails.
     let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
     consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    let fault = loop {
-        match consumer.next(Duration::from_millis(200)) {
-            Err(fault) => break fault,
-            Ok(fetched) => assert!(fetched.is_none(), "{fetched:?}"),
-        }
-    };
+    let fault = wait_for("the denial", REQUEST_TIMEOUT, || {
+        let next = consumer.next(Duration::ZERO);
+        next.inspect(|fetched| assert!(fetched.is_none(), "{fetched:?}")).err()
+    });
     assert_eq!(fault.kind, FaultKind::SourceDenied, "{fault:?}");
     assert!(fault.object.contains("mine") && fault.remedy.contains("Read"), "{fault:?}");
 
-    kafka.allow(&principal, "READ", "mine").expect("allowed");
+    allow(kafka, &principal, "READ", "mine");
     let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT).expect("slots");
     assert_eq!(read_to_ends(&mut consumer, slots).0.len(), 1);
@@ -101,8 +100,8 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
 
 #[test]
 fn wrong_password_is_login_error() {
-    let secured = SecuredKafka::start_with_acls().expect("a broker");
-    let mut consumer = Consumer::open(&source(&secured, "no"), fast_limits()).expect("consumer");
+    let mut consumer =
+        Consumer::open(&source(secured_broker(), "no"), fast_limits()).expect("consumer");
     let fault = consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT / 4).expect_err("refused");
     assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault:?}");
     assert!(fault.remedy.contains("source"), "{fault:?}");

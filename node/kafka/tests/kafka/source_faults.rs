@@ -3,24 +3,17 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Consumer, SourcePartition};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_kafka::{Consumer, SourcePartition, Unreachable};
+use tidewire_shared::FaultKind;
+use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
-use crate::source::{fast_limits, from, read_to_ends, source, source_at};
-
-/// Polls until the consumer fails and returns the error.
-fn poll_until_error(consumer: &mut Consumer) -> Fault {
-    let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
-    loop {
-        assert!(Instant::now() < deadline, "the consumer did not fail");
-        if let Err(fault) = consumer.next(Duration::from_millis(200)) {
-            return fault;
-        }
-    }
-}
+use crate::broker::{REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, unique_name};
+use crate::source::{
+    POLL_TIMEOUT, consumer_at, fast_limits, from, poll_until_error, read_to_ends, source, source_at,
+};
+use crate::{wait_for, wait_until};
 
 fn topic_with_records(kafka: &Kafka, partitions: u32) -> String {
     let topic = fresh_topic(kafka, partitions);
@@ -36,8 +29,7 @@ fn deleted_offset_error_includes_available_range() {
     let topics = Topics::new(&source(kafka)).expect("topics");
     let low = topics.delete_records(&[(topic.as_str(), 0, 4)], REQUEST_TIMEOUT).expect("request");
     assert_eq!(low, [Ok(4)]);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[from(&topic, 0, 2)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 2));
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     assert_eq!(fault.object, format!("topic {topic}, partition 0"));
@@ -51,8 +43,7 @@ fn deleted_offset_error_includes_available_range() {
 fn offset_beyond_log_end_fails() {
     let kafka = broker();
     let topic = topic_with_records(kafka, 1);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[from(&topic, 0, 11)], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 11));
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     assert_eq!(fault.message, "offset 11 is out of range: the partition holds offsets 0 to 10");
@@ -82,9 +73,8 @@ fn assign_names_missing_topic_or_partition() {
 fn a_topic_that_is_deleted_ends_the_stream() {
     let kafka = broker();
     let topic = topic_with_records(kafka, 1);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    read_to_ends(&mut consumer, slots);
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
+    read_to_ends(&mut consumer, 0..1);
     kafka.delete_topic(&topic).expect("deleted");
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceState, "{fault:?}");
@@ -96,59 +86,50 @@ fn a_topic_that_is_deleted_ends_the_stream() {
 fn recreated_topic_causes_metadata_request() {
     let kafka = broker();
     let topic = topic_with_records(kafka, 1);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    read_to_ends(&mut consumer, slots);
+    let mut consumer = consumer_at(kafka, from(&topic, 0, 0));
+    read_to_ends(&mut consumer, 0..1);
     let before = consumer.metadata_requests();
     kafka.delete_topic(&topic).expect("deleted");
     kafka.create_topic(&topic, 1, &[]).expect("recreated");
     let records: Vec<_> = (0..20).map(|n| ProducerRecord::value(format!("new{n}"))).collect();
     Writer::start(kafka, "none", None).expect("writer").send(&topic, &records).expect("sent");
-    let deadline = Instant::now() + 2 * REQUEST_TIMEOUT;
-    loop {
-        assert!(Instant::now() < deadline, "the consumer neither failed nor returned records");
-        match consumer.next(Duration::from_millis(200)) {
-            // Either the consumer detects the new log and fails,
-            Err(fault) => {
-                assert!(
-                    matches!(fault.kind, FaultKind::SourceHistory | FaultKind::SourceState),
-                    "{fault:?}"
-                );
-                break;
-            }
-            // or it returns the new topic's records, and only the request count reveals the change.
-            Ok(Some(fetched)) if fetched.bytes() > 0 => break,
-            Ok(_) => {}
+    wait_until("an error or records", || match consumer.next(POLL_TIMEOUT) {
+        // Either the consumer detects the new log and fails,
+        Err(fault) => {
+            assert!(
+                matches!(fault.kind, FaultKind::SourceHistory | FaultKind::SourceState),
+                "{fault:?}"
+            );
+            true
         }
-    }
+        // or it returns the new topic's records, and only the request count reveals the change.
+        Ok(fetched) => fetched.is_some_and(|fetched| fetched.bytes() > 0),
+    });
     assert!(consumer.metadata_requests() > before);
 }
 
 #[test]
 fn detects_log_truncation() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = exclusive_broker();
     let topic = topic_with_records(&kafka, 1);
     let position = |epoch| SourcePartition { leader_epoch: Some(epoch), ..from(&topic, 0, 8) };
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[position(0)], REQUEST_TIMEOUT).expect("slots");
-    let (records, _) = read_to_ends(&mut consumer, slots);
+    let mut consumer = consumer_at(&kafka, position(0));
+    let (records, _) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(records.len(), 2, "consumes from a valid position");
     drop(consumer);
     // Restart the broker to begin a new leader epoch.
     kafka.restart_broker(0).expect("restarted");
     let mut writer = Writer::start(&kafka, "none", None).expect("writer");
     writer.send(&topic, &[ProducerRecord::value("later")]).expect("sent");
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[position(0)], REQUEST_TIMEOUT).expect("slots");
-    let (records, _) = read_to_ends(&mut consumer, slots);
+    let mut consumer = consumer_at(&kafka, position(0));
+    let (records, _) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(records.len(), 3, "{records:?}");
     let newest = records.last().and_then(|record| record.leader_epoch).expect("an epoch");
     drop(consumer);
     // A position past the end of its own epoch: epoch 0 ended at 10.
     let lost = SourcePartition { leader_epoch: Some(0), ..from(&topic, 0, 11) };
     assert!(newest > 0, "the restart increases the leader epoch");
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
-    consumer.assign(&[lost], REQUEST_TIMEOUT).expect("slots");
+    let mut consumer = consumer_at(&kafka, lost);
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     assert!(fault.message.contains("log truncation removed"), "{fault:?}");
@@ -157,61 +138,49 @@ fn detects_log_truncation() {
 #[test]
 #[ignore = "long"]
 fn reports_stopped_broker_and_recovers() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = exclusive_broker();
     let topic = topic_with_records(&kafka, 1);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    read_to_ends(&mut consumer, slots.clone());
+    let mut consumer = consumer_at(&kafka, from(&topic, 0, 0));
+    read_to_ends(&mut consumer, 0..1);
     assert!(consumer.unreachable().is_none());
     let killed_at = Instant::now();
     kafka.kill_broker(0);
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let outage = loop {
-        assert!(Instant::now() < deadline, "the outage was not reported");
-        assert!(consumer.next(Duration::from_millis(100)).expect("no fault").is_none());
-        if let Some(outage) = consumer.unreachable() {
-            break outage;
-        }
-    };
+    let outage = wait_for_outage(&mut consumer);
     assert_eq!(outage.fault.kind, FaultKind::SourceUnreachable, "{outage:?}");
     assert!(outage.since + Duration::from_secs(1) > killed_at && outage.since < Instant::now());
     kafka.restart_broker(0).expect("back");
     let mut writer = Writer::start(&kafka, "none", None).expect("writer");
     writer.send(&topic, &[ProducerRecord::value("again")]).expect("sent");
-    let (records, _) = read_to_ends(&mut consumer, slots);
+    let (records, _) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(records.len(), 1);
     wait_until_reachable(&mut consumer);
 }
 
 /// Waits until the outage clears. The last connection error may arrive after the first new records.
 fn wait_until_reachable(consumer: &mut Consumer) {
-    let end = Instant::now() + REQUEST_TIMEOUT;
-    while consumer.unreachable().is_some() {
-        assert!(Instant::now() < end, "stays unreachable");
-        consumer.next(Duration::from_millis(100)).expect("no fault");
-    }
+    wait_until("the end of the outage", || {
+        consumer.next(POLL_TIMEOUT).expect("no fault");
+        consumer.unreachable().is_none()
+    });
+}
+
+fn wait_for_outage(consumer: &mut Consumer) -> Unreachable {
+    wait_for("a report of the outage", REQUEST_TIMEOUT, || {
+        assert!(consumer.next(POLL_TIMEOUT).expect("no fault").is_none());
+        consumer.unreachable()
+    })
 }
 
 #[test]
 fn reports_frozen_broker_and_recovers() {
-    let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
+    let kafka = exclusive_broker();
     let topic = topic_with_records(&kafka, 1);
-    let mut consumer = Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
-    let slots = consumer.assign(&[from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
-    read_to_ends(&mut consumer, slots);
+    let mut consumer = consumer_at(&kafka, from(&topic, 0, 0));
+    read_to_ends(&mut consumer, 0..1);
     let broker = kafka.broker_pid(0).expect("runs");
-    tidewire_testbed::process::signal(broker, tidewire_testbed::process::Signal::STOP)
-        .expect("stopped");
-    let frozen = Instant::now();
-    let outage = loop {
-        assert!(frozen.elapsed() < REQUEST_TIMEOUT, "the outage was not reported");
-        assert!(consumer.next(Duration::from_millis(100)).expect("no fault").is_none());
-        if let Some(outage) = consumer.unreachable() {
-            break outage;
-        }
-    };
-    tidewire_testbed::process::signal(broker, tidewire_testbed::process::Signal::CONT)
-        .expect("resumed");
+    process::signal(broker, Signal::STOP).expect("stopped");
+    let outage = wait_for_outage(&mut consumer);
+    process::signal(broker, Signal::CONT).expect("resumed");
     assert_eq!(outage.fault.kind, FaultKind::SourceUnreachable, "{outage:?}");
     wait_until_reachable(&mut consumer);
 }
@@ -239,19 +208,14 @@ fn recovers_from_empty_broker_list() {
     // librdkafka acts on the empty broker list about one time in nine, so use several consumers.
     let open = |_| Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
     let mut consumers: Vec<_> = (0..12).map(open).collect();
-    let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
     for has_leader in [false, true].repeat(3) {
-        while kafka.leader_of(&topic, 0).is_ok() != has_leader {
-            assert!(
-                Instant::now() < deadline,
-                "leadership did not change; has leader: {}",
-                !has_leader
-            );
+        wait_until("a leadership change", || {
             for consumer in &mut consumers {
                 drop(consumer.assign(&last, REQUEST_TIMEOUT / 1_000));
                 consumer.next(Duration::ZERO).expect("no loss");
             }
-        }
+            kafka.leader_of(&topic, 0).is_ok() == has_leader
+        });
     }
     for mut consumer in consumers {
         let slots = consumer.assign(&last, REQUEST_TIMEOUT).expect("slots");

@@ -14,6 +14,7 @@ use crate::broker::{
     REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name,
 };
 use crate::precheck::{non_passing, only_finding, task};
+use crate::{wait_for, wait_until};
 
 /// Returns the current identities of existing topics.
 pub(crate) fn pins(settings: &Settings, names: &[&str]) -> Vec<Identity> {
@@ -55,18 +56,11 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
 
     kafka.set_partitions(&topic, 3).expect("grow");
     let expect_permanent_error = |what: &str| {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        loop {
-            match identity.check(&pins, stop, REQUEST_TIMEOUT) {
-                Err(fault) => {
-                    assert_eq!(fault.kind, FaultKind::TargetState, "{fault:?}");
-                    assert!(fault.object.contains(&topic) && !fault.remedy.is_empty());
-                    assert!(fault.message.contains(what), "{fault:?}");
-                    return;
-                }
-                Ok(_) => assert!(Instant::now() < deadline, "{what} went unnoticed"),
-            }
-        }
+        let fault =
+            wait_for(what, REQUEST_TIMEOUT, || identity.check(&pins, stop, REQUEST_TIMEOUT).err());
+        assert_eq!(fault.kind, FaultKind::TargetState, "{fault:?}");
+        assert!(fault.object.contains(&topic) && !fault.remedy.is_empty());
+        assert!(fault.message.contains(what), "{fault:?}");
     };
     expect_permanent_error("3 partitions");
     let growth = PinPolicy::Keyed(TopicChange::AcceptGrowth);
@@ -123,6 +117,7 @@ fn missing_acls_are_reported_per_topic() {
     let (hidden, write_only) = (fresh_topic(&kafka, 1), fresh_topic(&kafka, 1));
     let allow_only = |topic: &str, operations: &[&str]| {
         kafka.allow_only(topic, operations).expect("permissions");
+        wait_until("the ACLs", || kafka.acls(topic).expect("ACLs").len() == operations.len());
     };
     allow_only(&unwritable, &["Describe", "DescribeConfigs"]);
     allow_only(&hidden, &["Alter"]);
@@ -163,14 +158,9 @@ fn missing_acls_are_reported_per_topic() {
     let mut producer = crate::broker::producer(&settings, &unique_name("id"));
     let handle = producer.topic(&unwritable);
     producer.begin().expect("begin");
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let fault = loop {
-        assert!(Instant::now() < deadline, "the denial was not reported");
-        match producer.send(&handle, 0, None, b"x", &[]) {
-            Err(fault) => break fault,
-            Ok(_) => std::thread::sleep(Duration::from_millis(1)),
-        }
-    };
+    let fault = wait_for("the denial", REQUEST_TIMEOUT, || {
+        producer.send(&handle, 0, None, b"x", &[]).err()
+    });
     assert_eq!(fault.kind, FaultKind::TargetDenied, "{fault:?}");
     // The broker may reject the abort of a transaction that never started.
     let end = producer.abort(REQUEST_TIMEOUT);

@@ -4,12 +4,15 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::{Sent, TransactionalProducer};
 use tidewire_shared::FaultKind;
-use tidewire_shared::spec::Delivery;
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
 use crate::broker::{
     REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name, values,
+    wait_for_delivery,
 };
+use crate::wait_for;
+
+/// Far below the timeouts that a drop must not wait for, with room for a busy machine.
+const QUICK_DROP: Duration = Duration::from_secs(2);
 
 #[test]
 fn commit_publishes_all_record_fields() {
@@ -60,9 +63,7 @@ fn an_abort_is_invisible_and_ends_the_producer() {
     first.begin().expect("begin");
     first.send(&handle, 0, None, b"never", &[]).expect("send");
     // Wait for delivery so that the abort applies to a stored record.
-    while first.queue().outstanding() > 0 {
-        first.wait_for_capacity(Duration::from_millis(10)).expect("queue capacity");
-    }
+    wait_for_delivery(&mut first);
     let end = first.abort(REQUEST_TIMEOUT);
     assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
     assert!(first.is_unusable());
@@ -125,35 +126,10 @@ fn send_reports_fencing() {
     let handle = old.topic(&topic);
     old.begin().expect("begin");
     let _new = producer(&settings(kafka), &id);
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let fault = loop {
-        assert!(Instant::now() < deadline, "fencing was not reported");
-        match old.send(&handle, 0, None, b"old", &[]) {
-            Err(fault) => break fault,
-            Ok(_) => std::thread::sleep(Duration::from_millis(1)),
-        }
-    };
+    let fault =
+        wait_for("fencing", REQUEST_TIMEOUT, || old.send(&handle, 0, None, b"old", &[]).err());
     assert_eq!(fault.kind, FaultKind::Fenced, "{fault:?}");
     assert!(!old.abort(REQUEST_TIMEOUT).clean);
-}
-
-#[test]
-fn reports_insufficient_transaction_max_timeout() {
-    let options = KafkaOptions {
-        settings: vec![("transaction.max.timeout.ms".to_owned(), "20000".to_owned())],
-        ..KafkaOptions::default()
-    };
-    let kafka = Kafka::start(options).expect("a dedicated broker");
-    let mut producer = TransactionalProducer::create(&settings(&kafka), "id").expect("producer");
-    let fault = producer.init(REQUEST_TIMEOUT).expect_err("refused");
-    assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
-    assert!(fault.remedy.contains("transaction.max.timeout.ms"));
-
-    let mut task = crate::precheck::task(&kafka, &fresh_topic(&kafka, 1));
-    let item = crate::precheck::only_finding(&task, "target_transactions");
-    assert!(item.remedy.contains("transaction.max.timeout.ms"), "{item:?}");
-    task.delivery = Delivery::AtLeastOnce;
-    assert_eq!(crate::precheck::non_passing(&task), [], "at_least_once uses no transactions");
 }
 
 #[test]
@@ -223,7 +199,7 @@ fn closed_port_is_unreachable_and_drop_is_quick() {
     assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
     let before = Instant::now();
     drop(producer);
-    assert!(before.elapsed() < Duration::from_millis(500), "{:?}", before.elapsed());
+    assert!(before.elapsed() < QUICK_DROP, "{:?}", before.elapsed());
 }
 
 #[test]
@@ -240,5 +216,5 @@ fn a_drop_with_a_full_queue_is_quick() {
     }
     let before = Instant::now();
     drop(producer);
-    assert!(before.elapsed() < Duration::from_millis(500), "{:?}", before.elapsed());
+    assert!(before.elapsed() < QUICK_DROP, "{:?}", before.elapsed());
 }

@@ -3,16 +3,15 @@
 use tidewire_kafka::topics::{NewTopic, Topics};
 use tidewire_shared::FaultKind;
 
-use crate::broker::{REQUEST_TIMEOUT, fresh_topic, producer, settings};
-use crate::late_requests::behind_proxy;
+use crate::broker::{REQUEST_TIMEOUT, fresh_topic, producer, proxied_broker, settings};
 
 const PRODUCE: i16 = 0;
 const CREATE_TOPICS: i16 = 19;
 
 #[test]
 fn unknown_error_codes_are_reported_by_number() {
-    let (proxy, kafka) = behind_proxy();
-    let settings = settings(&kafka);
+    let (proxy, kafka) = &*proxied_broker();
+    let settings = settings(kafka);
     let topics = Topics::new(&settings).unwrap();
     // A gap in librdkafka's enum, its end marker, and a value beyond it.
     for code in [103, 130, i16::MAX] {
@@ -26,7 +25,7 @@ fn unknown_error_codes_are_reported_by_number() {
         let plan = NewTopic { name, partitions: 1, replicas: Some(1), configs: [].into() };
         let create = topics.create(&[plan], REQUEST_TIMEOUT).unwrap().remove(0).1.unwrap_err();
 
-        let topic = fresh_topic(&kafka, 1);
+        let topic = fresh_topic(kafka, 1);
         // A compact array of one partition, with index 0.
         inject(PRODUCE, &topic, &[2, 0, 0, 0, 0]);
         let mut producer = producer(&settings, &topic);

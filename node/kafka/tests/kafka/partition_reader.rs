@@ -1,0 +1,50 @@
+//! Tests reading bounded ranges of partitions.
+
+use std::ops::Range;
+
+use tidewire_kafka::source::scan;
+use tidewire_kafka::{Fetched, Item, PartitionReader};
+use tidewire_testbed::writer::Writer;
+
+use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
+use crate::source::{POLL_TIMEOUT, from, numbered, source, wait_for_markers};
+use crate::wait_until;
+
+#[test]
+fn ranges_end_at_their_offset_even_if_it_has_no_record() {
+    let kafka = broker();
+    let topic = fresh_topic(kafka, 2);
+    let mut writer = Writer::start(kafka, "none", Some(&unique_name("id"))).expect("writer");
+    // Offsets 0 to 2 and 8 to 10 are committed. 4 to 6 are aborted, and 3, 7 and 11 are markers.
+    for commits in [true, false, true] {
+        writer.begin().expect("begin");
+        writer.send(&topic, &numbered(0, 0..3)).expect("sent");
+        if commits { writer.commit() } else { writer.abort() }.expect("ended");
+    }
+    wait_for_markers(kafka, &topic);
+
+    let mut reader = PartitionReader::open(&source(kafka), POLL_TIMEOUT).expect("reader");
+    let mut read = |range: Range<i64>| {
+        let partitions = [from(&topic, 0, range.start), from(&topic, 1, 0)];
+        reader.assign(&partitions, [range.end, 0]).expect("assigned");
+        assert_eq!(Vec::from_iter(reader.unread()), [range], "an empty range is finished");
+        let mut offsets = Vec::new();
+        wait_until("the end of the range", || {
+            let fetched = reader.next(POLL_TIMEOUT).expect("next");
+            offsets.extend(fetched.iter().flat_map(Fetched::records).map(|record| record.offset));
+            reader.unread().next().is_none()
+        });
+        offsets
+    };
+    assert_eq!(read(1..9), [1, 2, 8], "ends with its last record");
+    assert_eq!(read(0..6), [0, 1, 2], "ends before a later record");
+    assert_eq!(read(9..12), [9, 10], "ends with the partition");
+
+    let (partitions, mut offsets) = ([from(&topic, 1, 0), from(&topic, 0, 0)], Vec::new());
+    let finished = scan(&source(kafka), &partitions, REQUEST_TIMEOUT, &|| false, |slot, item| {
+        let Item::Record(record) = item else { return false };
+        offsets.push((slot, record.offset));
+        record.offset < 1
+    });
+    assert_eq!((finished, offsets), (Ok([0, 1].into()), vec![(1, 0), (1, 1)]));
+}
