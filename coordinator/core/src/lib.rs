@@ -1,86 +1,55 @@
 //! The I/O-free core of the control plane: the replicated state and all decisions based on it.
 //!
-//! Start with these functions:
+//! It has three layers. Each imports only those above it, which `cargo x verify` checks.
 //!
-//! 1. [`apply()`]: `(state, command) → outcome`, the Raft state machine.
-//! 2. [`reconcile()`]: `(state, observed, now) → actions`, the leader's control loop.
-//! 3. [`phase_of`] and [`allowed_actions`]: a task's phase and the user actions that it allows.
-//! 4. [`liveness::node_liveness`]: node failure detection.
-//! 5. [`alert::AlertEvaluator::evaluate`]: which alerts fire and resolve.
-//!
-//! ```text
-//!   command ─► state           replicated: desired states, owners, epochs, checkpoints
-//!      │         │  apply/     one module per resource
-//!      │         ▼
-//!   outcome   reconcile/ ◄─ observed, liveness, schedule (sessions, leases, placement)
-//!                │
-//!                ▼
-//!             actions          propose a command, send a directive or a work order
-//! ```
+//! | Layer | Contents | Start with |
+//! |---|---|---|
+//! | [`state`] | Replicated data, commands, stored layouts | [`ClusterState`], [`CommandKind`] |
+//! | [`mod@apply`] | The Raft state machine | [`apply()`]: `(state, command) → outcome` |
+//! | [`leader`] | The leader's memory and decisions | [`reconcile()`]: `(state, observed, now) → actions` |
 //!
 //! The crate is deterministic. It reads no clock and uses no randomness: commands carry their
-//! timestamps, and ordered maps serialize identically on every member. [`stored`] holds the snapshot
-//! layouts of earlier releases. [`invariant`] lists the properties that must always hold.
+//! timestamps, and ordered maps serialize identically on every member. [`state::stored`] holds the
+//! snapshot layouts of earlier releases. [`state::invariant`] lists the properties that must always
+//! hold.
+//!
+//! The most used items are re-exported here for other crates.
 
-mod remedy;
-mod ring;
-mod slot;
-mod snapshot_request;
-mod spec_text;
-mod task_health;
-mod topic_holds;
-mod upgrade;
-
-pub mod activity;
-pub mod alert;
 pub mod apply;
-pub mod command;
-pub mod connection;
-pub mod drill;
-pub mod generation;
-pub mod health;
-pub mod indicators;
-pub mod invariant;
-pub mod lifecycle;
-pub mod liveness;
-pub mod observed;
-pub mod outcome;
-pub mod reconcile;
-pub mod restore;
-pub mod revision;
-pub mod revocation;
-pub mod schedule;
+pub mod leader;
 pub mod state;
-pub mod stored;
-pub mod token;
-pub mod vault;
 
-pub use alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};
 pub use apply::apply;
-pub use command::{
-    Checkpoint, CheckpointReport, Command, CommandKind, DrainCause, NodeRegistration, PositionHint,
-    RequestId,
+pub use apply::task::topic_holds::MAX_HELD_TOPICS;
+pub use leader::action::{Action, Directive, WorkKind};
+pub use leader::delay::{Delay, DelayBasis};
+pub use leader::liveness::{NodeLiveness, may_renew};
+pub use leader::node_state::{NodeState, admit, node_state};
+pub use leader::observed::Observed;
+pub use leader::phase::phase_of;
+pub use leader::reconcile::reconcile;
+pub use leader::session::{Session, ShardObservation, ShardPhase};
+pub use leader::task_health::ObjectFault;
+pub use leader::timing::{Now, Timing};
+pub use state::alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};
+pub use state::audit::AuditEntry;
+pub use state::cluster::{ClusterState, TopicHolds};
+pub use state::command::{CheckpointReport, Command, CommandKind};
+pub use state::invariant::{Violation, check, check_step};
+pub use state::node::{DrainCause, Node, NodeRegistration};
+pub use state::outcome::{Outcome, Rejection, RejectionCode};
+pub use state::query::secrets::SecretUsers;
+pub use state::registered::Registered;
+pub use state::request::RequestId;
+pub use state::task::action::{TaskAction, allowed_actions};
+pub use state::task::generation::{Generation, RetiredShard};
+pub use state::task::history::TaskHistoryEntry;
+pub use state::task::indicators::{Indicators, MINUTES_KEPT};
+pub use state::task::lifecycle::{is_crash, is_missing_resource, settled_phase};
+pub use state::task::removed::{Leftovers, RemovedTask};
+pub use state::task::revision::{
+    Change, Draft, Revision, RevisionVerdict, changed_immutable_key, difference, immutable_keys,
 };
-pub use connection::{Registered, SpecRevisions};
-pub use generation::{Generation, RetiredShard};
-pub use health::{Delay, DelayBasis};
-pub use indicators::{Indicators, MINUTES_KEPT};
-pub use invariant::{Violation, check, check_step};
-pub use lifecycle::{
-    TaskAction, allowed_actions, is_crash, is_missing_resource, phase_of, settled_phase,
-};
-pub use liveness::{NodeLiveness, NodeState, Timing, admit, may_renew, node_state};
-pub use observed::{Now, Observed, Session, ShardObservation, ShardPhase, WorkKind};
-pub use outcome::{Outcome, Rejection, RejectionCode};
-pub use reconcile::{Action, Directive, reconcile};
-pub use revision::{
-    Change, Draft, Revision, RevisionVerdict, TaskHistoryEntry, changed_immutable_key, difference,
-    immutable_keys,
-};
-pub use state::{
-    Assignment, AuditEntry, ClusterState, Failure, Leftovers, Node, PrecheckState, RemovedTask,
-    Shard, Task,
-};
-pub use task_health::ObjectFault;
-pub use topic_holds::{MAX_HELD_TOPICS, TopicHolds};
-pub use vault::{Sealed, SecretUsers};
+pub use state::task::shard::{Assignment, Checkpoint, PositionHint, Shard, SpecRevisions};
+pub use state::task::{Failure, PrecheckState, Task};
+pub use state::vault::Sealed;

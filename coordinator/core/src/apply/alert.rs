@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::{AlertName, ChannelName, TaskId, TaskName};
 
-use crate::alert::{
-    AlertTransition, DueMessage, Message, PushStatus, TaskObservation, TransitionKind, rule,
+use crate::state::alert::{
+    AlertTransition, DueMessage, Message, PushStatus, TaskObservation, TransitionKind,
 };
-use crate::outcome::Outcome;
-use crate::state::ClusterState;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::Outcome;
 
 /// Applies the transitions proposed by the leader. Skips duplicate and obsolete ones, because a
 /// leader may propose a transition twice.
@@ -33,14 +33,14 @@ pub(super) fn apply_transitions(
 fn prune(state: &mut ClusterState, at_ms: i64) {
     let alert_states = std::mem::take(&mut state.alerts.standings);
     let kept = alert_states.into_iter().filter(|((task, alert), alert_state)| {
-        let relevant = !alert_state.is_quiet(at_ms) && rule(state, task, alert).is_some();
+        let relevant = !alert_state.is_quiet(at_ms) && state.alert_rule(task, alert).is_some();
         alert_state.open.is_some() || relevant
     });
     state.alerts.standings = kept.collect();
 }
 
 fn fire_or_repeat(state: &mut ClusterState, transition: &AlertTransition, at_ms: i64) {
-    let Some(rule) = rule(state, &transition.task, &transition.alert) else { return };
+    let Some(rule) = state.alert_rule(&transition.task, &transition.alert) else { return };
     let Some(task) = state.task(&transition.task).map(|task| task.name().clone()) else { return };
     let (repeat, condition) = (rule.repeat, rule.when.to_string());
     let to: BTreeSet<ChannelName> = rule.to.iter().cloned().collect();

@@ -1,54 +1,19 @@
 //! Writes the audit log and task histories, which cover client requests and the cluster's own
 //! actions on tasks.
 
-use tidewire_shared::TaskId;
+use tidewire_shared::{TaskId, TopicHold};
 
-use super::ApplyResult;
-use crate::command::{Command, CommandKind, DrainCause};
-use crate::lifecycle::TaskAction;
-use crate::revision::{MAX_TASK_HISTORY, TaskHistoryEntry};
-use crate::state::{AuditEntry, ClusterState, MAX_AUDIT_ENTRIES, Task};
-use crate::topic_holds;
+use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
+use crate::state::cluster::ClusterState;
+use crate::state::command::{Command, CommandKind};
+use crate::state::node::DrainCause;
+use crate::state::outcome::ApplyResult;
+use crate::state::task::history::{
+    FAILURE_PREFIX, MAX_TASK_HISTORY, REWIND_PREFIX, TaskHistoryEntry,
+};
 
 /// Maximum number of partitions or tables listed in one entry.
 const MAX_LISTED_ITEMS: usize = 50;
-
-/// Maximum number of acknowledged errors sent to a node. The node continues past a problem that
-/// matches one of them.
-const MAX_ACKNOWLEDGED_ERRORS: usize = 8;
-
-/// Prefix of the history entry for a rewind. Stored entries are parsed, so it must not change.
-const REWIND_PREFIX: &str = "rewind ";
-
-/// Prefix of the history entry for a failure. Stored entries are parsed, so it must not change.
-const FAILURE_PREFIX: &str = "failed on ";
-
-impl Task {
-    /// Returns the errors after which a user resumed or started the task, newest first, as `OBJECT:
-    /// MESSAGE`. Resuming a task acknowledges the error that stopped it.
-    #[must_use]
-    pub fn resumed_over(&self) -> Vec<String> {
-        let is_resume = |what: &str| {
-            [TaskAction::Resume, TaskAction::Start].iter().any(|it| it.as_str() == what)
-        };
-        let newest_first =
-            self.history().rev().skip_while(|history_entry| !is_resume(&history_entry.what));
-        let errors = newest_first.filter_map(|history_entry| {
-            let (_node, error) =
-                history_entry.what.strip_prefix(FAILURE_PREFIX)?.split_once(": ")?;
-            Some(error.to_owned())
-        });
-        errors.take(MAX_ACKNOWLEDGED_ERRORS).collect()
-    }
-
-    /// Returns whether a user has rewound the task, backwards or forwards, since it failed.
-    #[must_use]
-    pub fn is_rewound(&self) -> bool {
-        self.history()
-            .next_back()
-            .is_some_and(|history_entry| history_entry.what.starts_with(REWIND_PREFIX))
-    }
-}
 
 /// Builds the audit entry for a command. Must run before the command, which may remove the task and
 /// its name.
@@ -185,7 +150,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (task(id), format!("{verb} {tables}"))
         }
         CommandKind::HoldTopics { task: id, topics, hold, notes } => {
-            let (verb, topics) = (topic_holds::verb(*hold), bounded_list(topics.iter(), ", "));
+            let (verb, topics) = (hold_verb(*hold), bounded_list(topics.iter(), ", "));
             let separator = if notes.is_empty() { "" } else { ": " };
             (task(id), format!("{verb} {topics}{separator}{}", bounded_list(notes.iter(), "; ")))
         }
@@ -224,5 +189,15 @@ fn bounded_list<'i>(items: impl ExactSizeIterator<Item = &'i String>, separator:
     match omitted {
         0 => shown,
         _ => format!("{shown}{separator}and {omitted} more"),
+    }
+}
+
+/// Returns the verb for a change of held topics.
+fn hold_verb(hold: Option<TopicHold>) -> &'static str {
+    match hold {
+        None => "resume topics",
+        Some(TopicHold::Paused) => "pause topics",
+        Some(TopicHold::CuttingOver) => "begin cutover of",
+        Some(TopicHold::CutOver) => "complete cutover of",
     }
 }

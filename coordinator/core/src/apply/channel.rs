@@ -3,12 +3,11 @@
 use tidewire_shared::connection::REDACTED;
 use tidewire_shared::{Channel, ChannelName, SecretRef};
 
-use super::ApplyResult;
 use super::secrets::restore_secrets;
-use crate::connection::Registered;
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::ClusterState;
-use crate::vault::format_names;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::query::secrets::format_names;
+use crate::state::registered::Registered;
 
 /// Creates or updates a channel. Pending messages are delivered with the new settings.
 pub(super) fn apply(state: &mut ClusterState, requested: &Channel, at_ms: i64) -> ApplyResult {

@@ -2,9 +2,8 @@
 
 use tidewire_shared::{ClusterId, version};
 
-use super::ApplyResult;
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::ClusterState;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
 
 pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyResult {
     match &state.cluster_id {

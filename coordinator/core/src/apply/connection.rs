@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{Connection, ConnectionName, TaskName};
 
-use super::ApplyResult;
 use super::secrets::restore_secrets;
-use crate::connection::{Registered, connection_names, resolve};
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::revision::changed_immutable_key;
-use crate::state::{ClusterState, Task};
-use crate::vault::format_names;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::query::connection::{connection_names, resolve};
+use crate::state::query::secrets::format_names;
+use crate::state::registered::Registered;
+use crate::state::task::Task;
+use crate::state::task::revision::changed_immutable_key;
 
 /// Creates or updates a connection. Rejects a change that would invalidate a task that uses it.
 pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64) -> ApplyResult {

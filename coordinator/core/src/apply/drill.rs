@@ -6,11 +6,11 @@ use std::sync::Arc;
 use tidewire_shared::NodeName;
 use tidewire_shared::drill::DrillFault;
 
-use super::{ApplyResult, node};
-use crate::command::DrainCause;
-use crate::drill::{Drill, DrillStage, MAX_DRILLS, StoredDrill};
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::ClusterState;
+use super::node;
+use crate::state::cluster::ClusterState;
+use crate::state::drill::{Drill, DrillStage, MAX_DRILLS, StoredDrill};
+use crate::state::node::DrainCause;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
 
 impl ClusterState {
     /// Returns the ID for a new drill.

@@ -4,31 +4,29 @@
 //! writes, so that a rejected command leaves the state unchanged.
 
 mod alert;
-mod assignment;
 mod audit;
 mod channel;
-mod checkpoint;
 mod cluster;
 mod connection;
 mod drill;
-mod indicators;
-mod leftovers;
-mod modify;
 mod node;
-mod reshard;
+mod revocation;
 mod secrets;
-mod task;
 mod token;
 mod vault;
 
-use crate::command::{Command, CommandKind};
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::ClusterState;
+pub(crate) mod activity;
+pub mod restore;
+pub(crate) mod task;
 
-pub(crate) use checkpoint::advances_checkpoint;
-pub(crate) use secrets::restore_task_secrets;
-
-pub(crate) type ApplyResult = Result<Outcome, Rejection>;
+use self::task::{
+    assignment, checkpoint, indicators, leftovers, lifecycle, modify, reshard, snapshot_request,
+    topic_holds,
+};
+use crate::state::cluster::ClusterState;
+use crate::state::command::{Command, CommandKind};
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::task::shard::{Assignment, SpecRevisions};
 
 /// Applies one command from the Raft log.
 ///
@@ -67,18 +65,20 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::ResumeNode { node } => node::resume(state, node),
         CommandKind::CreateTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
-            task::create(state, task, spec, request)
+            lifecycle::create(state, task, spec, request)
         }
-        CommandKind::SetDesired { task, action } => task::set_desired(state, task, *action, at_ms),
+        CommandKind::SetDesired { task, action } => {
+            lifecycle::set_desired(state, task, *action, at_ms)
+        }
         CommandKind::RecordPrecheck { task, revision, report } => {
-            task::record_precheck(state, task, *revision, report, at_ms)
+            lifecycle::record_precheck(state, task, *revision, report, at_ms)
         }
         CommandKind::Assign { shard, node, instance, expect_epoch } => {
-            let to = crate::state::Assignment {
+            let to = Assignment {
                 node: node.clone(),
                 instance: *instance,
                 since_ms: at_ms,
-                given: crate::connection::SpecRevisions::default(),
+                given: SpecRevisions::default(),
             };
             assignment::assign(state, shard, to, *expect_epoch)
         }
@@ -88,8 +88,8 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::Release { shard, epoch } => assignment::release(state, shard, *epoch),
         CommandKind::Checkpoints { reports } => Ok(checkpoint::record(state, reports)),
         CommandKind::TaskFailed { shard, epoch, node, fault, last_node } => {
-            let failed = task::FailedShard { shard, epoch: *epoch, node, fault };
-            task::fail(state, &failed, *last_node, at_ms)
+            let failed = lifecycle::FailedShard { shard, epoch: *epoch, node, fault };
+            lifecycle::fail(state, &failed, *last_node, at_ms)
         }
         CommandKind::ApplyConnection { connection } => connection::apply(state, connection, at_ms),
         CommandKind::DeleteConnection { name } => connection::delete(state, name),
@@ -99,11 +99,11 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::RecordPush { message, channel, push } => {
             Ok(alert::record_push(state, *message, channel, push))
         }
-        CommandKind::ClearFault { task } => task::clear_fault(state, task, at_ms),
-        CommandKind::RemoveTask { task, left } => task::remove(state, task, left, at_ms),
+        CommandKind::ClearFault { task } => lifecycle::clear_fault(state, task, at_ms),
+        CommandKind::RemoveTask { task, left } => lifecycle::remove(state, task, left, at_ms),
         CommandKind::Waive { task, ignore, overrides } => {
-            let decisions = task::WaiverRequest { ignore, overrides, by: &command.by };
-            task::waive(state, task, &decisions, at_ms)
+            let decisions = lifecycle::WaiverRequest { ignore, overrides, by: &command.by };
+            lifecycle::waive(state, task, &decisions, at_ms)
         }
         CommandKind::ModifyTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
@@ -116,25 +116,25 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::ForgetLeftovers { task } => leftovers::forget(state, task),
         CommandKind::MoveShard { shard, node } => assignment::move_shard(state, shard, node),
         CommandKind::SlotDropped { shard, node, fault } => {
-            task::slot_dropped(state, shard, node, fault, at_ms)
+            lifecycle::slot_dropped(state, shard, node, fault, at_ms)
         }
         CommandKind::RecordRewind { shard, .. } => assignment::record_rewind(state, shard),
-        CommandKind::RecordMove { task, .. } => task::record_partition_rewind(state, task),
+        CommandKind::RecordMove { task, .. } => lifecycle::record_partition_rewind(state, task),
         CommandKind::RecordIndicators { minutes } => Ok(indicators::record(state, minutes)),
-        CommandKind::RecordActivity { update } => Ok(update.apply(state)),
+        CommandKind::RecordActivity { update } => Ok(activity::record(state, update)),
         CommandKind::Reshard { task } => reshard::reshard(state, task, at_ms),
         CommandKind::SetSecret { name, sealed } => vault::set(state, name, sealed, at_ms),
         CommandKind::Token { command } => token::apply(&mut state.tokens, command, at_ms),
         CommandKind::ResealSecrets { secrets } => Ok(vault::reseal(state, secrets)),
         CommandKind::RecordDrill { drill } => drill::record(state, drill),
         CommandKind::RequestSnapshot { task, tables, cancel } => {
-            crate::snapshot_request::apply(state, task, tables, *cancel, at_ms)
+            snapshot_request::apply(state, task, tables, *cancel, at_ms)
         }
         CommandKind::HoldTopics { task, topics, hold, .. } => {
-            crate::topic_holds::apply(state, task, topics, *hold, at_ms)
+            topic_holds::apply(state, task, topics, *hold, at_ms)
         }
         CommandKind::RevokeMember { member, issued_until_ms } => {
-            crate::revocation::apply(state, member, *issued_until_ms, &command.by)
+            revocation::apply(state, member, *issued_until_ms, &command.by)
         }
         CommandKind::RecordBackup { taken_at_ms } => {
             state.last_backup_ms = state.last_backup_ms.max(Some(*taken_at_ms));
@@ -143,7 +143,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {
-            task::record_clusters(state, task, clusters)
+            lifecycle::record_clusters(state, task, clusters)
         }
     }
 }

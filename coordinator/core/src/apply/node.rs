@@ -2,10 +2,9 @@
 
 use tidewire_shared::NodeName;
 
-use super::ApplyResult;
-use crate::command::{DrainCause, NodeRegistration};
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::{ClusterState, Node};
+use crate::state::cluster::ClusterState;
+use crate::state::node::{DrainCause, Node, NodeRegistration};
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
 
 pub(super) fn register(
     state: &mut ClusterState,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use tidewire_shared::connection::REDACTED;
 use tidewire_shared::{SecretRef, TaskSpec};
 
-use crate::outcome::{Rejection, RejectionCode};
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{Rejection, RejectionCode};
 
 const NO_STORED_VALUE: &str = "there is no stored value to reuse";
 
@@ -32,7 +33,7 @@ fn restore(
 /// Returns the spec with redacted secrets restored from `current`. A secret is restored only if its
 /// servers, account and encryption settings are unchanged. Otherwise anyone allowed to modify a
 /// task could send its secrets to their own server.
-pub(crate) fn restore_task_secrets(
+pub(super) fn restore_task_secrets(
     requested: &Arc<TaskSpec>,
     current: Option<&TaskSpec>,
 ) -> Result<Arc<TaskSpec>, Rejection> {
@@ -104,4 +105,16 @@ pub(super) fn restore_secrets<const N: usize>(
         }
     }
     Ok(())
+}
+
+impl ClusterState {
+    /// Returns the spec with secrets redacted as `***` restored from the task with the same name.
+    ///
+    /// # Errors
+    /// `Invalid` if there is no stored value, or if the endpoint that the secret belongs to has
+    /// changed.
+    pub fn with_restored_secrets(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, Rejection> {
+        let current = self.task_named(spec.name()).map(|task| task.spec().as_ref());
+        restore_task_secrets(spec, current)
+    }
 }

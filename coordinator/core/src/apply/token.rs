@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use tidewire_shared::TokenName;
 
-use super::ApplyResult;
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::token::{MAX_IMPORTS, MAX_TOKENS, Token, TokenCommand, TokenHash, Tokens};
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::token::{MAX_IMPORTS, MAX_TOKENS, Token, TokenCommand, TokenHash, Tokens};
 
 /// An expired token is kept this long, so that its holder learns why it is refused.
 const EXPIRED_RETENTION_MS: i64 = 30 * 24 * 3_600_000;

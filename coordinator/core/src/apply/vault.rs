@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tidewire_shared::{SecretName, TaskId};
 
-use super::ApplyResult;
-use crate::connection::{Registered, SpecRevisions};
-use crate::outcome::{Outcome, Rejection, RejectionCode};
-use crate::state::ClusterState;
-use crate::vault::{Resealed, Sealed};
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::registered::Registered;
+use crate::state::task::shard::SpecRevisions;
+use crate::state::vault::{Resealed, Sealed};
 
 /// Creates or replaces a secret. Shards that use it are then reassigned to their owners with the
 /// new value.

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert, prop_oneof, proptest};
-use tidewire_coordinator_core::alert::{
-    AlertEvaluator, AlertPhase, MESSAGES_PER_HOUR, ResolveReason, facts, wal_bytes,
-};
+use tidewire_coordinator_core::leader::alert::{AlertEvaluator, AlertPhase, facts, wal_bytes};
+use tidewire_coordinator_core::state::alert::{MESSAGES_PER_HOUR, ResolveReason};
 use tidewire_coordinator_core::{
     Command, CommandKind, Message, MessageKind, Outcome, PushStatus, Rejection, RejectionCode,
     ShardPhase, TaskAction, apply,

@@ -9,8 +9,8 @@ use proptest::option;
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
-use tidewire_coordinator_core::alert::{ResolveReason, TransitionKind};
-use tidewire_coordinator_core::stored::StateV7;
+use tidewire_coordinator_core::state::alert::{ResolveReason, TransitionKind};
+use tidewire_coordinator_core::state::stored::StateV7;
 use tidewire_coordinator_core::{
     AlertTransition, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, DrainCause,
     NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,

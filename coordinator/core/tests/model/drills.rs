@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::drill::{
-    self, Coordinators, Drill, DrillReport, DrillStage, LeaderView, Recovery, Takeover,
-    VictimReport, fault_evidence,
+use tidewire_coordinator_core::leader::drill::{
+    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
 };
+use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, Takeover};
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;

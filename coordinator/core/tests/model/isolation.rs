@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_coordinator_core::CommandKind;
-use tidewire_coordinator_core::observed::routes::ProbeResult;
+use tidewire_coordinator_core::leader::routes::ProbeResult;
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Fault, FaultKind, Phase, TaskSpec};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::vault::Resealed;
+use tidewire_coordinator_core::state::vault::Resealed;
 use tidewire_coordinator_core::{
     Command, CommandKind, Outcome, Rejection, Sealed, TaskAction, apply, phase_of,
 };

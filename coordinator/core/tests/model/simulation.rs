@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_coordinator_core::observed::routes::{ProbeResult, RoundId};
+use tidewire_coordinator_core::leader::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
     Action, ClusterState, Command, CommandKind, Directive, DrainCause, NodeRegistration, Now,
     Observed, PositionHint, Shard, ShardObservation, ShardPhase, Timing, WorkKind, admit, apply,

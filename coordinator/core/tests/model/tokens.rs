@@ -1,6 +1,6 @@
 //! Tests the token store: names, expiry, the size limit, imports and enrollments.
 
-use tidewire_coordinator_core::token::{MAX_TOKENS, Role, Token, TokenCommand, TokenHash};
+use tidewire_coordinator_core::state::token::{MAX_TOKENS, Role, Token, TokenCommand, TokenHash};
 use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, Outcome, RejectionCode, apply,
 };

@@ -1,0 +1,171 @@
+//! Applies commands that change a shard's owner or epoch.
+
+use tidewire_shared::{Epoch, NodeName, ShardId};
+
+use super::refused;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::task::Task;
+use crate::state::task::action::allowed_actions;
+use crate::state::task::lifecycle::settled_phase;
+use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+
+/// No cluster issues this many epochs, so a claim with a higher epoch was not written by Tidewire.
+const MAX_PLAUSIBLE_EPOCH: Epoch = Epoch(1 << 62);
+
+impl Task {
+    /// Has every shard reassigned to its owner, which then reads the requests in its assignment again.
+    pub(crate) fn restart_shards(&mut self, at_ms: i64) {
+        for owner in self.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
+            owner.given = SpecRevisions::default();
+        }
+        self.updated_at_ms = at_ms;
+    }
+}
+
+pub(crate) fn assign(
+    state: &mut ClusterState,
+    id: &ShardId,
+    mut to: Assignment,
+    expect: Epoch,
+) -> ApplyResult {
+    let node = state.nodes.get(&to.node).ok_or_else(|| Rejection::no_node(&to.node))?;
+    // A draining node may still be reassigned its own shard, to receive a newer spec.
+    let same_owner = state
+        .shard(id)
+        .and_then(Shard::assignment)
+        .is_some_and(|owner| (&owner.node, owner.instance) == (&to.node, to.instance));
+    if node.instance != to.instance || (node.is_draining() && !same_owner) {
+        return Err(stale(id, format_args!("node {} is not accepting shards", to.node)));
+    }
+    to.given = state.task(&id.task).map(|task| state.revisions_of(task)).unwrap_or_default();
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
+    if !task.may_run() {
+        return Err(stale(id, "the task is not runnable"));
+    }
+    let shard = task.shards.get_mut(&id.index).ok_or_else(|| Rejection::no_shard(id))?;
+    expect_epoch(id, shard, expect)?;
+    let epoch = next_epoch(id, shard.epoch)?;
+    shard.epoch = epoch;
+    shard.assignment = Some(to);
+    // Reassigning the shard to its owner with a newer spec does not cancel a pending move.
+    if !same_owner {
+        shard.wanted_on = None;
+    }
+    Ok(Outcome::Epoch(epoch))
+}
+
+pub(crate) fn raise_epoch(
+    state: &mut ClusterState,
+    id: &ShardId,
+    observed_epoch: Epoch,
+    at_ms: i64,
+) -> ApplyResult {
+    let revisions = state.task(&id.task).map(|task| state.revisions_of(task)).unwrap_or_default();
+    let shard = shard_mut(state, id)?;
+    if observed_epoch <= shard.epoch {
+        return Ok(Outcome::Epoch(shard.epoch));
+    }
+    let epoch = next_epoch(id, observed_epoch)?;
+    shard.epoch = epoch;
+    if let Some(owner) = &mut shard.assignment {
+        owner.since_ms = at_ms;
+        owner.given = revisions;
+    }
+    Ok(Outcome::Epoch(epoch))
+}
+
+pub(crate) fn release(state: &mut ClusterState, id: &ShardId, epoch: Epoch) -> ApplyResult {
+    let shard = shard_mut(state, id)?;
+    expect_epoch(id, shard, epoch)?;
+    if shard.assignment.take().is_none() {
+        return Ok(Outcome::Unchanged);
+    }
+    Ok(Outcome::Done)
+}
+
+/// Records the destination of a shard move. The owner keeps the shard until the destination node is
+/// ready.
+pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) -> ApplyResult {
+    let node = state.nodes.get(to).ok_or_else(|| Rejection::no_node(to))?;
+    let object = format!("node {to}");
+    if node.is_draining() {
+        return Err(Rejection::new(RejectionCode::Refused, object, "the node is draining")
+            .with_remedy(format_args!(
+                "run `tidewire nodes resume {to}`, or choose another node"
+            )));
+    }
+    let full = state.load_of(to) >= node.capacity;
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
+    if !task.may_run() {
+        let phase = settled_phase(task);
+        return Err(refused(
+            task,
+            format!("cannot move: the task is {phase}"),
+            allowed_actions(phase),
+        ));
+    }
+    let shard = task.shards.get_mut(&id.index).ok_or_else(|| Rejection::no_shard(id))?;
+    let destination = (!shard.is_on(to)).then(|| to.clone());
+    if shard.wanted_on == destination {
+        return Ok(Outcome::Unchanged);
+    }
+    if full && destination.is_some() {
+        return Err(Rejection::new(
+            RejectionCode::Refused,
+            object,
+            "the node is at its shard capacity",
+        )
+        .with_remedy("choose another node"));
+    }
+    // An explicit move to a node where the shard crashed is a request to retry there.
+    if destination.is_some() {
+        shard.crashed_on.remove(to);
+    }
+    shard.wanted_on = destination;
+    Ok(Outcome::Done)
+}
+
+/// Records that an unassigned shard was rewound.
+pub(crate) fn record_rewind(state: &mut ClusterState, id: &ShardId) -> ApplyResult {
+    if shard_mut(state, id)?.assignment.is_some() {
+        return Err(stale(id, "the shard has been assigned to a node again"));
+    }
+    Ok(Outcome::Done)
+}
+
+pub(super) fn shard_mut<'s>(
+    state: &'s mut ClusterState,
+    id: &ShardId,
+) -> Result<&'s mut Shard, Rejection> {
+    state
+        .tasks
+        .get_mut(&id.task)
+        .and_then(|task| task.shards.get_mut(&id.index))
+        .ok_or_else(|| Rejection::no_shard(id))
+}
+
+pub(super) fn expect_epoch(id: &ShardId, shard: &Shard, expect: Epoch) -> Result<(), Rejection> {
+    if shard.epoch == expect {
+        return Ok(());
+    }
+    Err(stale(id, format_args!("the current epoch is {}, expected {expect}", shard.epoch)))
+}
+
+pub(super) fn stale(id: &ShardId, message: impl std::fmt::Display) -> Rejection {
+    Rejection::new(RejectionCode::Stale, format_args!("shard {id}"), message)
+}
+
+fn next_epoch(id: &ShardId, epoch: Epoch) -> Result<Epoch, Rejection> {
+    if epoch < MAX_PLAUSIBLE_EPOCH {
+        return Ok(epoch.next());
+    }
+    Err(Rejection::new(
+        RejectionCode::Invalid,
+        format_args!("shard {id}"),
+        format_args!(
+            "{epoch} is too high to be a valid epoch: the position records were not written by \
+             Tidewire"
+        ),
+    ))
+}

@@ -1,0 +1,55 @@
+//! Stores the snapshot requests of tasks, which every assignment carries to the owner.
+//!
+//! A node reads the requests only when a shard starts, and skips those that its position record has
+//! already seen. The coordinators do not track which ones those are. They keep each request until
+//! later ones supersede it.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{SnapshotRequest, TaskId};
+
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection};
+
+/// The oldest requests of a task are dropped while those before the newest name more tables than
+/// this. Dropped tables would otherwise accumulate, because no later request names them.
+const MAX_SUPERSEDABLE_TABLES: usize = 10_000;
+
+/// Stores a request, and has the shard reassigned to its owner so that the owner reads it.
+pub(crate) fn apply(
+    state: &mut ClusterState,
+    id: &TaskId,
+    tables: &BTreeMap<u32, String>,
+    cancel: bool,
+    at_ms: i64,
+) -> ApplyResult {
+    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    task.check_snapshot_request()?;
+    task.restart_shards(at_ms);
+    let requests = state.snapshot_requests.entry(task.name().clone()).or_default();
+    // The time keeps IDs rising after a restore, when position records may have later IDs than the state.
+    let next = requests.last().map_or(0, |last| last.id).saturating_add(1);
+    let id = u64::try_from(at_ms).unwrap_or(0).max(next);
+    remove_superseded(requests, tables);
+    requests.push(SnapshotRequest { id, tables: tables.keys().copied().collect(), cancel });
+    Ok(Outcome::Done)
+}
+
+/// Removes `tables` from earlier requests. An empty map stands for all tables.
+fn remove_superseded(requests: &mut Vec<SnapshotRequest>, tables: &BTreeMap<u32, String>) {
+    if tables.is_empty() {
+        return requests.clear();
+    }
+    requests.retain_mut(|request| {
+        let is_for_all = request.tables.is_empty();
+        request.tables.retain(|oid| !tables.contains_key(oid));
+        // A request that has lost its last table must not turn into one for all tables.
+        is_for_all || !request.tables.is_empty()
+    });
+    let mut named: usize = requests.iter().map(|request| request.tables.len()).sum();
+    requests.retain(|request| {
+        let fits = named <= MAX_SUPERSEDABLE_TABLES;
+        named -= request.tables.len();
+        fits
+    });
+}

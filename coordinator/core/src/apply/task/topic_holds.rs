@@ -1,0 +1,65 @@
+//! Pauses, resumes and cuts over single topics of a copy task.
+
+use std::collections::BTreeSet;
+
+use tidewire_shared::{TaskId, TaskName, TopicHold};
+
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+
+/// Maximum number of held topics in one task.
+pub const MAX_HELD_TOPICS: usize = 20_000;
+
+/// Holds topics, or releases them if `hold` is `None`, and restarts the shards if that is a change.
+pub(crate) fn apply(
+    state: &mut ClusterState,
+    id: &TaskId,
+    topics: &BTreeSet<String>,
+    hold: Option<TopicHold>,
+    at_ms: i64,
+) -> ApplyResult {
+    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    task.check_topic_holds()?;
+    let name = task.name().clone();
+    let before = state.topic_holds.get(&name).cloned().unwrap_or_default();
+    let mut holds = before.clone();
+    for topic in topics {
+        check_transition(&name, topic, holds.remove(topic), hold)?;
+        holds.extend(hold.map(|hold| (topic.clone(), hold)));
+    }
+    if holds.len() > MAX_HELD_TOPICS {
+        let message = format!("cannot pause or cut over more than {MAX_HELD_TOPICS} topics");
+        return Err(Rejection::new(RejectionCode::Refused, format!("task {name}"), message)
+            .with_remedy("divide the topics among several tasks"));
+    }
+    if holds != before {
+        task.restart_shards(at_ms);
+    }
+    if holds.is_empty() {
+        state.topic_holds.remove(&name);
+    } else {
+        state.topic_holds.insert(name, holds);
+    }
+    Ok(Outcome::Done)
+}
+
+fn check_transition(
+    task: &TaskName,
+    topic: &str,
+    from: Option<TopicHold>,
+    to: Option<TopicHold>,
+) -> Result<(), Rejection> {
+    use TopicHold::{CutOver, CuttingOver, Paused};
+    let (message, remedy) = match (from, to) {
+        (Some(CutOver), Some(Paused | CuttingOver)) => (
+            "is already cut over",
+            format!("to copy it again, run `tidewire task resume {task} --topic {topic}`"),
+        ),
+        (None | Some(Paused), Some(CutOver)) => {
+            ("was paused or resumed during its cutover", "repeat the cutover".to_owned())
+        }
+        _ => return Ok(()),
+    };
+    Err(Rejection::new(RejectionCode::Refused, format!("topic {topic}"), message)
+        .with_remedy(remedy))
+}

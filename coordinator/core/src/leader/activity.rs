@@ -1,0 +1,22 @@
+//! Adds what nodes report to the leader's copy of the task totals and logs.
+
+use tidewire_shared::ShardId;
+
+use crate::state::activity::{Activity, LogLine, Reading};
+use crate::state::cluster::ClusterState;
+
+impl Activity {
+    /// Records an owner's counters. Ignores shards and epochs that the cluster has not issued.
+    pub fn record_reading(&mut self, state: &ClusterState, shard: &ShardId, reading: Reading) {
+        if state.shard(shard).is_some_and(|it| reading.epoch <= it.epoch()) {
+            self.add_reading(shard, reading);
+        }
+    }
+
+    /// Appends a log line, unless it is a duplicate or its task does not exist.
+    pub fn record_line(&mut self, state: &ClusterState, line: LogLine) {
+        if state.task(&line.shard.task).is_some() {
+            self.add_line(line);
+        }
+    }
+}

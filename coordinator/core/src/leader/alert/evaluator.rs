@@ -1,0 +1,188 @@
+//! Tracks on the leader how long each alert condition has held, and proposes alert transitions.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{AlertName, AlertRule, Fault, Phase, TaskId};
+
+use super::facts::{Facts, evaluate, facts};
+use crate::leader::observed::Observed;
+use crate::leader::timing::Now;
+use crate::state::alert::{AlertTransition, ResolveReason, TaskObservation, TransitionKind};
+use crate::state::cluster::ClusterState;
+
+/// A longer gap between evaluations means that the leader was stalled, and is not counted as
+/// observed time.
+const MAX_EVALUATION_GAP_MS: u64 = 5_000;
+
+/// Maximum number of characters kept from each field of an error.
+const TEXT_MAX: usize = 1_000;
+
+impl From<Facts> for TaskObservation {
+    fn from(facts: Facts) -> Self {
+        let Facts { phase, delay_ms, wal_bytes, fault, object_fault, .. } = facts;
+        let fault = match object_fault {
+            // This is the error for which an alert on the phase `Failed` fires.
+            Some(object) if object.counts_as_failure && phase == Phase::Synchronizing => {
+                Some(object.fault)
+            }
+            object => fault.or_else(|| object.map(|it| it.fault)),
+        };
+        Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
+    }
+}
+
+/// Truncates an error for the long-lived message history. The task keeps the full text.
+fn truncated(fault: Fault) -> Fault {
+    let truncate = |text: String| text.chars().take(TEXT_MAX).collect();
+    let Fault { kind, object, message, remedy } = fault;
+    Fault { kind, object: truncate(object), message: truncate(message), remedy: truncate(remedy) }
+}
+
+/// The phase of an alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlertPhase {
+    /// The condition does not hold.
+    Quiet,
+    /// The condition holds, but not yet for the configured duration.
+    Pending,
+    /// The condition has held for the configured duration.
+    Firing,
+}
+
+impl AlertPhase {
+    /// Returns the name used in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Quiet => "quiet",
+            Self::Pending => "pending",
+            Self::Firing => "firing",
+        }
+    }
+}
+
+/// The leader's in-memory timers for alert conditions. Empty at the start of a term.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AlertEvaluator {
+    evaluated_ms: Option<u64>,
+    /// How long each condition has continuously disagreed with the alert's firing state.
+    timers: BTreeMap<(TaskId, AlertName), TransitionTimer>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TransitionTimer {
+    /// Whether the alert was firing when the timer started.
+    firing: bool,
+    ms: u64,
+}
+
+impl AlertEvaluator {
+    /// Evaluates every alert of every task. Call this about once a second.
+    ///
+    /// A firing alert resolves once its condition has been false for the rule's duration, and at
+    /// least for `clear_ms`, so that a flapping condition produces one alert. `observations` holds
+    /// the node reports and the retained WAL bytes of tasks that are not streaming.
+    pub fn evaluate(
+        &mut self,
+        state: &ClusterState,
+        observations: (&Observed, &BTreeMap<TaskId, u64>),
+        now: Now,
+        clear_ms: u64,
+    ) -> Vec<AlertTransition> {
+        let elapsed_ms = self.evaluated_ms.map_or(0, |then| now.mono_ms.saturating_sub(then));
+        self.evaluated_ms = Some(now.mono_ms);
+        let elapsed_ms = if elapsed_ms > MAX_EVALUATION_GAP_MS { 0 } else { elapsed_ms };
+        self.timers.retain(|(task, alert), _| state.alert_rule(task, alert).is_some());
+        let mut transitions = self.orphans(state);
+        for task in state.tasks().filter(|task| !task.spec().alerts().is_empty()) {
+            let facts = facts(task, observations, now);
+            for rule in task.spec().alerts() {
+                let alert_state = state.alerts().alert_state(task.id(), &rule.name);
+                let firing =
+                    alert_state.is_some_and(|alert_state| alert_state.since_ms().is_some());
+                let timer_ms = self.update_timer(
+                    task.id(),
+                    rule,
+                    firing,
+                    evaluate(&rule.when, &facts),
+                    elapsed_ms,
+                );
+                let step = match timer_ms {
+                    Some(ms) if !firing && ms >= rule.when.lasting.0 => TransitionKind::Begins,
+                    Some(ms) if firing && ms >= rule.when.lasting.0.max(clear_ms) => {
+                        TransitionKind::Ends(ResolveReason::Over)
+                    }
+                    _ if alert_state.is_some_and(|it| it.is_due(rule.repeat, now.wall_ms)) => {
+                        TransitionKind::GoesOn
+                    }
+                    _ => continue,
+                };
+                let (task, alert) = (task.id().clone(), rule.name.clone());
+                transitions.push(AlertTransition {
+                    task,
+                    alert,
+                    step,
+                    seen: Some(facts.clone().into()),
+                });
+            }
+        }
+        transitions
+    }
+
+    /// Returns the current phase of an alert.
+    #[must_use]
+    pub fn phase(&self, state: &ClusterState, task: &TaskId, alert: &AlertName) -> AlertPhase {
+        let alert_state = state.alerts().alert_state(task, alert);
+        if alert_state.is_some_and(|alert_state| alert_state.since_ms().is_some()) {
+            AlertPhase::Firing
+        } else if self.timers.get(&(task.clone(), alert.clone())).is_some_and(|it| !it.firing) {
+            AlertPhase::Pending
+        } else {
+            AlertPhase::Quiet
+        }
+    }
+
+    /// Updates the alert's timer. Returns how long the condition has disagreed with the firing
+    /// state, or `None` if it agrees or is unknown.
+    fn update_timer(
+        &mut self,
+        task: &TaskId,
+        rule: &AlertRule,
+        firing: bool,
+        holds: Option<bool>,
+        elapsed_ms: u64,
+    ) -> Option<u64> {
+        let key = (task.clone(), rule.name.clone());
+        match holds {
+            // The condition is unknown, so leave the timer unchanged.
+            None => None,
+            Some(holds) if holds == firing => {
+                self.timers.remove(&key);
+                None
+            }
+            Some(_) => {
+                let previous = self.timers.get(&key).filter(|timer| timer.firing == firing);
+                let ms = previous.map_or(0, |timer| timer.ms.saturating_add(elapsed_ms));
+                self.timers.insert(key, TransitionTimer { firing, ms });
+                Some(ms)
+            }
+        }
+    }
+
+    /// Returns resolutions for firing alerts whose rule or task was deleted.
+    fn orphans(&mut self, state: &ClusterState) -> Vec<AlertTransition> {
+        let orphan = |(task, alert): (&TaskId, &AlertName)| {
+            if state.alert_rule(task, alert).is_some() {
+                return None;
+            }
+            let reason = if state.task(task).is_some() {
+                ResolveReason::RuleGone
+            } else {
+                ResolveReason::TaskGone
+            };
+            let (task, alert) = (task.clone(), alert.clone());
+            Some(AlertTransition { task, alert, step: TransitionKind::Ends(reason), seen: None })
+        };
+        state.alerts().firing().filter_map(orphan).collect()
+    }
+}

@@ -1,0 +1,187 @@
+//! Chooses a drill's victim and observer, or refuses a fault that the cluster could not survive.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use tidewire_shared::NodeName;
+use tidewire_shared::drill::DrillFault;
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::version::Feature;
+
+use super::view::LeaderView;
+use crate::leader::phase::phase_of;
+use crate::leader::schedule::{Candidate, candidates, choose};
+use crate::leader::timing::Timing;
+use crate::state::drill::{DrillPlan, Victim};
+use crate::state::node::Node;
+use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::task::Task;
+
+/// The interruption that a takeover may cause by default.
+const DEFAULT_INTERRUPTION_MS: u64 = 5_000;
+/// The same if the cluster first has to prove that the owner is isolated.
+const ISOLATION_INTERRUPTION_MS: u64 = 30_000;
+/// How long a node stays frozen after its shards may be reassigned.
+const FREEZE_MARGIN_MS: u64 = 4_000;
+
+/// The voters of the Raft group, including the leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Coordinators {
+    /// Number of voters.
+    pub voters: usize,
+    /// Number of voters that have just answered a probe.
+    pub healthy: usize,
+}
+
+/// Plans a drill on a task. A node fault hits the node that runs most of the task's shards.
+///
+/// # Errors
+/// `Refused` if the task is not streaming, the fault would cost the quorum, the remaining nodes
+/// could not run all of the victim's shards, or none of them can observe.
+pub fn plan(
+    view: LeaderView<'_>,
+    coordinators: Coordinators,
+    fault: DrillFault,
+    task: &Task,
+) -> Result<DrillPlan, Rejection> {
+    let LeaderView { state, observed, now, .. } = view;
+    let owner = main_owner(view, task)?;
+    let mut survivors = candidates(state, observed, now.mono_ms);
+    let victim = if fault == DrillFault::KillLeader {
+        check_quorum(coordinators)?;
+        Victim::Leader(view.leader.to_owned(), view.instance)
+    } else {
+        survivors.retain(|candidate| candidate.node != *owner.name());
+        if fault == DrillFault::IsolateNode {
+            survivors.retain(|it| observed.supports(&it.node, Some(Feature::ISOLATION_FAILOVER)));
+        }
+        place_shards(view, owner, &mut survivors)?;
+        Victim::Node(owner.name().clone(), owner.instance())
+    };
+    let measured = task.shards().filter(|(_, it)| victim.node().is_none_or(|node| it.is_on(node)));
+    let others = state.shards().filter(|(id, other, shard)| {
+        other.id() != task.id()
+            && victim.node().is_some_and(|node| shard.is_on(node))
+            && view.streaming(id).is_some()
+    });
+    Ok(DrillPlan {
+        fault,
+        task: task.id().clone(),
+        task_name: task.name().clone(),
+        delivery: task.spec().delivery(),
+        observer: observer(view, task, &survivors)?,
+        term: view.term,
+        shards: measured.map(|(id, shard)| (id.index, shard.epoch())).collect(),
+        other_shards: others.map(|(id, ..)| id).collect(),
+        victim,
+    })
+}
+
+fn refused(object: impl std::fmt::Display, message: &str, remedy: &str) -> Rejection {
+    Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy)
+}
+
+/// Returns the node with most of the task's shards, provided that all of them stream.
+fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejection> {
+    let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
+    let owned = |node: &Node| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
+    let owner = view.state.nodes().min_by_key(|node| Reverse(owned(node)));
+    if let Some(obstacle) =
+        view.observed.shard_fault(task, view.now.mono_ms).filter(|_| task.may_run())
+    {
+        let message = format!("is degraded, so a drill could not measure it: {obstacle}");
+        let remedy = obstacle.of_task(task.name()).remedy;
+        return Err(refused(format_args!("task {}", task.name()), &message, &remedy));
+    }
+    owner.filter(|_| streams).ok_or_else(|| {
+        let (name, phase) = (task.name(), phase_of(task, view.observed));
+        refused(
+            format_args!("task {name}"),
+            &format!("is not streaming (phase {phase}), so a drill could not measure it"),
+            &format!("start or resume it; `tidewire task get {name}` shows its state"),
+        )
+    })
+}
+
+fn check_quorum(Coordinators { voters, healthy }: Coordinators) -> Result<(), Rejection> {
+    let remaining = healthy.saturating_sub(1);
+    if remaining * 2 > voters {
+        return Ok(());
+    }
+    Err(refused(
+        "cluster",
+        &format!("would lose its quorum: {remaining} of {voters} coordinators would remain"),
+        "run at least three coordinators, and start those that are down",
+    ))
+}
+
+/// Places the victim's shards on the survivors as the scheduler would.
+fn place_shards(
+    view: LeaderView<'_>,
+    victim: &Node,
+    survivors: &mut [Candidate],
+) -> Result<(), Rejection> {
+    let LeaderView { state, observed, .. } = view;
+    let name = victim.name();
+    let object = format!("node {name}");
+    if victim.is_draining() {
+        let remedy = format!("wait for its shards to move, or run `tidewire nodes resume {name}`");
+        return Err(refused(object, "is already draining", &remedy));
+    }
+    for (id, task, shard) in state.shards().filter(|(_, task, it)| task.may_run() && it.is_on(name))
+    {
+        let feature = state.newest_feature(task.spec());
+        let capable = survivors.iter().filter(|it| observed.supports(&it.node, feature));
+        let avoid = shard.crashed_on().iter().chain(observed.nodes_missing_resource(task.id()));
+        let chosen = choose(capable, &id, &avoid.cloned().collect()).map(|it| it.node.clone());
+        let Some(next) = survivors.iter_mut().find(|it| Some(&it.node) == chosen.as_ref()) else {
+            let message = format!(
+                "no other live node has the capacity to take over shard {} of task {}",
+                id.index,
+                task.name()
+            );
+            return Err(refused(object, &message, "start or resume a node, or raise --capacity"));
+        };
+        next.load += 1;
+    }
+    Ok(())
+}
+
+/// Returns the least loaded survivor that can read the task's target.
+fn observer(
+    view: LeaderView<'_>,
+    task: &Task,
+    survivors: &[Candidate],
+) -> Result<NodeName, Rejection> {
+    let unable: BTreeSet<_> = view.observed.nodes_missing_resource(task.id()).collect();
+    let capable = survivors.iter().filter(|it| {
+        view.observed.supports(&it.node, Some(Feature::DRILLS)) && !unable.contains(&it.node)
+    });
+    capable.min_by_key(|it| it.load).map(|it| it.node.clone()).ok_or_else(|| {
+        refused("cluster", "no surviving node can observe the target", "upgrade or start a node")
+    })
+}
+
+impl DrillPlan {
+    /// Returns the limit that applies if the caller sets none.
+    #[must_use]
+    pub fn default_max_interruption_ms(&self, timing: &Timing) -> u64 {
+        match self.fault {
+            DrillFault::IsolateNode => ISOLATION_INTERRUPTION_MS,
+            _ => DEFAULT_INTERRUPTION_MS + self.lease_wait_ms(timing),
+        }
+    }
+
+    /// Returns a length of freeze after which the victim wakes up as a former owner.
+    #[must_use]
+    pub fn freeze_ms(&self, timing: &Timing) -> u64 {
+        timing.gone_after_silence_ms.max(self.lease_wait_ms(timing)) + FREEZE_MARGIN_MS
+    }
+
+    fn lease_wait_ms(&self, timing: &Timing) -> u64 {
+        match self.delivery {
+            Delivery::ExactlyOnce => 0,
+            Delivery::AtLeastOnce => timing.reassign_ms,
+        }
+    }
+}

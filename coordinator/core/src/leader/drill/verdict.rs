@@ -1,0 +1,131 @@
+//! Turns a drill's observations into checks and a result.
+
+use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
+use tidewire_shared::spec::Delivery;
+
+use crate::state::drill::{Drill, DrillCheck, DrillStage, Interruption};
+
+/// A drill passes only if it has made each of these checks.
+const REQUIRED_CHECKS: [&str; 4] = ["recovery", "fault", "interruption", "records"];
+/// Limits the stored length of an error, in characters.
+const DETAIL_MAX: usize = 1_000;
+/// Allows for the time that the order to fail takes to reach the victim.
+const INJECTION_DELAY_MS: u64 = 500;
+
+impl Drill {
+    /// Returns `passed` or `failed` once the drill has finished.
+    #[must_use]
+    pub fn result(&self) -> Option<&'static str> {
+        let checks = &self.report.checks;
+        let passed = checks.iter().all(|check| check.passed)
+            && REQUIRED_CHECKS.iter().all(|name| checks.iter().any(|check| check.name == *name));
+        (self.stage == DrillStage::Finished).then_some(if passed { "passed" } else { "failed" })
+    }
+
+    /// Adds a check with its detail. `Err` fails the drill.
+    pub fn check(&mut self, name: &str, outcome: Result<String, String>) {
+        let (Ok(detail) | Err(detail)) = &outcome;
+        let detail = detail.chars().take(DETAIL_MAX).collect();
+        self.report.checks.push(DrillCheck {
+            name: name.to_owned(),
+            passed: outcome.is_ok(),
+            detail,
+        });
+    }
+
+    /// Ends the drill with the checks made so far.
+    pub fn finish(&mut self, at_ms: i64) {
+        self.stage = DrillStage::Finished;
+        self.report.finished_at_ms = Some(at_ms);
+        self.plan.other_shards.clear();
+    }
+
+    /// Adds the checks that follow from the observer's findings.
+    pub fn conclude(&mut self, findings: &[ShardFindings]) {
+        let complete = findings.iter().map(|found| &found.shard).eq(self.plan.shards.keys());
+        let longest = findings.iter().map(|found| self.interruption(found)).max_by_key(|it| it.ms);
+        let Some(interruption) = longest.filter(|_| complete) else {
+            return self
+                .check("records", Err("the observer did not report every shard".to_owned()));
+        };
+        let records: RecordTally = findings.iter().map(|found| found.records).sum();
+        self.report.interruption = Some(interruption);
+        self.report.records = Some(records.expected);
+        self.check("interruption", check_interruption(interruption, self.max_interruption_ms));
+        if self.plan.delivery == Delivery::ExactlyOnce {
+            self.check("positions", self.check_positions(findings));
+        }
+        self.check("records", check_records(records, self.plan.delivery));
+    }
+
+    /// Returns the pause between records if they flowed through the takeover, and otherwise the
+    /// length of the takeover itself.
+    fn interruption(&self, found: &ShardFindings) -> Interruption {
+        let takeover = self.report.takeover;
+        // A dead owner writes nothing, so a shorter pause means that the observer was lagging.
+        let shortest_ms = match self.plan.fault {
+            DrillFault::KillNode | DrillFault::FreezeNode | DrillFault::IsolateNode => {
+                takeover.replaced_ms.saturating_sub(INJECTION_DELAY_MS)
+            }
+            DrillFault::DrainNode | DrillFault::KillLeader => 0,
+        };
+        match found.longest_pause_ms {
+            Some(ms) if found.last_record_ms > takeover.replaced_ms && ms >= shortest_ms => {
+                Interruption { ms, between_records: true }
+            }
+            pause_ms => {
+                let stopped = takeover.restarted || self.plan.delivery == Delivery::AtLeastOnce;
+                let ms = if stopped { takeover.streaming_ms } else { pause_ms.unwrap_or(0) };
+                Interruption { ms, between_records: false }
+            }
+        }
+    }
+
+    fn check_positions(&self, findings: &[ShardFindings]) -> Result<String, String> {
+        let needs_claim = self.plan.victim.node().is_some();
+        for (found, epoch) in findings.iter().zip(self.plan.shards.values()) {
+            if let Some(error) = &found.position_error {
+                return Err(format!("shard {}: {error}", found.shard));
+            }
+            if needs_claim && found.epoch <= epoch.0 {
+                return Err(format!(
+                    "shard {}: the target has no claim by a new owner",
+                    found.shard
+                ));
+            }
+        }
+        let count: u64 = findings.iter().map(|found| found.positions).sum();
+        let claim = if needs_claim { ", including the new owner's claim" } else { "" };
+        Ok(format!("no gap or repeat in the position records ({count} read{claim})"))
+    }
+}
+
+fn check_interruption(interruption: Interruption, limit_ms: u64) -> Result<String, String> {
+    let Interruption { ms, between_records } = interruption;
+    let measured = match between_records {
+        true => format!("the longest pause between records was {ms} ms"),
+        false => format!("no steady flow of records to measure; streaming stopped for {ms} ms"),
+    };
+    match ms <= limit_ms {
+        true => Ok(format!("{measured} (limit {limit_ms} ms)")),
+        false => Err(format!("{measured}, which exceeds the limit of {limit_ms} ms")),
+    }
+}
+
+fn check_records(tally: RecordTally, delivery: Delivery) -> Result<String, String> {
+    let RecordTally { expected, missing, surplus, reordered, only_counted } = tally;
+    let exact = surplus == 0 && !reordered;
+    if expected == 0 && exact {
+        return Ok("the source was idle, so there were no records to compare".to_owned());
+    }
+    let order = if reordered { ", some out of order" } else { "" };
+    let method = if only_counted { " (by count)" } else { "" };
+    let detail = format!(
+        "{expected} expected, {missing} missing, {surplus} repeated or foreign{order}{method}"
+    );
+    match (missing, exact, delivery) {
+        (0, true, _) => Ok(detail),
+        (0, false, Delivery::AtLeastOnce) => Ok(format!("{detail}, which at_least_once allows")),
+        _ => Err(detail),
+    }
+}

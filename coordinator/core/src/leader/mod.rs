@@ -1,0 +1,22 @@
+//! The leader's memory and its decisions. Nothing here is replicated.
+//!
+//! [`observed::Observed`] collects what nodes report. [`reconcile`], [`alert`] and [`drill`] compare
+//! it with the replicated state, and return what the leader should propose or send.
+
+pub mod action;
+pub mod alert;
+pub mod delay;
+pub mod drill;
+pub mod liveness;
+pub mod node_state;
+pub mod observed;
+pub mod phase;
+pub mod reconcile;
+pub mod routes;
+pub mod schedule;
+pub mod session;
+pub mod task_health;
+pub mod timing;
+
+mod activity;
+mod upgrade;

@@ -1,0 +1,83 @@
+//! Decides whether a node may register, and which status listings show for it.
+
+use tidewire_shared::NodeName;
+
+use super::liveness::NodeLiveness;
+use super::observed::Observed;
+use crate::state::cluster::ClusterState;
+use crate::state::node::{DrainCause, Node};
+use crate::state::outcome::{Rejection, RejectionCode};
+
+/// Checks that a process may register under `name`. Only one process at a time may use a node name.
+///
+/// # Errors
+///
+/// [`RejectionCode::AlreadyExists`] if another process has an active session under that name.
+pub fn admit(
+    observed: &Observed,
+    name: &NodeName,
+    instance: u64,
+    now_ms: u64,
+) -> Result<(), Rejection> {
+    let name_in_use = observed.session(name).is_some_and(|session| {
+        session.instance != instance
+            && session.closed_ms.is_none()
+            && observed.liveness(name, now_ms) != NodeLiveness::Gone
+    });
+    if name_in_use {
+        let message = "another process is running under this name; stop it or choose another name";
+        return Err(Rejection::new(
+            RejectionCode::AlreadyExists,
+            format_args!("node {name}"),
+            message,
+        ));
+    }
+    Ok(())
+}
+
+/// The node status shown in listings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeState {
+    /// Accepts shards.
+    Ready,
+    /// Heartbeats are overdue.
+    Silent,
+    /// Shards are being moved off the node.
+    Draining,
+    /// Owns no shards and accepts none.
+    Drained,
+    /// Considered failed.
+    Gone,
+}
+
+impl NodeState {
+    /// Returns the name used in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Silent => "silent",
+            Self::Draining => "draining",
+            Self::Drained => "drained",
+            Self::Gone => "gone",
+        }
+    }
+}
+
+/// Returns the status of a node for listings.
+#[must_use]
+pub fn node_state(
+    state: &ClusterState,
+    observed: &Observed,
+    node: &Node,
+    now_ms: u64,
+) -> NodeState {
+    match (observed.liveness(node.name(), now_ms), node.drain()) {
+        (NodeLiveness::Gone, _) => NodeState::Gone,
+        (NodeLiveness::Silent, _) => NodeState::Silent,
+        (NodeLiveness::Live, None) => NodeState::Ready,
+        (NodeLiveness::Live, Some(DrainCause::Asked | DrainCause::Leaving)) => {
+            if state.load_of(node.name()) == 0 { NodeState::Drained } else { NodeState::Draining }
+        }
+    }
+}

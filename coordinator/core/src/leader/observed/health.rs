@@ -1,0 +1,166 @@
+//! Tracks the delay of each shard and detects shards that no node runs.
+//!
+//! A report describes a shard only while its node keeps sending heartbeats. Without them the delay grows
+//! with time. A shard is *stranded* when it should run but has had no live owner for longer than a
+//! failover takes. Task status, indicators and alerts all read these values, so that they agree.
+
+use tidewire_shared::{Desired, Fault, FaultKind, Phase, ShardId};
+
+use super::Observed;
+use crate::leader::delay::{Delay, DelayBasis, ShardHealth};
+use crate::leader::liveness::NodeLiveness;
+use crate::leader::session::{ShardObservation, ShardPhase};
+use crate::leader::timing::Now;
+use crate::state::cluster::ClusterState;
+use crate::state::task::shard::Shard;
+use crate::state::task::{PrecheckState, Task};
+
+impl Observed {
+    pub(crate) fn update_health(&mut self, state: &ClusterState, now_ms: u64) {
+        let shards = state.shards().filter(|(_, task, _)| should_replicate(task));
+        let updated = shards.map(|(id, task, shard)| {
+            let mut health = self.health_of(&id, shard, now_ms);
+            let unowned = task.may_run() && !self.has_live_owner(shard, now_ms);
+            health.unowned_since_ms = unowned.then(|| health.unowned_since_ms.unwrap_or(now_ms));
+            let unreported = task.may_run() && !unowned && self.owner_report(&id, shard).is_none();
+            health.unreported_since_ms =
+                unreported.then(|| health.unreported_since_ms.unwrap_or(now_ms));
+            (id, health)
+        });
+        self.health = updated.collect();
+    }
+
+    /// Returns the health of a shard, including a report that arrived since the last round.
+    fn health_of(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> ShardHealth {
+        let mut health = self.health.get(id).copied().unwrap_or_else(|| ShardHealth::new(now_ms));
+        let session = shard.assignment().and_then(|owner| self.session(&owner.node));
+        if let Some((report, session)) = self.owner_report(id, shard).zip(session) {
+            health.record(report, session.last_heartbeat_ms);
+        }
+        health
+    }
+
+    pub(crate) fn has_live_owner(&self, shard: &Shard, now_ms: u64) -> bool {
+        shard.assignment().is_some_and(|owner| {
+            self.liveness(&owner.node, now_ms) == NodeLiveness::Live
+                && self.session(&owner.node).is_some_and(|it| it.instance == owner.instance)
+        })
+    }
+
+    /// Whether any node is sending heartbeats.
+    #[must_use]
+    pub fn has_live_node(&self, now_ms: u64) -> bool {
+        self.sessions.keys().any(|node| self.liveness(node, now_ms) == NodeLiveness::Live)
+    }
+
+    /// Whether the shard should run but has had no live owner for longer than a failover takes.
+    #[must_use]
+    pub fn is_stranded(&self, id: &ShardId) -> bool {
+        self.outlasts_failover(self.health.get(id).and_then(|health| health.unowned_since_ms))
+    }
+
+    fn outlasts_failover(&self, since_ms: Option<u64>) -> bool {
+        let timeout_ms =
+            self.timing.gone_after_silence_ms.saturating_add(self.timing.gone_after_close_ms);
+        since_ms.is_some_and(|since_ms| self.ticked_ms.saturating_sub(since_ms) >= timeout_ms)
+    }
+
+    /// Whether live owners report every shard of the task as streaming.
+    #[must_use]
+    pub fn is_streaming(&self, task: &Task, now_ms: u64) -> bool {
+        task.shards().all(|(id, shard)| self.streaming_report(&id, shard, now_ms).is_some())
+    }
+
+    fn streaming_report(
+        &self,
+        id: &ShardId,
+        shard: &Shard,
+        now_ms: u64,
+    ) -> Option<&ShardObservation> {
+        let report = self.owner_report(id, shard).filter(|_| self.has_live_owner(shard, now_ms))?;
+        (report.phase == ShardPhase::Synchronizing).then_some(report)
+    }
+
+    /// Explains why no node runs the shard, if it is stranded, or its owner is gone or does not start it.
+    #[must_use]
+    pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
+        let owner = shard.assignment().map(|owner| &owner.node);
+        if let Some(node) = owner.filter(|node| self.liveness(node, now_ms) == NodeLiveness::Gone) {
+            let message =
+                match self.session(node).map(|it| now_ms.saturating_sub(it.last_heartbeat_ms)) {
+                    Some(silent_ms) => format!("has sent no heartbeat for {}s", silent_ms / 1_000),
+                    None => "has sent no heartbeat to the current leader".to_owned(),
+                };
+            let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
+            return Some(fault.remedy("restart it, or start another node with free capacity"));
+        }
+        let unreported_since_ms = self.health.get(id).and_then(|it| it.unreported_since_ms);
+        if let Some(node) = owner.filter(|_| self.outlasts_failover(unreported_since_ms)) {
+            let message = format!("has not started shard {}", id.index);
+            let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
+            return Some(fault.remedy("check the logs of that node and of the leader"));
+        }
+        self.is_stranded(id).then(|| {
+            let message = if self.has_live_node(now_ms) {
+                "is waiting for a node that can run it"
+            } else {
+                "cannot run because no node is connected"
+            };
+            Fault::new(FaultKind::NodeState, format!("shard {}", id.index), message)
+                .remedy("start a node, or check `tidewire nodes list` for full or drained nodes")
+        })
+    }
+
+    /// Returns the largest delay among the shards, or `None` if the task is not meant to replicate now.
+    #[must_use]
+    pub fn delay(&self, task: &Task, now: Now) -> Option<Delay> {
+        let shards = task.shards().filter(|_| should_replicate(task));
+        shards
+            .map(|(id, shard)| self.shard_delay(task, &id, shard, now))
+            .reduce(|a, b| Delay { ms: a.ms.max(b.ms), basis: a.basis.min(b.basis) })
+    }
+
+    fn shard_delay(&self, task: &Task, id: &ShardId, shard: &Shard, now: Now) -> Delay {
+        if let Some(report) = self.streaming_report(id, shard, now.mono_ms) {
+            return Delay { ms: report.delay_ms, basis: DelayBasis::Measured };
+        }
+        let health = self.health_of(id, shard, now.mono_ms);
+        let ms = health.delay_at(now.mono_ms);
+        if health.delay_ms.is_some() {
+            Delay { ms, basis: DelayBasis::Estimated }
+        } else if self.is_stranded(id) || task.failure().is_some() {
+            let stored_ms = now.wall_ms.saturating_sub(replicated_until_ms(task, shard));
+            let ms = ms.max(u64::try_from(stored_ms).unwrap_or(0));
+            Delay { ms, basis: DelayBasis::Estimated }
+        } else {
+            Delay { ms, basis: DelayBasis::Unknown }
+        }
+    }
+}
+
+/// Whether the task was started and passed its precheck. A failed task still falls behind.
+fn should_replicate(task: &Task) -> bool {
+    task.desired() == Desired::Running && task.precheck_state() == PrecheckState::Granted
+}
+
+/// Estimates from the replicated state up to which wall-clock time a shard has delivered its source.
+///
+/// A checkpoint alone is not enough: an idle copy writes none, and one written during a backlog is newer
+/// than its data. The last indicators cover both cases, to within their one-minute interval.
+fn replicated_until_ms(task: &Task, shard: &Shard) -> i64 {
+    let checkpoint_ms = shard.checkpoint().map(|checkpoint| checkpoint.at_ms);
+    let minute =
+        task.indicators().rev().find(|it| it.phase == Phase::Synchronizing || it.delay_ms > 0);
+    match (minute, checkpoint_ms) {
+        // The shard recovered after the outage that this minute recorded.
+        (Some(minute), Some(at_ms))
+            if at_ms > minute.at_ms && minute.phase != Phase::Synchronizing =>
+        {
+            at_ms
+        }
+        (Some(minute), at_ms) => {
+            minute.at_ms.max(at_ms.unwrap_or(0)).saturating_sub_unsigned(minute.delay_ms)
+        }
+        (None, at_ms) => at_ms.unwrap_or_else(|| task.updated_at_ms()),
+    }
+}

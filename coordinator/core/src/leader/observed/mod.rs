@@ -1,0 +1,348 @@
+//! The leader's in-memory view of the nodes: sessions, latest shard reports and recently executed
+//! actions.
+//!
+//! A new leader starts with an empty view and rebuilds it from heartbeats. All times are
+//! milliseconds on a monotonic clock that includes suspended time.
+
+mod health;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
+
+use super::action::{Action, Directive, WorkKind};
+use super::delay::ShardHealth;
+use super::liveness::{NodeLiveness, lease_expired, node_liveness};
+use super::routes::{ProbeResult, RoundId, Routes};
+use super::session::{Session, ShardObservation, ShardPhase};
+use super::timing::{STABLE_INTERVAL_MS, Timing};
+use crate::state::cluster::ClusterState;
+use crate::state::command::{Command, CommandKind};
+use crate::state::node::Node;
+use crate::state::task::lifecycle::is_missing_resource;
+use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+use crate::state::task::{PrecheckState, Task};
+
+/// An owner's confirmation that it has stopped a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Release {
+    epoch: Epoch,
+    /// The shard's final report, which may be newer than any heartbeat.
+    pub(crate) report: Option<ShardObservation>,
+}
+
+impl Release {
+    /// Returns whether the replicated state still assigns the shard under the released epoch.
+    fn is_pending(&self, shard: &Shard) -> bool {
+        shard.assignment().is_some() && self.epoch >= shard.epoch()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WorkAttempts {
+    /// The node, instance ID and start time of the attempt in progress.
+    pub(crate) running: Option<(NodeName, u64, u64)>,
+    /// Number of failed attempts.
+    pub(crate) failures: u32,
+    pub(crate) failed_ms: u64,
+    pub(crate) failed_on: BTreeSet<NodeName>,
+    /// The nodes that failed because they are missing a required resource.
+    pub(crate) missing_resource: BTreeSet<NodeName>,
+    pub(crate) fault: Option<Fault>,
+}
+
+/// The leader's in-memory view of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observed {
+    pub(crate) timing: Timing,
+    pub(crate) grace_from_ms: u64,
+    pub(crate) ticked_ms: u64,
+    pub(crate) checkpointed_ms: u64,
+    pub(crate) sessions: BTreeMap<NodeName, Session>,
+    pub(crate) health: BTreeMap<ShardId, ShardHealth>,
+    released: BTreeMap<ShardId, Release>,
+    pub(crate) prepared: BTreeMap<ShardId, (NodeName, u64)>,
+    pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
+    /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
+    /// process.
+    pub(crate) missing_resource: BTreeMap<(TaskId, NodeName), u64>,
+    pub(crate) routes: Routes,
+    /// Execution times of recent actions, keyed by destination node (if any) and description.
+    pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), u64>,
+}
+
+impl Observed {
+    /// Creates the empty view of a newly elected leader.
+    #[must_use]
+    pub fn new(timing: Timing, now_ms: u64) -> Self {
+        Self {
+            timing,
+            grace_from_ms: now_ms,
+            ticked_ms: now_ms,
+            checkpointed_ms: now_ms,
+            sessions: BTreeMap::new(),
+            health: BTreeMap::new(),
+            released: BTreeMap::new(),
+            prepared: BTreeMap::new(),
+            work: BTreeMap::new(),
+            missing_resource: BTreeMap::new(),
+            routes: Routes::default(),
+            recent_actions: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the timeouts and intervals in use.
+    #[must_use]
+    pub fn timing(&self) -> &Timing {
+        &self.timing
+    }
+
+    /// Must be called before each reconciliation round. Restarts the grace period if the leader was
+    /// stalled, and drops entries that the replicated state has made obsolete.
+    pub fn tick(&mut self, state: &ClusterState, now_ms: u64) {
+        if now_ms.saturating_sub(self.ticked_ms) > self.timing.frozen_tick_ms {
+            self.grace_from_ms = now_ms;
+        }
+        self.ticked_ms = now_ms;
+        self.update_health(state, now_ms);
+        let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);
+        self.recent_actions.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < longest_ms);
+        self.released
+            .retain(|id, release| state.shard(id).is_some_and(|shard| release.is_pending(shard)));
+        self.prepared.retain(|id, (node, _)| {
+            let is_draining =
+                |owner: &Assignment| state.node(&owner.node).is_some_and(Node::is_draining);
+            state.task(&id.task).is_some_and(Task::may_run)
+                && state.shard(id).is_some_and(|shard| {
+                    let moves = shard.move_target() == Some(node);
+                    !shard.is_on(node) && (moves || shard.assignment().is_none_or(is_draining))
+                })
+        });
+        self.work.retain(|(id, kind), _| {
+            let task = state.task(id);
+            match kind {
+                WorkKind::Precheck => {
+                    task.is_some_and(|it| it.precheck_state() == PrecheckState::Wanted)
+                }
+                WorkKind::CleanUp => task.is_some(),
+                WorkKind::Revision => task.is_some_and(|it| it.unchecked_draft().is_some()),
+                WorkKind::Sweep => state.leftovers_of(id).is_some(),
+            }
+        });
+        // Forget missing resources when a task fails or pauses, since the operator may fix the
+        // nodes before resuming it.
+        self.missing_resource.retain(|(id, node), instance| {
+            let session = self.sessions.get(node);
+            state.task(id).is_some_and(Task::may_run)
+                && session.is_some_and(|session| session.instance == *instance)
+        });
+        self.sessions
+            .retain(|node, session| session.closed_ms.is_none() || state.node(node).is_some());
+        self.routes.stalls.retain(|node, _| self.sessions.contains_key(node));
+        self.routes.tick(now_ms);
+    }
+
+    /// Records a new session. Call this after `RegisterNode` has been applied.
+    pub fn session_opened(
+        &mut self,
+        node: NodeName,
+        instance: u64,
+        supported_version: u32,
+        now_ms: u64,
+    ) {
+        let flapping_since_ms = self
+            .sessions
+            .get(&node)
+            .filter(|last| now_ms.saturating_sub(last.opened_ms) < STABLE_INTERVAL_MS)
+            .map_or(now_ms, |last| last.flapping_since_ms);
+        let session = Session {
+            instance,
+            supported_version,
+            opened_ms: now_ms,
+            flapping_since_ms,
+            closed_ms: None,
+            last_heartbeat_ms: now_ms,
+            shards: None,
+        };
+        // Directives sent on the previous stream may have been lost, so allow resending them.
+        self.recent_actions.retain(|(to, _), _| to.as_ref() != Some(&node));
+        self.sessions.insert(node, session);
+    }
+
+    /// Records that the session of this process has ended.
+    pub fn session_closed(&mut self, node: &NodeName, instance: u64, now_ms: u64) {
+        if let Some(session) = self.session_of(node, instance) {
+            session.closed_ms.get_or_insert(now_ms);
+        }
+    }
+
+    /// Records a heartbeat. `shards` is the complete set of shards running on the node.
+    pub fn heartbeat(
+        &mut self,
+        node: &NodeName,
+        instance: u64,
+        shards: BTreeMap<ShardId, ShardObservation>,
+        now_ms: u64,
+    ) {
+        let session = self.sessions.get_mut(node).filter(|session| session.instance == instance);
+        let Some(session) = session else { return };
+        session.last_heartbeat_ms = now_ms;
+        self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
+        let misses_resource = |report: &ShardObservation| {
+            report.phase == ShardPhase::Failed
+                && report.fault.as_ref().is_some_and(is_missing_resource)
+        };
+        let affected_tasks: Vec<_> = shards
+            .iter()
+            .filter(|(_, report)| misses_resource(report))
+            .map(|(id, _)| id.task.clone())
+            .collect();
+        session.shards = Some(shards);
+        self.missing_resource
+            .extend(affected_tasks.into_iter().map(|task| ((task, node.clone()), instance)));
+    }
+
+    /// Returns the nodes that reported missing a resource required by the task.
+    pub(crate) fn nodes_missing_resource<'s>(
+        &'s self,
+        task: &'s TaskId,
+    ) -> impl Iterator<Item = &'s NodeName> {
+        self.missing_resource.keys().filter(move |(of, _)| of == task).map(|(_, node)| node)
+    }
+
+    /// Records a node's confirmation that the shard has no writes in flight under this epoch.
+    ///
+    /// A repeated confirmation is ignored, because the node may have discarded the final report.
+    pub fn shard_released(
+        &mut self,
+        shard: ShardId,
+        epoch: Epoch,
+        report: Option<ShardObservation>,
+    ) {
+        if self.released.get(&shard).is_none_or(|known| known.epoch < epoch) {
+            self.released.insert(shard, Release { epoch, report });
+        }
+    }
+
+    /// Returns the current owner's confirmation that it has stopped the shard.
+    pub(crate) fn release_of(&self, id: &ShardId, shard: &Shard) -> Option<&Release> {
+        self.released.get(id).filter(|release| release.is_pending(shard))
+    }
+
+    /// Records that a work order completed. The caller proposes its result.
+    pub fn work_done(&mut self, task: &TaskId, kind: WorkKind) {
+        self.work.remove(&(task.clone(), kind));
+    }
+
+    /// Records that a work order failed. It is retried, on another node if possible.
+    pub fn work_failed(&mut self, task: &TaskId, kind: WorkKind, fault: Fault, now_ms: u64) {
+        let attempts = self.work.entry((task.clone(), kind)).or_default();
+        if let Some((node, _, _)) = attempts.running.take() {
+            if is_missing_resource(&fault) {
+                attempts.missing_resource.insert(node.clone());
+            }
+            attempts.failed_on.insert(node);
+        }
+        attempts.failures = attempts.failures.saturating_add(1);
+        attempts.failed_ms = now_ms;
+        attempts.fault = Some(fault);
+    }
+
+    /// Records an executed action. Call this for every action, so that the next round does not
+    /// repeat it.
+    pub fn record_action(&mut self, action: &Action, now_ms: u64) {
+        match action {
+            Action::Propose(Command { kind: CommandKind::Checkpoints { .. }, .. }) => {
+                self.checkpointed_ms = now_ms;
+            }
+            Action::Send(node, Directive::Prepare { shard, .. }) => {
+                self.prepared.insert(shard.clone(), (node.clone(), now_ms));
+            }
+            Action::Order { kind, task, node, instance, .. } => {
+                let attempts = self.work.entry((task.clone(), *kind)).or_default();
+                attempts.running = Some((node.clone(), *instance, now_ms));
+            }
+            Action::Probe { round, task, nodes } => {
+                self.routes.start_round(*round, task, nodes, now_ms);
+            }
+            Action::Propose(_) | Action::Send(..) => {}
+        }
+        self.recent_actions.insert(action.key(), now_ms);
+    }
+
+    /// Returns whether the same action was executed too recently for its effect to be visible.
+    pub(crate) fn was_recently_executed(&self, action: &Action, now_ms: u64) -> bool {
+        let hold_ms = match action {
+            Action::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
+            Action::Propose(_) | Action::Send(..) | Action::Order { .. } | Action::Probe { .. } => {
+                self.timing.repeat_ms
+            }
+        };
+        let executed_ms = self.recent_actions.get(&action.key());
+        executed_ms.is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)
+    }
+
+    /// Returns a node's session.
+    #[must_use]
+    pub fn session(&self, node: &NodeName) -> Option<&Session> {
+        self.sessions.get(node)
+    }
+
+    /// Returns a node's liveness.
+    #[must_use]
+    pub fn liveness(&self, node: &NodeName, now_ms: u64) -> NodeLiveness {
+        node_liveness(self.sessions.get(node), self.grace_from_ms, &self.timing, now_ms)
+    }
+
+    /// Returns whether a process's lease has certainly expired.
+    #[must_use]
+    pub fn lease_expired(&self, node: &NodeName, instance: u64, now_ms: u64) -> bool {
+        let session = self.sessions.get(node);
+        lease_expired(session, instance, self.grace_from_ms, &self.timing, now_ms)
+    }
+
+    /// Returns the owner's latest report about a shard under its current epoch.
+    #[must_use]
+    pub fn owner_report(&self, id: &ShardId, shard: &Shard) -> Option<&ShardObservation> {
+        let owner = shard.assignment()?;
+        let session = self.sessions.get(&owner.node)?;
+        let report = session.shards.as_ref()?.get(id)?;
+        (session.instance == owner.instance && report.epoch == shard.epoch()).then_some(report)
+    }
+
+    /// Whether no pipeline can still be running that began before the task's held topics last changed.
+    #[must_use]
+    pub fn follows_topic_holds(&self, task: &Task) -> bool {
+        task.shards().all(|(id, shard)| {
+            shard.assignment().is_none_or(|owner| {
+                // An owner has fenced its predecessor by the time it leaves this phase.
+                let report = self.owner_report(&id, shard);
+                owner.given != SpecRevisions::default()
+                    && report.is_some_and(|report| report.phase != ShardPhase::Initializing)
+            })
+        })
+    }
+
+    /// Returns whether a node is known to support the feature, if there is one.
+    #[must_use]
+    pub fn supports(&self, node: &NodeName, feature: Option<Feature>) -> bool {
+        let supported = || self.session(node).map(|session| session.supported_version);
+        feature.is_none_or(|feature| supported() >= Some(feature.version))
+    }
+
+    /// Records a node's answer to a probe. An answer after the end of its round is ignored.
+    pub fn probe_done(&mut self, round: RoundId, node: NodeName, result: ProbeResult) {
+        self.routes.probe_done(round, node, result);
+    }
+
+    /// Returns whether a node is isolated from any route, or was until recently.
+    #[must_use]
+    pub fn is_isolated(&self, node: &NodeName) -> bool {
+        self.routes.is_isolated(node)
+    }
+
+    fn session_of(&mut self, node: &NodeName, instance: u64) -> Option<&mut Session> {
+        self.sessions.get_mut(node).filter(|session| session.instance == instance)
+    }
+}

@@ -1,0 +1,82 @@
+//! Derives the phase that users see from the replicated state and the nodes' reports.
+
+use tidewire_shared::Phase;
+
+use super::observed::Observed;
+use super::session::{ShardObservation, ShardPhase};
+use crate::state::task::Task;
+use crate::state::task::lifecycle::{is_crash, is_missing_resource, settled_phase};
+use crate::state::task::shard::Shard;
+
+/// Returns the phase shown to users, which combines the replicated state with the latest node
+/// reports.
+///
+/// A stopping task shows its running phase until its last shard is released.
+#[must_use]
+pub fn phase_of(task: &Task, observed: &Observed) -> Phase {
+    let settled = settled_phase(task);
+    let assigned = task.shards().any(|(_, shard)| shard.assignment().is_some());
+    match settled {
+        Phase::Initializing if is_rolling_out(task) => match running_phase(task, observed) {
+            Phase::Initializing | Phase::Synchronizing => Phase::Modifying,
+            unhealthy => unhealthy,
+        },
+        Phase::Initializing => running_phase(task, observed),
+        Phase::Paused | Phase::Terminated if assigned => running_phase(task, observed),
+        Phase::NotStarted
+        | Phase::Prechecking
+        | Phase::PrecheckFailed
+        | Phase::Ready
+        | Phase::Synchronizing
+        | Phase::Retrying
+        | Phase::Paused
+        | Phase::Modifying
+        | Phase::Failed
+        | Phase::Terminated => settled,
+    }
+}
+
+/// Returns whether an owner still has an earlier revision or resharding is pending.
+fn is_rolling_out(task: &Task) -> bool {
+    let assigned_revision = |shard: &Shard| shard.assignment().map(|owner| owner.given.task);
+    task.needs_reshard()
+        || task
+            .shards()
+            .any(|(_, shard)| assigned_revision(shard).is_some_and(|it| it != task.revision()))
+}
+
+/// Returns the worst phase among the task's shards.
+fn running_phase(task: &Task, observed: &Observed) -> Phase {
+    let severity = |phase: &Phase| match phase {
+        Phase::Retrying => 2,
+        Phase::Initializing => 1,
+        _ => 0,
+    };
+    task.shards()
+        .map(|(id, shard)| match observed.owner_report(&id, shard) {
+            _ if observed.is_stranded(&id) => Phase::Retrying,
+            None => Phase::Initializing,
+            Some(report) => reported_phase(report),
+        })
+        .max_by_key(severity)
+        .unwrap_or(Phase::Initializing)
+}
+
+/// Maps a shard report to a task phase. A crash or a missing resource shows as `Retrying`, because
+/// the shard moves to another node.
+///
+/// Any other failure counts as no report until the Raft log records it. Before that, a client that
+/// saw `Failed` could not resume or rewind the task.
+pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
+    match report.phase {
+        ShardPhase::Initializing => Phase::Initializing,
+        ShardPhase::Synchronizing => Phase::Synchronizing,
+        ShardPhase::Retrying => Phase::Retrying,
+        ShardPhase::Failed
+            if report.fault.as_ref().is_some_and(|it| is_crash(it) || is_missing_resource(it)) =>
+        {
+            Phase::Retrying
+        }
+        ShardPhase::Failed => Phase::Initializing,
+    }
+}

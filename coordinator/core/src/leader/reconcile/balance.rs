@@ -1,0 +1,104 @@
+//! Rebalances shards, one at a time, from the most loaded node to the least loaded.
+//!
+//! Moving an exactly_once shard briefly interrupts it. No shard is therefore moved for a load
+//! difference of one, during another move, or before the cluster has been stable for a while. A
+//! flapping node receives no shards and delays rebalancing only for a limited time.
+
+use std::cmp::Reverse;
+
+use tidewire_shared::ShardId;
+
+use super::plan::Plan;
+use crate::leader::schedule::Candidate;
+use crate::leader::session::ShardPhase;
+use crate::leader::timing::STABLE_INTERVAL_MS;
+use crate::state::command::CommandKind;
+use crate::state::task::Task;
+use crate::state::task::shard::Shard;
+
+/// How long a flapping node may delay rebalancing among the other nodes.
+const FLAPPING_TIMEOUT_MS: u64 = 300_000;
+
+/// Minimum load difference, in shards, that justifies a move.
+const MIN_IMBALANCE: u32 = 2;
+
+pub(super) fn reconcile(plan: &mut Plan<'_>) {
+    let highest = plan.candidates().iter().map(|it| it.load).max().unwrap_or(0);
+    let is_underloaded =
+        |it: &Candidate| it.load < it.capacity && it.load.saturating_add(MIN_IMBALANCE) <= highest;
+    if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
+        return;
+    }
+    let since = |at_ms: u64| plan.now.mono_ms.saturating_sub(at_ms);
+    let session = |it: &Candidate| plan.observed.session(&it.node);
+    let is_new =
+        |it: &Candidate| session(it).is_none_or(|it| since(it.opened_ms) < STABLE_INTERVAL_MS);
+    let is_flapping = |it: &Candidate| {
+        is_new(it)
+            && session(it).is_some_and(|it| since(it.flapping_since_ms) >= FLAPPING_TIMEOUT_MS)
+    };
+    let mut destinations: Vec<&Candidate> =
+        plan.candidates().iter().filter(|it| is_underloaded(it) && !is_flapping(it)).collect();
+    destinations.sort_by_cached_key(|it| (it.load, is_new(it), it.node.clone()));
+    // Wait for a less loaded new node to become eligible. Otherwise a shard could move twice.
+    let mut ready = destinations.into_iter().take_while(|it| !is_new(it));
+    let movable = movable_shards(plan);
+    let moved = ready.find_map(|to| Some((shard_to_move(plan, &movable, to)?, to.node.clone())));
+    if let Some((shard, node)) = moved {
+        plan.propose(CommandKind::MoveShard { shard, node });
+    }
+}
+
+/// A shard that may be moved, with the load of its owner.
+struct Movable<'s> {
+    id: ShardId,
+    task: &'s Task,
+    shard: &'s Shard,
+    owner_load: u32,
+}
+
+/// Returns the shards that may be moved: from the most loaded node first, then the longest-assigned.
+fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
+    let shards = plan.state.shards().filter(|(id, _, shard)| may_move(plan, id, shard));
+    let mut movable: Vec<_> = shards
+        .filter_map(|(id, task, shard)| {
+            let owner_load = plan.candidate(&shard.assignment()?.node)?.load;
+            Some(Movable { id, task, shard, owner_load })
+        })
+        .collect();
+    movable.sort_by_key(|it| (Reverse(it.owner_load), it.shard.assignment().map(|it| it.since_ms)));
+    movable
+}
+
+/// Picks the first shard that `to` can run and whose move would reduce the imbalance.
+fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Option<ShardId> {
+    movable
+        .iter()
+        .take_while(|it| it.owner_load >= to.load.saturating_add(MIN_IMBALANCE))
+        .filter(|it| plan.supports(&to.node, it.task.spec()))
+        .find(|it| !plan.avoided(&it.id, it.shard).contains(&to.node))
+        .map(|it| it.id.clone())
+}
+
+/// Returns whether no move is in progress and every runnable shard has a live owner.
+fn is_stable(plan: &Plan<'_>) -> bool {
+    plan.state.shards().all(|(id, task, shard)| match shard.assignment() {
+        Some(owner) => {
+            task.may_run()
+                && shard.move_target().is_none()
+                && !plan.observed.prepared.contains_key(&id)
+                && !plan.is_lost(task, owner)
+        }
+        None => !task.may_run(),
+    })
+}
+
+fn may_move(plan: &Plan<'_>, id: &ShardId, shard: &Shard) -> bool {
+    let streams = plan
+        .observed
+        .owner_report(id, shard)
+        .is_some_and(|report| report.phase == ShardPhase::Synchronizing);
+    let since_ms = shard.assignment().map_or(plan.now.wall_ms, |owner| owner.since_ms);
+    let age_ms = u64::try_from(plan.now.wall_ms.saturating_sub(since_ms)).unwrap_or(0);
+    streams && age_ms >= STABLE_INTERVAL_MS
+}

@@ -1,0 +1,146 @@
+//! Moves stalled shards off a node that cannot reach their source or target while another node can.
+//!
+//! A stall only starts probes. A shard moves when they prove its owner isolated, and only to a node
+//! that has connected. If no node connects, the shard stays and its retry limit keeps running.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_shared::version::Feature;
+use tidewire_shared::{NodeName, ShardId};
+
+use super::plan::Plan;
+use crate::leader::action::Action;
+use crate::leader::liveness::NodeLiveness;
+use crate::leader::routes::{Probes, RoundId, Route};
+use crate::leader::schedule::choose;
+use crate::state::command::CommandKind;
+use crate::state::task::Task;
+use crate::state::task::shard::Shard;
+
+/// How long a shard must be stalled before its route is probed.
+const STALL_MS: u64 = 2_000;
+/// The pause between two rounds of a route.
+const PAUSE_MS: u64 = 5_000;
+/// The pause before the round that confirms an isolation.
+const CONFIRMATION_PAUSE_MS: u64 = 1_000;
+/// Maximum number of nodes that probe in a round in addition to the suspected ones.
+const MAX_WITNESSES: usize = 3;
+/// Maximum number of routes that are probed at once, and therefore of probes per node.
+const MAX_RUNNING_ROUNDS: usize = 32;
+
+/// A stalled shard and its owner.
+struct Stalled<'r> {
+    id: &'r ShardId,
+    task: &'r Task,
+    shard: &'r Shard,
+    owner: &'r NodeName,
+}
+
+pub(super) fn reconcile(plan: &mut Plan<'_>) {
+    let probed = &plan.observed.routes.probes;
+    let mut routes = stalled_routes(plan);
+    // An isolated node keeps probing after it has lost its shards, to show when it has recovered.
+    for (route, _) in probed.iter().filter(|(_, it)| it.isolated_nodes().next().is_some()) {
+        routes.entry(*route).or_default();
+    }
+    let mut due = Vec::new();
+    for (route, stalled) in &routes {
+        let probes = probed.get(route);
+        if let Some(probes) = probes {
+            move_shards(plan, probes, stalled);
+        }
+        let is_confirmation = probes.is_some_and(|it| !unconfirmed(it, stalled).is_empty());
+        let pause_ms = if is_confirmation { CONFIRMATION_PAUSE_MS } else { PAUSE_MS };
+        let due_ms = probes.map_or(0, |it| it.ended_ms.saturating_add(pause_ms));
+        if due_ms <= plan.now.mono_ms && !probes.is_some_and(Probes::is_running) {
+            due.push(((!is_confirmation, due_ms), *route, stalled));
+        }
+    }
+    due.sort_by_key(|(priority, ..)| *priority);
+    let running = probed.values().filter(|it| it.is_running()).count();
+    let rounds = due.into_iter().filter_map(|(_, route, stalled)| next_round(plan, route, stalled));
+    let rounds: Vec<_> = rounds.take(MAX_RUNNING_ROUNDS.saturating_sub(running)).collect();
+    rounds.into_iter().for_each(|round| plan.push(round));
+}
+
+/// Returns the stalled shards of the nodes that can probe, by route.
+fn stalled_routes<'r>(plan: &Plan<'r>) -> BTreeMap<Route, Vec<Stalled<'r>>> {
+    let mut routes = BTreeMap::<_, Vec<_>>::new();
+    for (owner, stalls) in plan.observed.routes.stalls.iter().filter(|(it, _)| can_probe(plan, it))
+    {
+        for (id, since_ms) in stalls {
+            if plan.now.mono_ms.saturating_sub(*since_ms) >= STALL_MS
+                && let Some((task, shard)) = plan.state.task(&id.task).zip(plan.state.shard(id))
+                && task.may_run()
+                && shard.is_on(owner)
+            {
+                let stalled = Stalled { id, task, shard, owner };
+                routes.entry(Route::of(task.spec())).or_default().push(stalled);
+            }
+        }
+    }
+    routes
+}
+
+fn can_probe(plan: &Plan<'_>, node: &NodeName) -> bool {
+    plan.liveness(node) == NodeLiveness::Live
+        && plan.observed.supports(node, Some(Feature::ISOLATION_FAILOVER))
+}
+
+fn owners<'r>(stalled: &[Stalled<'r>]) -> BTreeSet<&'r NodeName> {
+    stalled.iter().map(|it| it.owner).collect()
+}
+
+/// Returns the witnesses against those owners that have failed for the first time.
+fn unconfirmed<'p>(probes: &'p Probes, stalled: &[Stalled<'_>]) -> BTreeSet<&'p NodeName> {
+    let suspects = owners(stalled).into_iter();
+    let suspects = suspects.filter(|owner| probes.confirmed_witnesses(owner).is_empty());
+    suspects.flat_map(|owner| probes.latest_witnesses(owner)).collect()
+}
+
+/// Requests a move for each shard whose owner is proven to be isolated.
+fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
+    for Stalled { id, task, shard, owner } in stalled {
+        let is_moving = || shard.move_target().is_some_and(|to| plan.accepts(to, task.spec()));
+        if probes.obstacle_of(owner).is_none() || is_moving() {
+            continue;
+        }
+        let witnesses = probes.confirmed_witnesses(owner).into_iter();
+        let capable = witnesses.filter(|node| plan.supports(node, task.spec()));
+        let candidates = capable.filter_map(|node| plan.candidate(node));
+        if let Some(next) = choose(candidates, id, &plan.failed_on(id, shard)) {
+            let node = next.node.clone();
+            plan.add_load(&node);
+            plan.propose(CommandKind::MoveShard { shard: (*id).clone(), node });
+        }
+    }
+}
+
+/// Returns the next round of a route, unless no result could change anything.
+fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<Action> {
+    let probes = plan.observed.routes.probes.get(&route);
+    let number = probes.map_or(0, |it| it.rounds) + 1;
+    let mut witnesses = probes.map(|it| unconfirmed(it, stalled)).unwrap_or_default();
+    // Tasks take turns, so that one with invalid credentials cannot block the others. A confirmation
+    // repeats the task with which its witnesses connected.
+    let previous = probes.and_then(|it| plan.state.task(&it.task));
+    let previous = previous.filter(|task| Route::of(task.spec()) == route);
+    let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);
+    let task = if witnesses.is_empty() { next().or(previous) } else { previous.or_else(next) }?;
+    let is_capable = |node: &&NodeName| can_probe(plan, node) && plan.supports(node, task.spec());
+    let spare = plan.candidates().iter().filter(|it| it.load < it.capacity);
+    let spare: Vec<_> = spare.map(|it| &it.node).filter(is_capable).collect();
+    let mut suspects = owners(stalled);
+    suspects.retain(|owner| spare.iter().any(|node| node != owner));
+    let has_connected = |owner: &&NodeName| probes.is_some_and(|it| it.has_connected(owner));
+    if witnesses.is_empty() && !suspects.iter().all(has_connected) {
+        let others: Vec<_> = spare.into_iter().filter(|node| !suspects.contains(node)).collect();
+        let first = (number * MAX_WITNESSES).checked_rem(others.len()).unwrap_or(0);
+        witnesses.extend(others.into_iter().cycle().skip(first).take(MAX_WITNESSES));
+    }
+    let isolated = probes.into_iter().flat_map(Probes::isolated_nodes);
+    let nodes = witnesses.into_iter().take(MAX_WITNESSES).chain(suspects).chain(isolated);
+    let nodes: BTreeSet<_> = nodes.filter(is_capable).cloned().collect();
+    let (round, task) = (RoundId { route, number }, task.id().clone());
+    (!nodes.is_empty()).then_some(Action::Probe { round, task, nodes })
+}

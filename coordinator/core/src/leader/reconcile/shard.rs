@@ -1,0 +1,229 @@
+//! Reconciles each shard, so that it has the right owner and the owner runs it.
+//!
+//! | Situation | Action |
+//! |---|---|
+//! | unassigned, or owner lost | assign under the next epoch |
+//! | reported in the owner's heartbeat | none |
+//! | failed | record the failure; move the shard if it crashed |
+//! | node is missing a secret | move the shard |
+//! | owner is draining | prepare the next owner, then revoke |
+//! | moving off an isolated owner | the same, but assign at once if Kafka fences the owner |
+//! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
+//! | task must not run, or uses a feature that the owner does not support | revoke |
+//! | shard count changed | revoke; reshard once all shards are released |
+//! | revoked and stopped | assign or release |
+
+use std::sync::Arc;
+
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
+
+use super::plan::Plan;
+use crate::leader::action::Directive;
+use crate::leader::session::{ShardObservation, ShardPhase};
+use crate::state::command::CommandKind;
+use crate::state::node::DrainCause;
+use crate::state::task::Task;
+use crate::state::task::lifecycle::{is_crash, is_missing_resource};
+use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+
+pub(super) fn reconcile(plan: &mut Plan<'_>) {
+    for task in plan.tasks() {
+        reshard(plan, task);
+        for (id, shard) in task.shards() {
+            match shard.assignment() {
+                Some(owner) => OwnedShard { id, task, shard, owner }.reconcile(plan),
+                None if task.may_run() => {
+                    plan.assign(&id, shard);
+                }
+                None => {}
+            }
+        }
+    }
+}
+
+/// Proposes a pending reshard once all of the task's shards are released.
+fn reshard(plan: &mut Plan<'_>, task: &Task) {
+    let owned = task.shards().any(|(_, shard)| shard.assignment().is_some());
+    if task.needs_reshard() && !owned {
+        plan.propose(CommandKind::Reshard { task: task.id().clone() });
+    }
+}
+
+/// A shard with its owner.
+struct OwnedShard<'s> {
+    id: ShardId,
+    task: &'s Task,
+    shard: &'s Shard,
+    owner: &'s Assignment,
+}
+
+impl OwnedShard<'_> {
+    fn reconcile(&self, plan: &mut Plan<'_>) {
+        let wanted = self.task.may_run();
+        if plan.is_lost(self.task, self.owner) {
+            // If no node is eligible, keep the assignment so that a returning owner can continue.
+            if wanted {
+                plan.assign(&self.id, self.shard);
+            } else {
+                self.release(plan);
+            }
+            return;
+        }
+        if plan.observed.release_of(&self.id, self.shard).is_some() {
+            return self.relocate(plan);
+        }
+        let report = plan.observed.owner_report(&self.id, self.shard);
+        match report {
+            _ if !wanted || !plan.supports(&self.owner.node, self.task.spec()) => self.revoke(plan),
+            _ if self.owner.given == SpecRevisions::default() => self.reassign_to_owner(plan),
+            Some(report) if report.phase == ShardPhase::Failed => self.handle_failure(plan, report),
+            _ if self.hand_over(plan) => {}
+            _ if self.owner.given != plan.state.revisions_of(self.task) => {
+                self.reassign_to_owner(plan)
+            }
+            Some(_) => {}
+            None => self.assign(plan),
+        }
+    }
+
+    /// Reassigns a shard that its owner has stopped, or releases it if that is not possible.
+    fn relocate(&self, plan: &mut Plan<'_>) {
+        if !(self.task.may_run() && plan.assign(&self.id, self.shard)) {
+            self.release(plan);
+        }
+    }
+
+    fn release(&self, plan: &mut Plan<'_>) {
+        let (shard, epoch) = (self.id.clone(), self.shard.epoch());
+        plan.propose(CommandKind::Release { shard, epoch });
+    }
+
+    /// Asks the owner to stop the shard. Only an explicit confirmation counts as a release: a
+    /// heartbeat without the shard may predate the assignment or come from another process with the
+    /// same node name.
+    fn revoke(&self, plan: &mut Plan<'_>) {
+        let directive = Directive::Revoke { shard: self.id.clone(), epoch: self.shard.epoch() };
+        plan.send(&self.owner.node, self.owner.instance, directive);
+    }
+
+    /// Reassigns the shard to the same process under the next epoch after its task or a connection
+    /// has changed. The shard restarts with the new spec from its current position.
+    fn reassign_to_owner(&self, plan: &mut Plan<'_>) {
+        plan.propose(CommandKind::Assign {
+            shard: self.id.clone(),
+            node: self.owner.node.clone(),
+            instance: self.owner.instance,
+            expect_epoch: self.shard.epoch(),
+        });
+    }
+
+    /// Returns the resolved task spec. The state machine rejects specs that do not resolve.
+    fn resolved_spec(&self, plan: &Plan<'_>) -> Option<Arc<TaskSpec>> {
+        plan.state.resolve(self.task.spec()).ok()
+    }
+
+    fn assign(&self, plan: &mut Plan<'_>) {
+        let Some(spec) = self.resolved_spec(plan) else { return };
+        let checkpoint = self.shard.checkpoint();
+        let predecessors = match checkpoint {
+            None => self.task.predecessors().to_vec(),
+            Some(_) => Vec::new(),
+        };
+        let directive = Directive::Assign {
+            shard: self.id.clone(),
+            epoch: self.shard.epoch(),
+            spec,
+            revision: self.task.revision(),
+            ordinal: self.shard.ordinal(),
+            first: self.task.first_shard(),
+            count: self.task.shard_count(),
+            predecessors,
+            hint: checkpoint.map(|checkpoint| checkpoint.hint),
+            record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
+            resumed_over: self.task.resumed_over(),
+        };
+        plan.send(&self.owner.node, self.owner.instance, directive);
+    }
+
+    /// Handles a failed shard. A crash is recorded, and the shard then moves to a node where it has
+    /// not crashed, until the state machine quarantines the task. If the node is missing a
+    /// resource, the shard moves while untried nodes remain. Any other error fails the task.
+    fn handle_failure(&self, plan: &mut Plan<'_>, report: &ShardObservation) {
+        let fault = report.fault.clone().unwrap_or_else(|| {
+            Fault::new(
+                FaultKind::Internal,
+                format!("shard {}", self.id),
+                "failed without reporting an error",
+            )
+        });
+        let mut tried = plan.failed_on(&self.id, self.shard);
+        tried.insert(self.owner.node.clone());
+        let last_node = !plan.has_untried_node(self.task.spec(), &tried);
+        let recorded = is_crash(&fault) && self.shard.crashed_on().contains(&self.owner.node);
+        if (recorded || is_missing_resource(&fault)) && !last_node {
+            if plan.choose_node(&self.id, self.shard).is_some() {
+                self.revoke(plan);
+            }
+            return;
+        }
+        plan.propose(CommandKind::TaskFailed {
+            shard: self.id.clone(),
+            epoch: self.shard.epoch(),
+            node: self.owner.node.clone(),
+            fault,
+            last_node,
+        });
+    }
+
+    /// Moves the shard off a draining node or to a requested node. Returns `false` if it may stay.
+    ///
+    /// The next owner gets time to prepare before the current one stops. If there is no
+    /// destination, a node that is shutting down still releases the shard, whereas a node drained
+    /// by an operator keeps running it.
+    fn hand_over(&self, plan: &mut Plan<'_>) -> bool {
+        let drain = plan.state.node(&self.owner.node).and_then(|node| node.drain());
+        let wanted =
+            self.shard.move_target().is_some_and(|node| plan.accepts(node, self.task.spec()));
+        let Some(cause) = drain.or(if wanted { Some(DrainCause::Asked) } else { None }) else {
+            return false;
+        };
+        let Some(next) = plan.choose_node(&self.id, self.shard) else {
+            return match cause {
+                DrainCause::Asked => false,
+                DrainCause::Leaving => {
+                    self.revoke(plan);
+                    true
+                }
+            };
+        };
+        let probes = plan.observed.routes.probes_of(self.task.spec());
+        let obstacle = probes.and_then(|probes| probes.obstacle_of(&self.owner.node));
+        match plan.observed.prepared.get(&self.id) {
+            // An isolated owner would wait for its commit to time out before it released the shard.
+            Some((node, _))
+                if *node == next.node
+                    && obstacle.is_some()
+                    && self.task.spec().delivery() == Delivery::ExactlyOnce =>
+            {
+                plan.assign(&self.id, self.shard);
+            }
+            Some((node, since_ms)) if *node == next.node => {
+                let prepared_for = plan.now.mono_ms.saturating_sub(*since_ms);
+                if prepared_for >= plan.observed.timing().prepare_ms {
+                    self.revoke(plan);
+                }
+            }
+            _ => {
+                let Some(spec) = self.resolved_spec(plan) else { return true };
+                let reason = obstacle.map(|obstacle| {
+                    let (from, to) = (&self.owner.node, &next.node);
+                    format!("moving from {from} to {to}, because {from} cannot connect: {obstacle}")
+                });
+                let (shard, epoch) = (self.id.clone(), self.shard.epoch());
+                plan.prepare(&next, Directive::Prepare { shard, spec, epoch, reason });
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,154 @@
+//! Schedules work orders: prechecks before a start or modification, cleanup before a removal, and
+//! sweeps of leftovers.
+//!
+//! A failed order is retried on another node. After a few attempts the error becomes the result, so
+//! that a start or removal cannot wait forever. Leftovers are retried indefinitely with exponential
+//! backoff.
+
+use std::sync::Arc;
+
+use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
+use tidewire_shared::{Desired, Fault, TaskSpec};
+
+use super::plan::Plan;
+use crate::leader::action::{Action, WorkKind};
+use crate::leader::liveness::NodeLiveness;
+use crate::leader::observed::WorkAttempts;
+use crate::state::command::CommandKind;
+use crate::state::task::lifecycle::is_missing_resource;
+use crate::state::task::{PrecheckState, Task};
+
+/// Number of attempts after which the error becomes the result.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// Delay between attempts, in milliseconds.
+const RETRY_INTERVAL_MS: u64 = 2_000;
+
+/// Initial and maximum backoff between sweeps of leftovers, in milliseconds.
+const SWEEP_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
+
+pub(super) fn reconcile(plan: &mut Plan<'_>) {
+    for task in plan.tasks() {
+        for (kind, spec) in due_work(task) {
+            match kind {
+                WorkKind::CleanUp if !task.has_run() => remove(plan, task, Vec::new()),
+                _ => order(plan, task, kind, spec),
+            }
+        }
+    }
+    sweep(plan);
+}
+
+/// Returns the work that a task is waiting for, each with the spec that a node needs for it.
+pub(crate) fn due_work(task: &Task) -> impl Iterator<Item = (WorkKind, &Arc<TaskSpec>)> {
+    let revision = task.unchecked_draft().map(|draft| (WorkKind::Revision, &draft.document.spec));
+    let step = match task.desired() {
+        _ if task.shards().any(|(_, shard)| shard.assignment().is_some()) => None,
+        Desired::Running if task.precheck_state() == PrecheckState::Wanted => {
+            Some(WorkKind::Precheck)
+        }
+        Desired::Deleted => Some(WorkKind::CleanUp),
+        Desired::Stopped | Desired::Running | Desired::Paused | Desired::Terminated => None,
+    };
+    revision.into_iter().chain(step.map(|kind| (kind, task.spec())))
+}
+
+/// Retries dropping the leftovers of each removed task, with backoff, on any live node.
+fn sweep(plan: &mut Plan<'_>) {
+    let no_attempts = WorkAttempts::default();
+    for (id, leftovers) in plan.state.leftovers() {
+        let attempts =
+            plan.observed.work.get(&(id.clone(), WorkKind::Sweep)).unwrap_or(&no_attempts);
+        let (first_ms, longest_ms) = SWEEP_BACKOFF_MS;
+        let backoff_ms = first_ms.saturating_mul(1 << attempts.failures.min(16)).min(longest_ms);
+        let since_ms = attempts.failed_ms.max(plan.observed.grace_from_ms);
+        if is_in_progress(plan, attempts) || plan.now.mono_ms.saturating_sub(since_ms) < backoff_ms
+        {
+            continue;
+        }
+        let turn = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
+        if let Some((node, instance)) =
+            plan.worker(&leftovers.document.spec, &attempts.failed_on, turn)
+        {
+            let (kind, task) = (WorkKind::Sweep, id.clone());
+            plan.push(Action::Order { kind, draft: 0, task, node, instance });
+        }
+    }
+}
+
+fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
+    let no_attempts = WorkAttempts::default();
+    let attempts = plan.observed.work.get(&(task.id().clone(), kind)).unwrap_or(&no_attempts);
+    if is_in_progress(plan, attempts) {
+        return;
+    }
+    if let Some(fault) = &attempts.fault {
+        // If a node is missing a resource, try the next node immediately, and give up only after
+        // trying all of them.
+        let missing_resource = is_missing_resource(fault);
+        let gives_up = match missing_resource {
+            true => !plan.has_untried_node(spec, &attempts.missing_resource),
+            false => attempts.failures >= MAX_ATTEMPTS,
+        };
+        if gives_up {
+            return give_up(plan, task, kind, fault);
+        }
+        if !missing_resource
+            && plan.now.mono_ms.saturating_sub(attempts.failed_ms) < RETRY_INTERVAL_MS
+        {
+            return;
+        }
+    }
+    let failures = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
+    let skip = failures.saturating_sub(attempts.failed_on.len());
+    let Some((node, instance)) = plan.worker(spec, &attempts.failed_on, skip) else { return };
+    let draft = task.unchecked_draft().map_or(0, |draft| draft.revision);
+    plan.push(Action::Order { kind, draft, task: task.id().clone(), node, instance });
+}
+
+fn is_in_progress(plan: &Plan<'_>, attempts: &WorkAttempts) -> bool {
+    attempts.running.as_ref().is_some_and(|(node, instance, since_ms)| {
+        plan.liveness(node) != NodeLiveness::Gone
+            && plan.observed.session(node).is_some_and(|session| session.instance == *instance)
+            && plan.now.mono_ms.saturating_sub(*since_ms) < plan.observed.timing().work_ms
+    })
+}
+
+fn give_up(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
+    let id = task.id().clone();
+    match (kind, task.unchecked_draft()) {
+        (WorkKind::CleanUp | WorkKind::Sweep, _) => {
+            remove(plan, task, vec![describe_leftover(fault)])
+        }
+        (WorkKind::Revision, Some(draft)) => {
+            let (revision, report) = (draft.revision, failure_report(plan, fault));
+            plan.propose(CommandKind::RecordRevision { task: id, revision, report });
+        }
+        (WorkKind::Precheck | WorkKind::Revision, _) => {
+            let (revision, report) = (task.revision(), failure_report(plan, fault));
+            plan.propose(CommandKind::RecordPrecheck { task: id, revision, report });
+        }
+    }
+}
+
+/// Builds the failed report for a precheck that no node could run.
+fn failure_report(plan: &Plan<'_>, fault: &Fault) -> PrecheckReport {
+    let item = CheckItem {
+        name: "precheck".to_owned(),
+        result: CheckResult::Fail,
+        found: fault.object.clone(),
+        message: fault.message.clone(),
+        remedy: fault.remedy.clone(),
+        overridable: false,
+        waiver: None,
+    };
+    PrecheckReport { at_ms: plan.now.wall_ms, items: vec![item] }
+}
+
+fn describe_leftover(fault: &Fault) -> String {
+    if fault.remedy.is_empty() { fault.to_string() } else { format!("{fault}; {}", fault.remedy) }
+}
+
+fn remove(plan: &mut Plan<'_>, task: &Task, left: Vec<String>) {
+    plan.propose(CommandKind::RemoveTask { task: task.id().clone(), left });
+}

@@ -1,0 +1,131 @@
+//! Deterministic shard placement on the least loaded node with free capacity.
+//!
+//! Placement is sticky because shards with a live owner are not considered here. A rendezvous hash
+//! breaks ties between equally loaded nodes, so that shards do not all prefer the same node.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeSet;
+
+use tidewire_shared::{NodeName, ShardId};
+
+use super::liveness::NodeLiveness;
+use super::observed::Observed;
+use crate::state::cluster::ClusterState;
+
+/// A node that accepts shards, with its planned load.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The node.
+    pub node: NodeName,
+    /// The instance ID of the node process.
+    pub instance: u64,
+    /// Maximum number of shards.
+    pub capacity: u32,
+    /// Number of shards assigned or about to be assigned.
+    pub load: u32,
+}
+
+impl Candidate {
+    /// Compares load relative to capacity, without division.
+    fn cmp_utilization(&self, other: &Self) -> Ordering {
+        let left = u64::from(self.load) * u64::from(other.capacity);
+        let right = u64::from(other.load) * u64::from(self.capacity);
+        left.cmp(&right)
+    }
+}
+
+/// Returns the nodes that accept shards: live, not draining, and connected with their registered
+/// process. They are ordered by name.
+#[must_use]
+pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Candidate> {
+    let loads = state.loads();
+    state
+        .nodes()
+        .filter(|node| !node.is_draining())
+        .filter(|node| observed.liveness(node.name(), now_ms) == NodeLiveness::Live)
+        .filter(|node| {
+            observed.session(node.name()).is_some_and(|it| it.instance == node.instance())
+        })
+        .map(|node| Candidate {
+            node: node.name().clone(),
+            instance: node.instance(),
+            capacity: node.capacity(),
+            load: loads.get(node.name()).copied().unwrap_or(0),
+        })
+        .collect()
+}
+
+/// Returns the best node for a shard, or `None` if all are full or in `avoid`.
+#[must_use]
+pub fn choose<'c>(
+    candidates: impl IntoIterator<Item = &'c Candidate>,
+    shard: &ShardId,
+    avoid: &BTreeSet<NodeName>,
+) -> Option<&'c Candidate> {
+    candidates
+        .into_iter()
+        .filter(|candidate| candidate.load < candidate.capacity && !avoid.contains(&candidate.node))
+        .min_by(|a, b| {
+            let weight = |candidate: &Candidate| Reverse(weight(shard, &candidate.node));
+            a.cmp_utilization(b)
+                .then_with(|| weight(a).cmp(&weight(b)))
+                .then_with(|| a.node.cmp(&b.node))
+        })
+}
+
+/// Computes the rendezvous weight: FNV-1a over both names, with a final mix because FNV diffuses
+/// its last bytes poorly.
+fn weight(shard: &ShardId, node: &NodeName) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+    let index = shard.index.to_be_bytes();
+    let bytes = shard.task.as_str().bytes().chain(index).chain(node.as_str().bytes());
+    let hash = bytes.fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME));
+    let hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash ^ (hash >> 33)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidate(name: &str, load: u32, capacity: u32) -> Candidate {
+        Candidate { node: name.parse().expect("name"), instance: 1, capacity, load }
+    }
+
+    fn shard(index: u32) -> ShardId {
+        ShardId { task: "k3v9".parse().expect("id"), index }
+    }
+
+    #[test]
+    fn lowest_utilization_wins() {
+        let nodes = [candidate("small", 2, 4), candidate("large", 10, 100)];
+        let chosen = choose(&nodes, &shard(0), &BTreeSet::new()).expect("an eligible node");
+        assert_eq!(chosen.node.as_str(), "large");
+    }
+
+    #[test]
+    fn full_and_avoided_nodes_are_skipped() {
+        let nodes = [candidate("full", 4, 4), candidate("crashed", 0, 4)];
+        let avoid = BTreeSet::from(["crashed".parse().expect("name")]);
+        assert_eq!(choose(&nodes, &shard(0), &avoid), None);
+        assert_eq!(choose(&[candidate("none", 0, 0)], &shard(0), &BTreeSet::new()), None);
+    }
+
+    #[test]
+    fn ties_spread_over_all_nodes_and_do_not_depend_on_order() {
+        let nodes = ["a", "b", "c"].map(|name| candidate(name, 0, 100));
+        let mut reversed = nodes.clone();
+        reversed.reverse();
+        let mut chosen = std::collections::BTreeMap::<NodeName, u32>::new();
+        for index in 0..300 {
+            let first = choose(&nodes, &shard(index), &BTreeSet::new()).expect("an eligible node");
+            let again =
+                choose(&reversed, &shard(index), &BTreeSet::new()).expect("an eligible node");
+            assert_eq!(first.node, again.node);
+            *chosen.entry(first.node.clone()).or_default() += 1;
+        }
+        assert_eq!(chosen.len(), 3);
+        assert!(chosen.values().all(|count| (60..=140).contains(count)), "{chosen:?}");
+    }
+}

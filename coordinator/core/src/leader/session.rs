@@ -1,0 +1,65 @@
+//! A node's session with the leader, and the shard reports that arrive over it.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{Epoch, Fault, Lsn, ShardId, TableReport, TopicProblem};
+
+use crate::state::task::shard::PositionHint;
+
+/// A node's open or recently closed control stream to the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    /// The instance ID of the node process.
+    pub instance: u64,
+    /// The newest cluster version that the process supports.
+    pub supported_version: u32,
+    /// When the session opened.
+    pub opened_ms: u64,
+    /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous
+    /// session was stable.
+    pub flapping_since_ms: u64,
+    /// When the session closed.
+    pub closed_ms: Option<u64>,
+    /// When the last heartbeat arrived, or when the session opened if none has.
+    pub last_heartbeat_ms: u64,
+    /// The shard reports in the latest heartbeat. `None` before the first heartbeat.
+    pub shards: Option<BTreeMap<ShardId, ShardObservation>>,
+}
+
+/// A node's latest report about a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardObservation {
+    /// The epoch under which the shard runs.
+    pub epoch: Epoch,
+    /// The shard's phase.
+    pub phase: ShardPhase,
+    /// Why the shard is retrying or has failed.
+    pub fault: Option<Fault>,
+    /// Delay of the last durable record in milliseconds, or 0 when caught up.
+    pub delay_ms: u64,
+    /// Bytes of WAL retained by the slot, as last measured while streaming.
+    pub wal_bytes: u64,
+    /// The shard's progress, as defined by [`Checkpoint::lsn`](crate::Checkpoint::lsn).
+    pub durable_lsn: Lsn,
+    /// The location of the latest durable position record. The serial is 0 until one exists.
+    pub hint: PositionHint,
+    /// The latest durable position record of an at_least_once task. Empty otherwise.
+    pub record: Vec<u8>,
+    /// The state of each table. Empty unless this is a CDC shard.
+    pub tables: Vec<TableReport>,
+    /// Empty unless this is a copy shard.
+    pub topic_problems: Vec<TopicProblem>,
+}
+
+/// The phase of a shard on its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardPhase {
+    /// The shard is starting up.
+    Initializing,
+    /// The shard is replicating.
+    Synchronizing,
+    /// A transient error is being retried.
+    Retrying,
+    /// The shard has failed permanently on this node.
+    Failed,
+}

@@ -1,0 +1,115 @@
+//! The one rule for a task's [`Health`].
+//!
+//! A task that should run is degraded while an obstacle is known, whether it holds back a shard, a table
+//! or a topic. Otherwise it is healthy if live owners report that every shard streams. An owner that
+//! streams without delivering reports that as an obstacle itself.
+
+use std::collections::BTreeSet;
+
+use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
+
+use super::observed::Observed;
+use super::phase::{phase_of, reported_phase};
+use super::session::ShardPhase;
+use crate::state::task::Task;
+
+/// The error of a table or topic, which makes its task degraded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectFault {
+    /// The error of one table or topic. It names that object and counts the others with errors.
+    pub fault: Fault,
+    /// Whether alerts on the phase `Failed` apply, because release 0.1.0 failed the task for it.
+    pub counts_as_failure: bool,
+}
+
+impl Observed {
+    /// Returns the tables in the current report of a running task's live owner.
+    #[must_use]
+    pub fn tables(&self, task: &Task, now_ms: u64) -> &[TableReport] {
+        // Only CDC tasks have tables, and they have one shard.
+        let shard = task.shards().next().filter(|_| task.may_run());
+        let report = shard
+            .filter(|(_, shard)| self.has_live_owner(shard, now_ms))
+            .and_then(|(id, shard)| self.owner_report(&id, shard));
+        report.map_or(&[], |report| report.tables.as_slice())
+    }
+
+    /// Returns the topic problems in the current reports of a running task's live owners.
+    pub fn topic_problems<'a>(
+        &'a self,
+        task: &'a Task,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &'a TopicProblem> {
+        task.shards()
+            .filter(move |(_, shard)| task.may_run() && self.has_live_owner(shard, now_ms))
+            .filter_map(|(id, shard)| self.owner_report(&id, shard))
+            .flat_map(|report| &report.topic_problems)
+    }
+
+    /// Returns the health of a task.
+    #[must_use]
+    pub fn task_health(&self, task: &Task, now_ms: u64) -> Health {
+        match phase_of(task, self) {
+            Phase::Failed | Phase::PrecheckFailed => Health::Failed,
+            _ if !task.may_run() => Health::Unknown,
+            _ if self.shard_fault(task, now_ms).is_some() => Health::Degraded,
+            _ if self.object_fault(task, now_ms).is_some() => Health::Degraded,
+            Phase::Synchronizing if self.is_streaming(task, now_ms) => Health::Healthy,
+            _ => Health::Unknown,
+        }
+    }
+
+    /// Returns the most serious obstacle of any shard: it has no node, it retries, or its owner names
+    /// what holds it back.
+    #[must_use]
+    pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
+        let reported = || {
+            let reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
+            // A failure is shown together with the phase `Failed`, once it is in the Raft log.
+            let shown = reports.filter(|report| {
+                report.phase != ShardPhase::Failed || reported_phase(report) == Phase::Retrying
+            });
+            let faults = shown.filter_map(|report| Some((report.phase, report.fault.as_ref()?)));
+            let (_, fault) = faults.min_by_key(|(phase, _)| *phase == ShardPhase::Synchronizing)?;
+            Some(fault.clone())
+        };
+        task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms)).or_else(reported)
+    }
+
+    /// Returns the most serious error of any table or topic.
+    #[must_use]
+    pub fn object_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+        self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))
+    }
+
+    fn topic_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+        let blocked: Vec<_> = self.topic_problems(task, now_ms).filter(|it| it.blocked).collect();
+        let mut fault = blocked.first()?.fault.clone();
+        let count = blocked.iter().map(|it| &it.topic).collect::<BTreeSet<_>>().len();
+        if count > 1 {
+            fault.message = format!("{} ({count} topics have errors)", fault.message);
+        }
+        Some(ObjectFault { fault, counts_as_failure: true })
+    }
+
+    fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+        let tables = self.tables(task, now_ms).iter();
+        let faults = tables.filter_map(|table| Some((table, table.fault.as_ref()?)));
+        let (table, fault) =
+            faults.clone().min_by_key(|(table, fault)| !counts_as_failure(table, fault))?;
+        let mut named = fault.clone().of_task(task.name());
+        if !named.object.contains(&table.name) {
+            named.object = format!("table {}: {}", table.name, named.object);
+        }
+        let count = faults.count();
+        if count > 1 {
+            named.message = format!("{} ({count} tables have errors)", named.message);
+        }
+        Some(ObjectFault { fault: named, counts_as_failure: counts_as_failure(table, fault) })
+    }
+}
+
+/// Whether a missing privilege or a lock keeps the table out of the publication.
+fn counts_as_failure(table: &TableReport, fault: &Fault) -> bool {
+    !table.published && fault.kind != FaultKind::SourceState
+}

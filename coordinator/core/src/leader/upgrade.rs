@@ -1,0 +1,57 @@
+//! Keeps tasks away from nodes that do not support their features.
+//!
+//! The version that a node reports with its session decides which shards and work orders it gets.
+
+use tidewire_shared::{Fault, FaultKind, NodeName};
+
+use super::liveness::NodeLiveness;
+use super::observed::Observed;
+use super::reconcile::due_work;
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::task::Task;
+
+impl Observed {
+    /// Checks that a task may be moved to a node.
+    ///
+    /// # Errors
+    /// `Refused` if the node has reported a version that is too old for the task.
+    pub fn check_support(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        node: &NodeName,
+    ) -> Result<(), Rejection> {
+        match state.newest_feature(task.spec()) {
+            Some(feature)
+                if self.session(node).is_some() && !self.supports(node, Some(feature)) =>
+            {
+                let message =
+                    format!("does not support {feature}, which task {} uses", task.name());
+                Err(Rejection::new(RejectionCode::Refused, format!("node {node}"), message)
+                    .with_remedy("upgrade the node, or choose another one"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Explains why a task waits, if nodes are connected but all are too old to run it or its next
+    /// work order.
+    #[must_use]
+    pub fn awaited_upgrade(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
+        let specs = due_work(task).map(|(_, spec)| spec).chain(task.may_run().then(|| task.spec()));
+        let feature = specs.filter_map(|spec| state.newest_feature(spec)).max()?;
+        let is_capable = |node| {
+            self.liveness(node, now_ms) == NodeLiveness::Live && self.supports(node, Some(feature))
+        };
+        (self.has_live_node(now_ms) && !self.sessions.keys().any(is_capable)).then(|| {
+            let message = format!("is waiting for a node that supports {feature}");
+            Fault::new(FaultKind::NodeState, format!("task {}", task.name()), message).remedy(
+                format!(
+                    "upgrade or start a node that supports cluster version {}",
+                    feature.version
+                ),
+            )
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! Determines which task is responsible for a replication slot. Tasks may use a slot in succession,
+//! each resuming where the previous one stopped.
+
+use std::sync::Arc;
+
+use tidewire_shared::spec::AtLimit;
+use tidewire_shared::{Desired, TaskSpec};
+
+use crate::state::cluster::ClusterState;
+use crate::state::task::Task;
+
+impl ClusterState {
+    /// Returns the spec whose WAL budget applies while the task is not streaming.
+    ///
+    /// A restored task does not drop its slot until it has run again, because a task that the backup
+    /// does not contain may have adopted the slot.
+    #[must_use]
+    pub fn idle_slot_spec(&self, task: &Task) -> Arc<TaskSpec> {
+        let Some(spec) = task.spec.as_postgres().filter(|_| self.is_idle_since_restore(task))
+        else {
+            return Arc::clone(&task.spec);
+        };
+        let mut spec = spec.clone();
+        spec.source.wal_budget.at_limit = AtLimit::Alert;
+        Arc::new(spec.into())
+    }
+
+    /// Returns whether a terminated task's slot has been taken over, by a task that is either not
+    /// terminated or was created later. The terminated task's slot policy then no longer applies.
+    #[must_use]
+    pub fn is_slot_taken_over(&self, task: &Task) -> bool {
+        let Some(slot) = task.slot().filter(|_| task.desired == Desired::Terminated) else {
+            return false;
+        };
+        let mut others = self.tasks().filter(|other| other.id != task.id);
+        others.any(|other| {
+            let takes_over = match other.desired {
+                Desired::Stopped | Desired::Running | Desired::Paused => true,
+                Desired::Terminated => other.created_at_ms > task.created_at_ms,
+                Desired::Deleted => false,
+            };
+            takes_over && other.slot().as_ref() == Some(&slot)
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! Frozen layouts of the replicated state, and their migrations to [`ClusterState`].
+//!
+//! bincode is positional, so each released format has its own list of fields here, named after the
+//! format that introduced it. The newest format is the layout of the live types.
+//!
+//! The lists are serde remote definitions: adding a field to a live type does not compile until its
+//! frozen layout says what older data gets instead, usually with `#[serde(skip)]` for the default.
+//! Nested types without a layout here have never changed, and fixtures pin them. The procedure is
+//! in docs/development/stored-data.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
+use tidewire_shared::{
+    ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName, SnapshotRequest, TaskId,
+    TaskName, TaskSpec,
+};
+
+use super::activity::Activity;
+use super::alert::Alerts;
+use super::audit::AuditEntry;
+use super::cluster::{ClusterState, Restored, TopicHolds};
+use super::collections::{Ring, SharedMap};
+use super::drill::Drills;
+use super::node::Node;
+use super::registered::Registered;
+use super::request::Requests;
+use super::revocation::Revocations;
+use super::task::generation::Generation;
+use super::task::history::TaskHistoryEntry;
+use super::task::indicators::Indicators;
+use super::task::removed::{Leftovers, RemovedTask};
+use super::task::revision::{Draft, Revision};
+use super::task::shard::{Assignment, Checkpoint, Shard};
+use super::task::{Failure, PrecheckState, Task};
+use super::token::Tokens;
+use super::vault::Sealed;
+
+/// Format 5: the state before it held secrets and Kafka cluster IDs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV5(#[serde(with = "ClusterStateV5")] ClusterState);
+
+/// Format 6: adds stored secrets.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV6(StateV5, BTreeMap<SecretName, Registered<Sealed>>);
+
+/// Format 7: adds the Kafka cluster IDs of tasks. Written at cluster version 1.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV7(StateV6, SharedMap<TaskId, ClusterIds>);
+
+/// Format 8: adds the features of cluster version 2, at which it is written.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV8 {
+    older: StateV7,
+    activity: Activity,
+    tokens: Tokens,
+    drills: Drills,
+    restored: Option<Restored>,
+    snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    topic_holds: BTreeMap<TaskName, TopicHolds>,
+}
+
+impl From<StateV5> for ClusterState {
+    fn from(StateV5(state): StateV5) -> Self {
+        state
+    }
+}
+
+impl From<StateV6> for ClusterState {
+    fn from(StateV6(older, secrets): StateV6) -> Self {
+        Self { secrets, ..older.into() }
+    }
+}
+
+impl From<StateV7> for ClusterState {
+    fn from(StateV7(older, clusters): StateV7) -> Self {
+        Self { clusters, ..older.into() }
+    }
+}
+
+impl From<ClusterState> for StateV7 {
+    fn from(mut state: ClusterState) -> Self {
+        let (secrets, clusters) = (mem::take(&mut state.secrets), mem::take(&mut state.clusters));
+        Self(StateV6(StateV5(state), secrets), clusters)
+    }
+}
+
+impl From<StateV8> for ClusterState {
+    fn from(state: StateV8) -> Self {
+        let StateV8 { older, activity, tokens, drills, restored, snapshot_requests, topic_holds } =
+            state;
+        Self { activity, tokens, drills, restored, snapshot_requests, topic_holds, ..older.into() }
+    }
+}
+
+impl From<ClusterState> for StateV8 {
+    fn from(mut state: ClusterState) -> Self {
+        Self {
+            activity: mem::take(&mut state.activity),
+            tokens: mem::take(&mut state.tokens),
+            drills: mem::take(&mut state.drills),
+            restored: state.restored,
+            snapshot_requests: mem::take(&mut state.snapshot_requests),
+            topic_holds: mem::take(&mut state.topic_holds),
+            older: state.into(),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ClusterState")]
+struct ClusterStateV5 {
+    cluster_id: Option<ClusterId>,
+    cluster_version: u32,
+    nodes: BTreeMap<NodeName, Node>,
+    #[serde(with = "TasksV5")]
+    tasks: SharedMap<TaskId, Task>,
+    requests: Requests,
+    removed: Ring<RemovedTask>,
+    connections: BTreeMap<ConnectionName, Registered>,
+    leftovers: BTreeMap<TaskId, Leftovers>,
+    audit: Ring<AuditEntry>,
+    alerts: Alerts,
+    #[serde(skip)]
+    secrets: BTreeMap<SecretName, Registered<Sealed>>,
+    #[serde(skip)]
+    clusters: SharedMap<TaskId, ClusterIds>,
+    #[serde(skip)]
+    activity: Activity,
+    #[serde(skip)]
+    tokens: Tokens,
+    #[serde(skip)]
+    drills: Drills,
+    #[serde(skip)]
+    restored: Option<Restored>,
+    #[serde(skip)]
+    snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    #[serde(skip)]
+    topic_holds: BTreeMap<TaskName, TopicHolds>,
+    #[serde(skip)]
+    revocations: Revocations,
+    #[serde(skip)]
+    last_backup_ms: Option<i64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Task")]
+struct TaskV5 {
+    id: TaskId,
+    #[serde(with = "crate::state::spec_text")]
+    spec: Arc<TaskSpec>,
+    revision: u64,
+    desired: Desired,
+    created_at_ms: i64,
+    updated_at_ms: i64,
+    clearance: PrecheckState,
+    precheck: Option<Arc<PrecheckReport>>,
+    waivers: Waivers,
+    failure: Option<Failure>,
+    newest_revision: u64,
+    draft: Option<Draft>,
+    revisions: Ring<Revision>,
+    deeds: Ring<TaskHistoryEntry>,
+    indicators: Ring<Indicators>,
+    shard_numbers: u32,
+    #[serde(with = "ShardsV5")]
+    shards: BTreeMap<u32, Shard>,
+    predecessors: Vec<Generation>,
+    retired: BTreeMap<u32, u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Shard")]
+struct ShardV5 {
+    assignment: Option<Assignment>,
+    epoch: Epoch,
+    ordinal: u64,
+    checkpoint: Option<Checkpoint>,
+    crashed_on: BTreeSet<NodeName>,
+    wanted_on: Option<NodeName>,
+}
+
+/// Defines a `#[serde(with)]` adapter for a map whose values are stored in a frozen layout.
+macro_rules! frozen_map {
+    ($name:ident: $map:ident<$key:ty, $live:ty> as $layout:ty) => {
+        enum $name {}
+
+        impl $name {
+            fn serialize<S: Serializer>(
+                map: &$map<$key, $live>,
+                serializer: S,
+            ) -> Result<S::Ok, S::Error> {
+                type Layout = $layout;
+                #[derive(Serialize)]
+                struct Value<'v>(#[serde(with = "Layout")] &'v $live);
+                serializer.collect_map(map.iter().map(|(key, value)| (key, Value(value))))
+            }
+
+            fn deserialize<'de, D: Deserializer<'de>>(
+                deserializer: D,
+            ) -> Result<$map<$key, $live>, D::Error> {
+                type Layout = $layout;
+                #[derive(Deserialize)]
+                struct Value(#[serde(with = "Layout")] $live);
+                let map = BTreeMap::<$key, Value>::deserialize(deserializer)?;
+                Ok(map.into_iter().map(|(key, Value(value))| (key, value)).collect())
+            }
+        }
+    };
+}
+
+frozen_map!(TasksV5: SharedMap<TaskId, Task> as TaskV5);
+frozen_map!(ShardsV5: BTreeMap<u32, Shard> as ShardV5);
