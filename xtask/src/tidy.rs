@@ -1,11 +1,11 @@
 //! Repository-specific lint rules that no other tool checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use tidewire_testbed::process;
 
 /// Maximum lines of code per file, excluding tests.
@@ -13,6 +13,12 @@ const MAX_CODE_LINES: usize = 500;
 /// Manifests of the I/O-free crates, which must not depend on the crates in `NOT_IN_CORES`.
 const CORES: [&str; 2] = ["coordinator/core/Cargo.toml", "node/core/Cargo.toml"];
 const NOT_IN_CORES: [&str; 5] = ["tokio", "actix", "tonic", "openraft", "rdkafka"];
+/// The direction of imports: a folder or file, and the modules of its crate that it must not import.
+/// A folder includes the file of the same name. Tests are exempt.
+const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
+    ("coordinator/core/src/state", &["apply", "leader"]),
+    ("coordinator/core/src/apply", &["leader"]),
+];
 /// Words that are banned from comments, one per line.
 const BANNED: &str = include_str!("../banned-words.txt");
 
@@ -42,7 +48,77 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
             findings.push(format!("{path}: ADR number is already used by {other}"));
         }
     }
+    for (scope, modules) in FORBIDDEN_IMPORTS {
+        let is_in_scope = |path: &&str| {
+            let rest = path.strip_prefix(scope);
+            rest.is_some_and(|rest| matches!(rest, "" | ".rs") || rest.starts_with('/'))
+        };
+        ensure!(listed.lines().any(|path| is_in_scope(&path)), "import rule for missing {scope}");
+        let (package, _) = scope.split_once("/src/").context("import rule outside src")?;
+        let lib = fs::read_to_string(root.join(package).join("src/lib.rs")).unwrap_or_default();
+        for path in listed.lines().filter(is_in_scope).filter(|path| !is_test_file(path)) {
+            let Ok(text) = fs::read_to_string(root.join(path)) else { continue };
+            let imports = forbidden_imports(path, &text, modules, &lib);
+            findings.extend(imports.iter().map(|name| format!("{path}: must not import `{name}`")));
+        }
+    }
     Ok(findings)
+}
+
+fn is_test_file(path: &str) -> bool {
+    path.ends_with("/tests.rs") || path.split('/').any(|folder| folder == "tests")
+}
+
+/// Returns those of `modules` that a file refers to, and the items of theirs that it reaches
+/// through a re-export in `lib`, the text of the crate root.
+fn forbidden_imports(path: &str, text: &str, modules: &[&str], lib: &str) -> BTreeSet<String> {
+    let is_within = |item: &str, module: &str| {
+        item.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    let lib_paths = paths_in(lib);
+    let re_exports = lib_paths
+        .iter()
+        .map(|item| item.trim_start_matches("crate::").trim_start_matches("self::"))
+        .filter(|item| modules.iter().any(|module| is_within(item, module)))
+        .filter_map(|item| item.rsplit("::").next().filter(|name| !name.is_empty()));
+    let imports: Vec<_> = paths_in(text).iter().filter_map(|it| resolve(path, it)).collect();
+    let forbidden = modules.iter().copied().chain(re_exports);
+    let imported = forbidden.filter(|name| imports.iter().any(|item| is_within(item, name)));
+    imported.map(str::to_owned).collect()
+}
+
+/// Returns the Rust paths in a file, with `a::{b, c}` expanded. Skips comments and unit tests.
+fn paths_in(text: &str) -> BTreeSet<String> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = code.lines().filter_map(|line| line.split("//").next());
+    let (mut paths, mut prefixes, mut path) = (BTreeSet::new(), Vec::new(), String::new());
+    for letter in lines.flat_map(|line| line.chars().chain(['\n'])) {
+        if letter.is_alphanumeric() || matches!(letter, '_' | ':') {
+            path.push(letter);
+        } else if letter == '{' && path.ends_with("::") {
+            prefixes.push(path.clone());
+        } else {
+            if letter == '}' {
+                prefixes.pop();
+            }
+            paths.insert(path);
+            path = prefixes.last().cloned().unwrap_or_default();
+        }
+    }
+    paths
+}
+
+/// Makes a path that starts with `crate` or `super` relative to the root of the file's crate.
+fn resolve(file: &str, path: &str) -> Option<String> {
+    if let Some(path) = path.strip_prefix("crate::") {
+        return Some(path.to_owned());
+    }
+    let (_, module) = file.strip_suffix(".rs")?.split_once("/src/")?;
+    let mut segments: Vec<&str> = module.trim_end_matches("/mod").split('/').collect();
+    let depth = path.split("::").take_while(|segment| *segment == "super").count();
+    segments.truncate(segments.len().checked_sub(depth)?);
+    segments.extend(path.split("::").skip(depth));
+    (depth > 0).then(|| segments.join("::"))
 }
 
 fn check_source(path: &str, text: &str, findings: &mut Vec<String>) {
@@ -56,8 +132,7 @@ fn check_source(path: &str, text: &str, findings: &mut Vec<String>) {
         .take_while(|line| *line != "#[cfg(test)]")
         .filter(|line| !line.is_empty() && !line.starts_with("//"))
         .count();
-    let tests = path.ends_with("/tests.rs") || path.split('/').any(|folder| folder == "tests");
-    if code > MAX_CODE_LINES && !tests {
+    if code > MAX_CODE_LINES && !is_test_file(path) {
         findings.push(format!("{path}: {code} lines of code exceed the limit of {MAX_CODE_LINES}"));
     }
     for (number, line) in text.lines().enumerate() {
@@ -131,6 +206,26 @@ mod tests {
         assert_eq!(findings_for("a.rs", &format!("//! Why.\nx(); // {word}: y\n")).len(), 1);
         assert_eq!(findings_for("a.rs", &format!("//! Why.\nlet x = \"{word}\";\n")).len(), 0);
         assert_eq!(findings_for("a.rs", &format!("//! Why.\n// mas{word}n\n")).len(), 0);
+    }
+
+    #[test]
+    fn imports_against_the_direction_are_found_in_any_spelling() {
+        let lib = "pub use high::view::{View, show};\npub use low::Data;\n";
+        for (path, text, expected) in [
+            ("c/src/low/a.rs", "use crate::high::view::View;", "high"),
+            ("c/src/low/a.rs", "use crate::{\n    low::{A, B},\n    high,\n};", "high"),
+            ("c/src/low/a.rs", "fn a() { crate::high::run(); }", "high"),
+            ("c/src/low/a.rs", "use super::super::high::*;", "high"),
+            ("c/src/low/mod.rs", "use super::high;", "high"),
+            ("c/src/low.rs", "#[cfg(test)]\nmod tests;\nuse super::high;", "high"),
+            ("c/src/low/a.rs", "use crate::{Data, View};", "View"),
+            ("c/src/low/a.rs", "use super::high;\nuse crate::{higher, low::high};", ""),
+            ("c/src/low/a.rs", "/// See [`crate::high`].", ""),
+            ("c/src/low/a.rs", "#[cfg(test)]\nmod tests {\n    use crate::high;\n}", ""),
+        ] {
+            let imports = Vec::from_iter(forbidden_imports(path, text, &["high"], lib));
+            assert_eq!(imports.join(" "), expected, "{path}: {text}");
+        }
     }
 
     #[test]
