@@ -66,6 +66,8 @@ impl Feature {
         Self { version: 3, name: "failing over from an isolated node" };
     /// The fault of that name in a drill.
     pub const ISOLATE_DRILL: Self = Self { version: 3, name: "the `isolate-node` drill" };
+    /// The command that stores what resuming a failed task accepts.
+    pub const ACKNOWLEDGEMENTS: Self = Self { version: 3, name: "storing acknowledgements" };
 }
 
 impl fmt::Display for Feature {

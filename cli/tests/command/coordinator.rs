@@ -184,6 +184,7 @@ fn loading(poll: usize) -> pb::Task {
         object: "table public.b".into(),
         message: "is locked by process 7".into(),
         remedy: "end it".into(),
+        ..Default::default()
     };
     let table = |oid, name: &str, state: wire::TableState| wire::TableReport {
         oid,
@@ -352,6 +353,7 @@ impl Coordinator {
                     object: "slot tidewire_k3v9".into(),
                     message: "was dropped".into(),
                     remedy: "delete the task and create it again".into(),
+                    ..Default::default()
                 }),
                 ..task("broken", "Failed")
             },

@@ -74,7 +74,8 @@ mod tests {
             sequence,
             key_hash: 7,
             message: "record of 9 bytes is over the limit of 8".into(),
-            remedy: String::new(),
+            remedy: "",
+            acknowledgement: None,
         }))
     }
 

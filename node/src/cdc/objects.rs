@@ -23,7 +23,9 @@ use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::TaskTable;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId};
+use tidewire_shared::{
+    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId,
+};
 
 use change::Change;
 use current::CurrentPublication;
@@ -47,8 +49,8 @@ pub(crate) struct SourceObjects {
     publications: Vec<Publication>,
     /// The shard's stored position, including its publication marks. `None` at the first start.
     stored: Option<PgPosition>,
-    /// Errors that the user has acknowledged by resuming the task.
-    resumed_over: Vec<String>,
+    /// What the user has accepted by resuming the task.
+    acknowledged: Vec<Acknowledgement>,
     /// Pending task log lines about changes.
     log_lines: Vec<String>,
 }
@@ -92,14 +94,14 @@ impl SourceObjects {
                 .map(|name| Publication { name, plan: plan.clone(), observed: None, mark: None })
                 .into(),
             stored: None,
-            resumed_over: Vec::new(),
+            acknowledged: Vec::new(),
             log_lines: Vec::new(),
         }
     }
 
-    /// Sets the errors that the user has acknowledged by resuming the task.
-    pub(crate) fn resumed_over(self, errors: &[String]) -> Self {
-        Self { resumed_over: errors.to_vec(), ..self }
+    /// Sets what the user has accepted by resuming the task.
+    pub(crate) fn acknowledged(self, acknowledged: &[Acknowledgement]) -> Self {
+        Self { acknowledged: acknowledged.to_vec(), ..self }
     }
 
     /// Sets the stored position, from which publication gaps are detected.
@@ -375,7 +377,7 @@ impl SourceObjects {
     /// returns a log line instead.
     async fn check_gap(&self, sql: &Sql, rows: Comparison<'_>) -> Result<Option<String>, Fault> {
         let Some(gap) = rows.gap() else { return Ok(None) };
-        if rows.is_acknowledged(&gap, &self.resumed_over) {
+        if Acknowledgement::PublicationGap(gap.clone()).is_in(&self.acknowledged) {
             return Ok(Some(format!(
                 "continuing after an acknowledged gap: publication {} {gap}",
                 rows.publication

@@ -3,7 +3,9 @@
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::report::PositionHint;
-use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, SnapshotRequest, TaskId, TaskSpec};
+use tidewire_shared::{
+    Acknowledgement, Epoch, Fault, FaultKind, ShardId, SnapshotRequest, TaskId, TaskSpec,
+};
 
 /// A shard as assigned to this node.
 #[derive(Clone, Debug)]
@@ -23,8 +25,10 @@ pub(crate) struct Assignment {
     /// Earlier generations of shards, newest first. The shard inherits their positions until it has
     /// its own.
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
-    /// Errors that the user has acknowledged by resuming the task, each including its object.
-    pub(crate) resumed_over: Vec<String>,
+    /// What the user has accepted by resuming the task.
+    pub(crate) acknowledged: Vec<Acknowledgement>,
+    /// Whether the cluster stores the acknowledgement of an error. If not, it stores only the text.
+    pub(crate) stores_acknowledgements: bool,
     /// Requests to start or cancel snapshots, oldest first.
     pub(crate) snapshot_requests: Vec<SnapshotRequest>,
     /// Source topics that the shard keeps but does not read.

@@ -67,7 +67,7 @@ impl LineageChecker {
                 .chain([(shard.index, assignment.ordinal)])
                 .map(|(index, ordinal)| (index, positions.partition_of(ordinal)))
                 .collect(),
-            resumed_over: &assignment.resumed_over,
+            acknowledged: &assignment.acknowledged,
         };
         if !check.check_own_record(target.latest_record().map(|it| from_wire(it.lineage)))? {
             return Ok(());

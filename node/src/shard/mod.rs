@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::report::ShardReport;
-use tidewire_shared::{Epoch, Fault, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
 
 use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};
 use crate::runtime::meter::Meter;
@@ -36,6 +36,11 @@ impl Command {
         let missing = || unreadable("assignment", &"the task is missing");
         let shard = shard_id(&assign.task_id, assign.shard)?;
         let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
+        let acknowledged = if assign.stores_acknowledgements {
+            assign.acknowledgements.iter().filter_map(|it| Acknowledgement::from_json(it)).collect()
+        } else {
+            assign.resumed_over.into_iter().map(Acknowledgement::ErrorText).collect()
+        };
         Ok(Self::Run(Box::new(Assignment {
             predecessors: generations(&shard, assign.before)?,
             rank: rank(shard.index, assign.first_shard, assign.shard_count)?,
@@ -47,7 +52,8 @@ impl Command {
             lineage: assign.lineage,
             backup_at_ms: assign.backup_at_ms,
             unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
-            resumed_over: assign.resumed_over,
+            acknowledged,
+            stores_acknowledgements: assign.stores_acknowledgements,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
             snapshot_requests: assign.snapshot_requests.into_iter().map(Into::into).collect(),

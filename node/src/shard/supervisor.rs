@@ -137,7 +137,10 @@ impl Supervisor {
         repeats: &mut RepeatLimiter,
     ) -> bool {
         let shard = &self.assignment.shard;
-        let fault = self.with_names(fault);
+        let mut fault = self.with_names(fault);
+        if !self.assignment.stores_acknowledgements {
+            fault = fault.in_legacy_wording();
+        }
         let clock = i64::try_from(mono_ms()).unwrap_or(i64::MAX);
         let Some((wait, window)) = backoff.next_delay(&fault, clock) else {
             tracing::error!(%shard, kind = ?fault.kind, %fault, "the shard has failed");

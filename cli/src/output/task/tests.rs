@@ -152,6 +152,7 @@ fn retrying() -> pb::Task {
         object: "127.0.0.1:5432".into(),
         message: "connection refused".into(),
         remedy: "start the server".into(),
+        ..Default::default()
     });
     task
 }
@@ -234,6 +235,7 @@ fn degraded() -> pb::Task {
         object: "table public.backup".into(),
         message: "belongs to another role".into(),
         remedy: "change its owner".into(),
+        ..Default::default()
     };
     with_tables(vec![
         table("public.orders", Streaming),

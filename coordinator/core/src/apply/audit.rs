@@ -1,16 +1,15 @@
 //! Writes the audit log and task histories, which cover client requests and the cluster's own
 //! actions on tasks.
 
-use tidewire_shared::{TaskId, TopicHold};
+use tidewire_shared::{Acknowledgement, TaskId, TopicHold};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
 use crate::state::node::DrainCause;
 use crate::state::outcome::ApplyResult;
-use crate::state::task::history::{
-    FAILURE_PREFIX, MAX_TASK_HISTORY, REWIND_PREFIX, TaskHistoryEntry,
-};
+use crate::state::task::action::TaskAction;
+use crate::state::task::history::{MAX_TASK_HISTORY, TaskEvent, TaskHistoryEntry};
 
 /// Maximum number of partitions or tables listed in one entry.
 const MAX_LISTED_ITEMS: usize = 50;
@@ -60,15 +59,38 @@ fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &C
         | CommandKind::HoldTopics { task, .. }
         | CommandKind::Waive { task, .. } => task,
         CommandKind::TaskFailed { shard, .. }
+        | CommandKind::TaskAwaitsAcknowledgement { shard, .. }
         | CommandKind::MoveShard { shard, .. }
         | CommandKind::SlotDropped { shard, .. }
         | CommandKind::RecordRewind { shard, .. } => &shard.task,
         _ => return,
     };
     let Some(task) = state.tasks.get_mut(id) else { return };
-    let history_entry =
-        TaskHistoryEntry { at_ms: entry.at_ms, by: entry.by.clone(), what: entry.action.clone() };
+    let history_entry = TaskHistoryEntry {
+        at_ms: entry.at_ms,
+        by: entry.by.clone(),
+        what: entry.action.clone(),
+        event: event(&command.kind),
+    };
     task.deeds.push(history_entry, MAX_TASK_HISTORY);
+}
+
+/// Formats before 9 store only the description of an entry. It must keep leading to the same event
+/// in [`crate::state::stored`].
+fn event(kind: &CommandKind) -> Option<TaskEvent> {
+    Some(match kind {
+        CommandKind::SetDesired { action: TaskAction::Start | TaskAction::Resume, .. } => {
+            TaskEvent::Resumed
+        }
+        CommandKind::RecordRewind { .. } | CommandKind::RecordMove { .. } => TaskEvent::Rewound,
+        CommandKind::TaskFailed { fault, .. } => {
+            TaskEvent::Failed(Acknowledgement::ErrorText(fault.to_string()))
+        }
+        CommandKind::TaskAwaitsAcknowledgement { acknowledgement, .. } => {
+            TaskEvent::Failed(acknowledgement.clone())
+        }
+        _ => return None,
+    })
 }
 
 fn describe_reshard(state: &ClusterState, id: &TaskId) -> String {
@@ -99,8 +121,9 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         CommandKind::ResumeNode { node } => (format!("node {node}"), "resume".into()),
         CommandKind::CreateTask { spec, .. } => (format!("task {}", spec.name()), "create".into()),
         CommandKind::SetDesired { task: id, action } => (task(id), action.to_string()),
-        CommandKind::TaskFailed { shard, node, fault, .. } => {
-            (task(&shard.task), format!("{FAILURE_PREFIX}{node}: {fault}"))
+        CommandKind::TaskFailed { shard, node, fault, .. }
+        | CommandKind::TaskAwaitsAcknowledgement { shard, node, fault, .. } => {
+            (task(&shard.task), format!("failed on {node}: {fault}"))
         }
         CommandKind::SlotDropped { shard, node, fault } => {
             (task(&shard.task), format!("slot dropped by {node}: {fault}"))
@@ -135,10 +158,10 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (task(&shard.task), format!("move shard {} to {node}", shard.index))
         }
         CommandKind::RecordRewind { shard, to } => {
-            (task(&shard.task), format!("{REWIND_PREFIX}shard {} to {to}", shard.index))
+            (task(&shard.task), format!("rewind shard {} to {to}", shard.index))
         }
         CommandKind::RecordMove { task: id, moved } => {
-            (task(id), format!("{REWIND_PREFIX}{}", bounded_list(moved.iter(), "; ")))
+            (task(id), format!("rewind {}", bounded_list(moved.iter(), "; ")))
         }
         CommandKind::Reshard { task: id } => (task(id), describe_reshard(state, id)),
         CommandKind::RequestSnapshot { task: id, tables, cancel } => {

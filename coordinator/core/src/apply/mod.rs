@@ -87,7 +87,8 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         }
         CommandKind::Release { shard, epoch } => assignment::release(state, shard, *epoch),
         CommandKind::Checkpoints { reports } => Ok(checkpoint::record(state, reports)),
-        CommandKind::TaskFailed { shard, epoch, node, fault, last_node } => {
+        CommandKind::TaskFailed { shard, epoch, node, fault, last_node }
+        | CommandKind::TaskAwaitsAcknowledgement { shard, epoch, node, fault, last_node, .. } => {
             let failed = lifecycle::FailedShard { shard, epoch: *epoch, node, fault };
             lifecycle::fail(state, &failed, *last_node, at_ms)
         }

@@ -94,7 +94,8 @@ fn restore_task(
         (shard.assignment, shard.wanted_on) = (None, None);
     }
     let at_ms = restored.at_ms;
-    let entry = TaskHistoryEntry { at_ms, by: String::new(), what: "restore".to_owned() };
+    let entry =
+        TaskHistoryEntry { at_ms, by: String::new(), what: "restore".to_owned(), event: None };
     task.deeds.push(entry, MAX_TASK_HISTORY);
     let hold = reason_to_hold(task);
     match task.desired {

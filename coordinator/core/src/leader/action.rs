@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use tidewire_shared::{Epoch, NodeName, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Acknowledgement, Epoch, NodeName, ShardId, TaskId, TaskSpec};
 
 use super::routes::RoundId;
 use crate::state::command::{Command, CommandKind};
@@ -81,8 +81,8 @@ pub enum Directive {
         hint: Option<PositionHint>,
         /// The latest position record of an at_least_once task. Empty until one exists.
         record: Vec<u8>,
-        /// The errors that a user acknowledged by resuming the task, newest first.
-        resumed_over: Vec<String>,
+        /// What a user has accepted by resuming the task, newest first.
+        acknowledgements: Vec<Acknowledgement>,
     },
     /// Stop this shard cleanly if it runs under this epoch or a lower one. Confirm the release even
     /// if it is not running.
@@ -167,7 +167,10 @@ impl fmt::Display for CommandSummary<'_> {
             CommandKind::RaiseEpoch { shard, above } => write!(f, "{shard} above {above}"),
             CommandKind::Release { shard, epoch } => write!(f, "release {shard} {epoch}"),
             CommandKind::Checkpoints { .. } => f.write_str("checkpoints"),
-            CommandKind::TaskFailed { shard, epoch, .. } => write!(f, "{shard} {epoch} failed"),
+            CommandKind::TaskFailed { shard, epoch, .. }
+            | CommandKind::TaskAwaitsAcknowledgement { shard, epoch, .. } => {
+                write!(f, "{shard} {epoch} failed")
+            }
             CommandKind::RemoveTask { task, .. } => write!(f, "remove {task}"),
             CommandKind::RecordRevision { task, revision, .. } => {
                 write!(f, "precheck of {task} with revision {revision}")

@@ -18,6 +18,12 @@ impl<T> Default for Ring<T> {
     }
 }
 
+impl<T> FromIterator<T> for Ring<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
+        Self(Arc::new(entries.into_iter().collect()))
+    }
+}
+
 impl<T: Clone> Ring<T> {
     pub(crate) fn push(&mut self, entry: T, capacity: usize) {
         let entries = Arc::make_mut(&mut self.0);

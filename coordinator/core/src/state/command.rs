@@ -10,8 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{
-    Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault, Lsn, NodeName,
-    SecretName, ShardId, TaskId, TaskSpec, TopicHold,
+    Acknowledgement, Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault,
+    Lsn, NodeName, SecretName, ShardId, TaskId, TaskSpec, TopicHold,
 };
 
 use super::activity::ActivityUpdate;
@@ -370,6 +370,21 @@ pub enum CommandKind {
     RecordBackup {
         /// The time of the state in the backup, in Unix milliseconds.
         taken_at_ms: i64,
+    },
+    /// Like `TaskFailed`, for a problem that the user can accept by resuming the task.
+    TaskAwaitsAcknowledgement {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch of the failure. The command is rejected if it is no longer current.
+        epoch: Epoch,
+        /// The node on which the shard failed.
+        node: NodeName,
+        /// The error.
+        fault: Fault,
+        /// No other node is left to try.
+        last_node: bool,
+        /// What resuming accepts.
+        acknowledgement: Acknowledgement,
     },
 }
 

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
-    ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName, SnapshotRequest, TaskId,
-    TaskName, TaskSpec,
+    Acknowledgement, ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName,
+    SnapshotRequest, TaskId, TaskName, TaskSpec,
 };
 
 use super::activity::Activity;
@@ -30,7 +30,7 @@ use super::registered::Registered;
 use super::request::Requests;
 use super::revocation::Revocations;
 use super::task::generation::Generation;
-use super::task::history::TaskHistoryEntry;
+use super::task::history::{TaskEvent, TaskHistoryEntry};
 use super::task::indicators::Indicators;
 use super::task::removed::{Leftovers, RemovedTask};
 use super::task::revision::{Draft, Revision};
@@ -163,6 +163,7 @@ struct TaskV5 {
     newest_revision: u64,
     draft: Option<Draft>,
     revisions: Ring<Revision>,
+    #[serde(with = "HistoryV5")]
     deeds: Ring<TaskHistoryEntry>,
     indicators: Ring<Indicators>,
     shard_numbers: u32,
@@ -181,6 +182,43 @@ struct ShardV5 {
     checkpoint: Option<Checkpoint>,
     crashed_on: BTreeSet<NodeName>,
     wanted_on: Option<NodeName>,
+}
+
+/// A task's history before its entries had events. They are recovered from the descriptions.
+enum HistoryV5 {}
+
+impl HistoryV5 {
+    fn serialize<S: Serializer>(
+        history: &Ring<TaskHistoryEntry>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(history.iter().map(|entry| (entry.at_ms, &entry.by, &entry.what)))
+    }
+
+    fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Ring<TaskHistoryEntry>, D::Error> {
+        let entries = Vec::<(i64, String, String)>::deserialize(deserializer)?.into_iter();
+        Ok(entries
+            .map(|(at_ms, by, what)| TaskHistoryEntry {
+                at_ms,
+                by,
+                event: Self::event(&what),
+                what,
+            })
+            .collect())
+    }
+
+    fn event(what: &str) -> Option<TaskEvent> {
+        match what.split_once(' ') {
+            None if matches!(what, "start" | "resume") => Some(TaskEvent::Resumed),
+            Some(("rewind", _)) => Some(TaskEvent::Rewound),
+            _ => {
+                let (_node, error) = what.strip_prefix("failed on ")?.split_once(": ")?;
+                Some(TaskEvent::Failed(Acknowledgement::ErrorText(error.to_owned())))
+            }
+        }
+    }
 }
 
 /// Defines a `#[serde(with)]` adapter for a map whose values are stored in a frozen layout.

@@ -390,7 +390,9 @@ fn bootstrap() -> Command {
     Command::internal(0, CommandKind::Bootstrap { cluster })
 }
 
-fn bincode_round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
+pub(crate) fn bincode_round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(
+    value: &T,
+) -> T {
     let config = bincode::config::standard();
     let bytes = bincode::serde::encode_to_vec(value, config).expect("encodes");
     let (back, read) = bincode::serde::decode_from_slice(&bytes, config).expect("decodes");

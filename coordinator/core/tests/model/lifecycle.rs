@@ -10,7 +10,7 @@ use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::spec::{
     Managed, PartitionPolicy, PostgresTask, SaslMechanism, SecurityProtocol,
 };
-use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Phase, SecretRef, ShardId, TaskSpec};
+use tidewire_shared::{Desired, Epoch, FaultKind, Phase, SecretRef, ShardId, TaskSpec};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -18,7 +18,7 @@ use crate::simulation::Cluster;
 const NAME: &str = "task-0";
 
 /// Starts `nodes` nodes and one running task.
-fn running(nodes: u8) -> Cluster {
+pub(crate) fn running(nodes: u8) -> Cluster {
     let mut cluster = Cluster::new();
     for node in 0..nodes {
         cluster.join(sample::node(node));
@@ -104,33 +104,6 @@ fn new_revision_runs_under_next_epoch_after_precheck() {
     assert_eq!(newest.by, "ann@laptop");
     let added: Vec<_> = newest.changes.iter().filter_map(|change| change.new.clone()).collect();
     assert_eq!(added, ["public.more_0", "public.more_1"]);
-}
-
-#[test]
-fn resuming_acknowledges_earlier_errors() {
-    let mut cluster = running(1);
-    let acknowledged =
-        |cluster: &Cluster| cluster.state.task(&cluster.task(0)).expect("the task").resumed_over();
-    let fail = |cluster: &mut Cluster, message: &str| {
-        let shard = ShardId { task: cluster.task(0), index: 0 };
-        let epoch = cluster.shard_epoch();
-        let fault = Fault::new(FaultKind::SourceState, "publication p", message);
-        let node = sample::node(0);
-        let last_node = false;
-        let kind = CommandKind::TaskFailed { shard, epoch, node, fault, last_node };
-        cluster.command(kind).expect("failed");
-    };
-    assert_eq!(acknowledged(&cluster), Vec::<String>::new(), "it never failed");
-    fail(&mut cluster, "lost: a table");
-    assert_eq!(acknowledged(&cluster), Vec::<String>::new(), "not resumed yet");
-    cluster.request(TaskAction::Resume).expect("resumed");
-    assert_eq!(acknowledged(&cluster), ["publication p: lost: a table"]);
-    cluster.until("it runs", |it| it.displayed_phase() == Phase::Synchronizing);
-    fail(&mut cluster, "lost another one");
-    assert_eq!(acknowledged(&cluster).len(), 1, "only the earlier error");
-    cluster.request(TaskAction::Start).expect("started");
-    let both = ["publication p: lost another one", "publication p: lost: a table"];
-    assert_eq!(acknowledged(&cluster), both);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of the I/O-free control plane: random command sequences, a simulated cluster and
 //! individual scenarios.
 
+mod acknowledgements;
 mod alerts;
 mod checkpoints;
 mod commands;

@@ -76,6 +76,8 @@ pub(crate) struct Cluster {
     pub(crate) rejected_logins: BTreeSet<TaskId>,
     /// What the streaming shards of a task report as their obstacle.
     pub(crate) obstacles: BTreeMap<TaskId, Fault>,
+    /// If set, replaces the error of every failed shard.
+    pub(crate) failure: Option<Fault>,
     /// The time and description of every action that the leader executed.
     pub(crate) actions: Vec<(u64, String)>,
     /// The owner of every epoch issued so far.
@@ -99,6 +101,7 @@ impl Cluster {
             tables: Vec::new(),
             rejected_logins: BTreeSet::new(),
             obstacles: BTreeMap::new(),
+            failure: None,
             actions: Vec::new(),
             owners: BTreeMap::new(),
         };
@@ -345,7 +348,8 @@ impl Cluster {
                         true => report(*epoch, *fault, 0, now_ms),
                         false => report(*epoch, *fault, self.serial, self.delay_ms),
                     };
-                    let fault = report.fault.or_else(|| self.obstacles.get(&id.task).cloned());
+                    let fault = report.fault.map(|it| self.failure.clone().unwrap_or(it));
+                    let fault = fault.or_else(|| self.obstacles.get(&id.task).cloned());
                     (id.clone(), ShardObservation { tables: self.tables.clone(), fault, ..report })
                 })
                 .collect();

@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_shared::acknowledgement::{ChangedEntries, EntryChange, EntryKind, PublicationGap};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
+use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
 
 use super::encode::partition::murmur2;
 use super::rewind::then_snapshot;
@@ -73,21 +74,21 @@ pub struct Comparison<'a> {
 impl Comparison<'_> {
     /// Describes what may have been unpublished since the previous check, if anything. Added tables
     /// and schemas, and the task's own changes, are ignored.
-    ///
-    /// The text includes transaction IDs, so it identifies the event. It is stored and later
-    /// compared by [`Self::is_acknowledged`], so its wording must not change.
     #[must_use]
-    pub fn gap(&self) -> Option<String> {
+    pub fn gap(&self) -> Option<PublicationGap> {
         let (before, now) = (self.before, &self.now.mark);
         // A dropped or recreated publication is reported by a separate check.
         if before.oid != now.oid {
             return None;
         }
-        let altered = (before.xmin != now.xmin && !self.is_own_xid(now.xmin))
-            .then(|| format!("was altered, if only for a moment, by transaction {}", now.xmin));
-        let rows = self.row_changes().into_iter().filter_map(clause);
-        let clauses: Vec<_> = altered.into_iter().chain(rows).collect();
-        (!clauses.is_empty()).then(|| clauses.join("; "))
+        let altered_by = Some(now.xmin).filter(|xid| *xid != before.xmin && !self.is_own_xid(*xid));
+        let entries: Vec<_> = self.row_changes().into_iter().filter_map(summarize).collect();
+        let publication = self.publication.to_owned();
+        (altered_by.is_some() || !entries.is_empty()).then_some(PublicationGap {
+            publication,
+            altered_by,
+            entries,
+        })
     }
 
     /// Whether the gap includes a change to the entry of `table`.
@@ -108,51 +109,38 @@ impl Comparison<'_> {
         let tables = Rows { before: &before.tables, now: &now.tables };
         let schemas = Rows { before: &before.schemas, now: &now.schemas };
         let foreign = |row: &CatalogRow| !self.is_own_xid(row.xmin);
-        let readded = "taken out and put back";
         let memberships = Rows { before: &before.places, now: &now.places };
         let is_named = |oid: &u32| self.now.tables.get(oid).filter(|table| table.named);
         let named = |oid: &u32| is_named(oid).map(|table| table.name.as_str());
         let exists = |oid: &u32| self.now.tables.contains_key(oid);
         let mut changes = vec![
-            ("table", readded, tables.replaced(&foreign, &table)),
-            ("schema", readded, schemas.replaced(&foreign, &schema)),
-            ("table", "out of its schema", memberships.replaced(&foreign, &table)),
-            ("table", "dropped and made again", tables.recreated(&foreign, &named, &exists)),
+            (EntryKind::Table, EntryChange::Readded, tables.replaced(&foreign, &table)),
+            (EntryKind::Schema, EntryChange::Readded, schemas.replaced(&foreign, &schema)),
+            (EntryKind::Table, EntryChange::Moved, memberships.replaced(&foreign, &table)),
+            (EntryKind::Table, EntryChange::Recreated, tables.recreated(&foreign, &named, &exists)),
         ];
         // The entry that now covers a table may have been added after the old entry was removed.
         if let Some(newest) =
             newest(tables.added_xids(&foreign).chain(schemas.added_xids(&foreign)))
         {
             let by = |removed: Vec<_>| removed.into_iter().map(|name| (name, newest)).collect();
-            let swapped = "taken out while another entry came in";
-            changes.push(("table", swapped, by(tables.removed(&table))));
-            changes.push(("schema", swapped, by(schemas.removed(&schema))));
+            changes.push((EntryKind::Table, EntryChange::Replaced, by(tables.removed(&table))));
+            changes.push((EntryKind::Schema, EntryChange::Replaced, by(schemas.removed(&schema))));
         }
         changes
     }
 
     /// Builds the error for a gap between two LSNs.
     #[must_use]
-    pub fn fault(&self, gap: &str, (from, to): (Lsn, Lsn)) -> Fault {
-        Fault::new(FaultKind::SourceState, object(self.publication), gap).remedy(then_snapshot(
-            &format!(
-                "changes that were not published between {from} and {to} are missing from the \
-             target; resuming accepts the gap"
-            ),
-        ))
+    pub fn fault(&self, gap: &PublicationGap, (from, to): (Lsn, Lsn)) -> Fault {
+        let remedy = format!(
+            "changes that were not published between {from} and {to} are missing from the target; \
+             resuming accepts the gap"
+        );
+        Fault::new(FaultKind::SourceState, format!("publication {}", self.publication), gap)
+            .remedy(then_snapshot(&remedy))
+            .acknowledged_by(Acknowledgement::PublicationGap(gap.clone()))
     }
-
-    /// Whether the user has acknowledged exactly this gap by resuming the task. `resumed_over`
-    /// contains the text of each acknowledged error.
-    #[must_use]
-    pub fn is_acknowledged(&self, gap: &str, resumed_over: &[String]) -> bool {
-        let text = format!("{}: {gap}", object(self.publication));
-        resumed_over.contains(&text)
-    }
-}
-
-fn object(publication: &str) -> String {
-    format!("publication {publication}")
 }
 
 /// Previous and current catalog rows of one kind, keyed by table or schema OID.
@@ -167,7 +155,7 @@ type NameOf<'n, 'a> = &'n dyn Fn(&u32) -> Option<&'a str>;
 type IsForeign<'n> = &'n dyn Fn(&CatalogRow) -> bool;
 
 /// The kind of object, what happened, and the name and transaction of each affected object.
-type RowChange<'a> = (&'static str, &'static str, Vec<(&'a str, u32)>);
+type RowChange<'a> = (EntryKind, EntryChange, Vec<(&'a str, u32)>);
 
 impl<'a> Rows<'a> {
     /// Returns objects whose catalog row was replaced.
@@ -214,20 +202,12 @@ fn newest(transactions: impl Iterator<Item = u32>) -> Option<u32> {
     transactions.reduce(|a, b| if b.wrapping_sub(a) < 1 << 31 { b } else { a })
 }
 
-/// Formats a clause such as `tables a, b and 3 more were taken out and put back, last by
-/// transaction 751`.
-fn clause((noun, event, rows): RowChange<'_>) -> Option<String> {
-    let newest = newest(rows.iter().map(|(_, xmin)| *xmin))?;
-    if let [(name, _)] = rows.as_slice() {
-        return Some(format!("{noun} {name} was {event} by transaction {newest}"));
-    }
-    let names: Vec<_> = rows.iter().take(MAX_NAMED_TABLES).map(|(name, _)| *name).collect();
-    let more = match rows.len() - names.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let names = names.join(", ");
-    Some(format!("{noun}s {names}{more} were {event}, last by transaction {newest}"))
+/// Keeps the first names and the newest transaction. Returns `None` if no object is affected.
+fn summarize((kind, change, rows): RowChange<'_>) -> Option<ChangedEntries> {
+    let xid = newest(rows.iter().map(|(_, xmin)| *xmin))?;
+    let names: Vec<_> =
+        rows.iter().take(MAX_NAMED_TABLES).map(|(name, _)| (*name).to_owned()).collect();
+    Some(ChangedEntries { kind, change, unnamed: rows.len() - names.len(), names, xid })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use self::keys::Keys;
 use self::types::Types;
+use tidewire_shared::acknowledgement::ProposedKey;
 use tidewire_shared::spec::{ColumnChoice, ObjectRule, Operations, Rename, TableName};
 use tidewire_shared::{Fault, FaultKind};
 
@@ -47,8 +48,8 @@ pub struct Relation {
     pub key: Vec<usize>,
     /// `false` if later DDL has made it impossible to determine the key; `key` is then empty.
     pub key_known: bool,
-    /// If the key is unknown, describes the one that an operator can accept by resuming the task.
-    pub key_proposal: Option<String>,
+    /// If the key is unknown, the one that an operator can accept by resuming the task.
+    pub key_proposal: Option<ProposedKey>,
     /// Indexes of the partitioning columns under `by_primary_key`; may be empty.
     pub partition_columns: Vec<usize>,
     /// The unique keys covered by `columns`: the primary key first, then by name. They use output

@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tidewire_shared::{Fault, FaultKind, ShardId, TaskId};
+use tidewire_shared::acknowledgement::RestoreConflict;
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, ShardId, TaskId};
 
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,8 +56,8 @@ pub struct LineageCheck<'a> {
     pub generations: Vec<Range<u32>>,
     /// The number and the positions partition of each shard whose record this one reads.
     pub partitions: Vec<(u32, u32)>,
-    /// Errors that the user has acknowledged by resuming the task.
-    pub resumed_over: &'a [String],
+    /// What the user has accepted by resuming the task.
+    pub acknowledged: &'a [Acknowledgement],
 }
 
 impl LineageCheck<'_> {
@@ -69,13 +70,7 @@ impl LineageCheck<'_> {
         let restored_at_ms = self.lineage.restored_at_ms;
         let written_under = written.map(|it| it.restored_at_ms);
         if let Some(later) = written_under.filter(|at_ms| *at_ms > restored_at_ms) {
-            self.unless_acknowledged(self.fault(
-                &format!(
-                    "show that a restored copy of this cluster (restore {later}) has taken over"
-                ),
-                "stop these coordinators and discard their data; resume the task here only if the \
-                 other cluster is stopped for good",
-            ))?;
+            self.unless_acknowledged(later, RestoreConflict::TakenOver)?;
         }
         let is_restored =
             restored_at_ms > 0 && self.lineage.task_created_at_ms <= self.backup_at_ms;
@@ -108,11 +103,8 @@ impl LineageCheck<'_> {
         }
         let revision = own.iter().map(|it| it.lineage.revision).max().unwrap_or_default();
         if revision > self.lineage.revision {
-            self.unless_acknowledged(self.fault(
-                &format!("show that the task was modified after the backup, up to revision {revision} (restore {})", self.lineage.restored_at_ms),
-                "apply the task's current document, because the restored one would skip any tables \
-                 or topics that were added; then `tidewire task resume <task>`",
-            ))?;
+            let conflict = RestoreConflict::Modified(revision);
+            self.unless_acknowledged(self.lineage.restored_at_ms, conflict)?;
         }
         self.check_successors(&own, records)
     }
@@ -142,23 +134,46 @@ impl LineageCheck<'_> {
         if successors.is_empty() {
             return Ok(());
         }
-        let names = Vec::from_iter(successors).join(", ");
-        self.unless_acknowledged(self.fault(
-            &format!("show that tasks started after the backup wrote to the same topics: {names} (restore {})", self.lineage.restored_at_ms),
-            "if one of them replaced this task, terminate this one, because it would repeat their \
-             records; otherwise `tidewire task resume <task>`",
-        ))
+        let names = successors.into_iter().map(str::to_owned).collect();
+        self.unless_acknowledged(self.lineage.restored_at_ms, RestoreConflict::Successors(names))
     }
 
-    /// The text is the same for all shards, so that one resume acknowledges it for the whole task.
     fn fault(&self, message: &str, remedy: &str) -> Fault {
         let object = format!("position records of task {}", self.shard.task);
         Fault::new(FaultKind::TargetHistory, object, message).remedy(remedy)
     }
 
-    /// The message must name the restore, or an acknowledgement would also apply to the next one.
-    fn unless_acknowledged(&self, fault: Fault) -> Result<(), Fault> {
-        if self.resumed_over.contains(&fault.to_string()) { Ok(()) } else { Err(fault) }
+    /// An acknowledgement applies to all shards of the task, but only to one restore.
+    fn unless_acknowledged(
+        &self,
+        restored_at_ms: i64,
+        conflict: RestoreConflict,
+    ) -> Result<(), Fault> {
+        let fault = match &conflict {
+            RestoreConflict::TakenOver => self.fault(
+                "show that a restored copy of this cluster has taken over",
+                "stop these coordinators and discard their data; resume the task here only if the \
+                 other cluster is stopped for good",
+            ),
+            RestoreConflict::Modified(revision) => self.fault(
+                &format!(
+                    "show that the task was modified after the backup, up to revision {revision}"
+                ),
+                "apply the task's current document, because the restored one would skip any tables \
+                 or topics that were added; then `tidewire task resume <task>`",
+            ),
+            RestoreConflict::Successors(names) => self.fault(
+                &format!(
+                    "show that tasks started after the backup wrote to the same topics: {}",
+                    names.join(", ")
+                ),
+                "if one of them replaced this task, terminate this one, because it would repeat \
+                 their records; otherwise `tidewire task resume <task>`",
+            ),
+        };
+        let task = self.shard.task.clone();
+        let problem = Acknowledgement::RestoreConflict { task, restored_at_ms, conflict };
+        if problem.is_in(self.acknowledged) { Ok(()) } else { Err(fault.acknowledged_by(problem)) }
     }
 }
 

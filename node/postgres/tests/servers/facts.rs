@@ -152,7 +152,7 @@ async fn recreated_publication_is_detected() {
 
 /// Returns the gap detected between two reads of a publication's catalog rows.
 fn gap(before: &PublicationSnapshot, now: &PublicationSnapshot) -> Option<String> {
-    Comparison { publication: "p", before: &before.mark, now }.gap()
+    Comparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
 }
 
 async fn read_mark(
@@ -207,7 +207,7 @@ async fn reverted_publication_changes_are_detected() {
         let third = read_mark(&connection, "p", &tables, true).await;
         let reported = gap(&second, &third).expect("a gap");
         assert!(
-            reported.starts_with("table public.t was taken out and put back by trans"),
+            reported.starts_with("table public.t was removed and added again by trans"),
             "{reported}"
         );
 
@@ -236,13 +236,13 @@ async fn gaps_are_detected_for_schemas_and_partition_roots() {
     assert_eq!((before.mark.tables.len(), before.mark.schemas.len()), (1, 1));
     assert_eq!(before.tables.len(), 3, "the leaf, its root, and the table of the schema");
     for (off, on, reported) in [
-        ("DROP TABLE root", "ADD TABLE root", "table public.root was taken out and put back"),
+        ("DROP TABLE root", "ADD TABLE root", "table public.root was removed and added again"),
         (
             "DROP TABLES IN SCHEMA s",
             "ADD TABLES IN SCHEMA s",
-            "schema s was taken out and put back",
+            "schema s was removed and added again",
         ),
-        ("DROP TABLES IN SCHEMA s", "ADD TABLE s.t", "schema s was taken out while another entry"),
+        ("DROP TABLES IN SCHEMA s", "ADD TABLE s.t", "schema s was removed, possibly before"),
     ] {
         let before = read_mark(&connection, "p", &tables, false).await;
         sql(&server, &format!("ALTER PUBLICATION p {off}")).await;
@@ -270,7 +270,7 @@ async fn table_moved_out_of_schema_and_back_is_detected() {
     sql(&server, "ALTER TABLE public.t SET SCHEMA s").await;
     let now = read_mark(&connection, "p", &tables, false).await;
     let gap = gap(&before, &now).expect("a gap");
-    assert!(gap.starts_with("table s.t was out of its schema by transaction"), "{gap}");
+    assert!(gap.starts_with("table s.t was moved between schemas by transaction"), "{gap}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -173,7 +173,7 @@ impl PipelineBuilder<'_> {
         options.catalog_lsn = stream.catalog_lsn;
         // An operator who sets a dead-letter topic has declined a proposed key.
         if self.dead_letters().is_none() {
-            options.resumed_over.clone_from(&stream.resumed_over);
+            options.acknowledged.clone_from(&stream.acknowledged);
         }
         options.resume = self.start.claim.position.inside;
         let size = |max: usize, requested: Option<u64>| {

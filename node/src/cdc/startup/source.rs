@@ -21,7 +21,9 @@ use tidewire_postgres::{
 use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
 };
-use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest};
+use tidewire_shared::{
+    Acknowledgement, ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest,
+};
 
 use super::primary::Primary;
 use crate::cdc::objects::SourceObjects;
@@ -40,7 +42,7 @@ pub(super) struct SourceSide {
     snapshot_requests: Vec<SnapshotRequest>,
     owner: Owner,
     objects: SourceObjects,
-    resumed_over: Vec<String>,
+    acknowledged: Vec<Acknowledgement>,
     slot: String,
     publication: String,
     heartbeat: Option<TableName>,
@@ -76,8 +78,8 @@ pub(super) struct OpenStream {
     pub(super) types: HashMap<u32, TypeFacts>,
     /// The end of the WAL when the keys were read.
     pub(super) catalog_lsn: Lsn,
-    /// The errors after which an operator resumed the task.
-    pub(super) resumed_over: Vec<String>,
+    /// What an operator has accepted by resuming the task.
+    pub(super) acknowledged: Vec<Acknowledgement>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(super) charset: Option<Charset>,
     /// Requests to start or cancel snapshots, oldest first.
@@ -102,8 +104,8 @@ impl SourceSide {
         let source = Source::new(&spec, &owner.application_name())?;
         Ok(Self {
             objects: SourceObjects::new(task, &assignment.shard)
-                .resumed_over(&assignment.resumed_over),
-            resumed_over: assignment.resumed_over.clone(),
+                .acknowledged(&assignment.acknowledged),
+            acknowledged: assignment.acknowledged.clone(),
             slot: spec.slot.name(&own),
             publication: spec.publication.name(&own),
             heartbeat: spec.heartbeat.target_table(),
@@ -352,7 +354,7 @@ impl SourceSide {
             server_version: version(server.version_num),
             types,
             catalog_lsn: server.flush_lsn,
-            resumed_over: self.resumed_over,
+            acknowledged: self.acknowledged,
             charset,
             snapshot_requests: self.snapshot_requests,
             must_reconnect: loses_changes_of_open_writers(&server),

@@ -33,9 +33,9 @@ impl From<Facts> for TaskObservation {
 
 /// Truncates an error for the long-lived message history. The task keeps the full text.
 fn truncated(fault: Fault) -> Fault {
-    let truncate = |text: String| text.chars().take(TEXT_MAX).collect();
-    let Fault { kind, object, message, remedy } = fault;
-    Fault { kind, object: truncate(object), message: truncate(message), remedy: truncate(remedy) }
+    let truncate = |text: String| text.chars().take(TEXT_MAX).collect::<String>();
+    let Fault { kind, object, message, remedy, .. } = fault;
+    Fault::new(kind, truncate(object), truncate(message)).remedy(truncate(remedy))
 }
 
 /// The phase of an alert.

@@ -74,7 +74,8 @@ impl<'r> Plan<'r> {
                 kind:
                     CommandKind::Assign { shard, .. }
                     | CommandKind::Release { shard, .. }
-                    | CommandKind::TaskFailed { shard, .. },
+                    | CommandKind::TaskFailed { shard, .. }
+                    | CommandKind::TaskAwaitsAcknowledgement { shard, .. },
                 ..
             }) => Some(shard),
             _ => None,

@@ -16,6 +16,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::spec::Delivery;
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 
 use super::plan::Plan;
@@ -141,7 +142,7 @@ impl OwnedShard<'_> {
             predecessors,
             hint: checkpoint.map(|checkpoint| checkpoint.hint),
             record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
-            resumed_over: self.task.resumed_over(),
+            acknowledgements: self.task.acknowledgements(),
         };
         plan.send(&self.owner.node, self.owner.instance, directive);
     }
@@ -150,7 +151,7 @@ impl OwnedShard<'_> {
     /// not crashed, until the state machine quarantines the task. If the node is missing a
     /// resource, the shard moves while untried nodes remain. Any other error fails the task.
     fn handle_failure(&self, plan: &mut Plan<'_>, report: &ShardObservation) {
-        let fault = report.fault.clone().unwrap_or_else(|| {
+        let mut fault = report.fault.clone().unwrap_or_else(|| {
             Fault::new(
                 FaultKind::Internal,
                 format!("shard {}", self.id),
@@ -167,12 +168,20 @@ impl OwnedShard<'_> {
             }
             return;
         }
-        plan.propose(CommandKind::TaskFailed {
-            shard: self.id.clone(),
-            epoch: self.shard.epoch(),
-            node: self.owner.node.clone(),
-            fault,
-            last_node,
+        let (shard, epoch, node) = (self.id.clone(), self.shard.epoch(), self.owner.node.clone());
+        plan.propose(match fault.acknowledgement.take() {
+            Some(acknowledgement) if plan.state.allows(Feature::ACKNOWLEDGEMENTS) => {
+                let acknowledgement = *acknowledgement;
+                CommandKind::TaskAwaitsAcknowledgement {
+                    shard,
+                    epoch,
+                    node,
+                    fault,
+                    last_node,
+                    acknowledgement,
+                }
+            }
+            _ => CommandKind::TaskFailed { shard, epoch, node, fault, last_node },
         });
     }
 

@@ -27,6 +27,7 @@ impl CommandKind {
             Self::HoldTopics { .. } => Some(Feature::CUTOVER),
             Self::RevokeMember { .. } => Some(Feature::REVOKE_MEMBERS),
             Self::RecordBackup { .. } => Some(Feature::RECORD_BACKUP),
+            Self::TaskAwaitsAcknowledgement { .. } => Some(Feature::ACKNOWLEDGEMENTS),
             Self::Bootstrap { .. }
             | Self::RaiseClusterVersion { .. }
             | Self::RegisterNode { .. }
@@ -65,6 +66,12 @@ impl CommandKind {
 }
 
 impl ClusterState {
+    /// Returns whether the cluster version allows the feature to be stored.
+    #[must_use]
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.cluster_version >= feature.version
+    }
+
     /// Checks that a command may be proposed at the current cluster version.
     ///
     /// # Errors

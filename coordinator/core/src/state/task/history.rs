@@ -1,6 +1,7 @@
 //! A task's history of actions and failures.
 
 use serde::{Deserialize, Serialize};
+use tidewire_shared::Acknowledgement;
 
 /// Maximum number of actions in a task's history.
 pub const MAX_TASK_HISTORY: usize = 200;
@@ -12,12 +13,19 @@ pub struct TaskHistoryEntry {
     pub at_ms: i64,
     /// The requester, as in the audit log. Empty for the cluster's own actions.
     pub by: String,
-    /// The action, such as `start`, `pause` or `rewind to 0/16B3748`.
+    /// The action as shown to users, such as `start`, `pause` or `rewind to 0/16B3748`.
     pub what: String,
+    /// Set if later decisions depend on the action.
+    pub event: Option<TaskEvent>,
 }
 
-/// Prefix of the history entry for a failure. Stored entries are parsed, so it must not change.
-pub(crate) const FAILURE_PREFIX: &str = "failed on ";
-
-/// Prefix of the history entry for a rewind. Stored entries are parsed, so it must not change.
-pub(crate) const REWIND_PREFIX: &str = "rewind ";
+/// An action that later decisions depend on. Only append variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskEvent {
+    /// A shard failed. The next resume acknowledges this.
+    Failed(Acknowledgement),
+    /// A user resumed or started the task.
+    Resumed,
+    /// A user rewound the task, backwards or forwards.
+    Rewound,
+}

@@ -1,10 +1,12 @@
-//! Derives a task's phase from the replicated state, and classifies its failures.
+//! Derives a task's phase from the replicated state, and interprets its failures.
 
-use tidewire_shared::{Desired, Fault, FaultKind, Phase};
+use tidewire_shared::{Acknowledgement, Desired, Fault, FaultKind, Phase};
 
-use super::action::TaskAction;
-use super::history::{FAILURE_PREFIX, REWIND_PREFIX};
+use super::history::TaskEvent;
 use super::{PrecheckState, Task};
+
+/// A resume acknowledges at most this many failures, the newest ones.
+const MAX_ACKNOWLEDGEMENTS: usize = 8;
 
 /// Returns the phase that the task is in or converging to, from the replicated state alone.
 ///
@@ -49,32 +51,22 @@ pub fn is_missing_resource(fault: &Fault) -> bool {
 }
 
 impl Task {
-    /// Returns the errors after which a user resumed or started the task, newest first, as `OBJECT:
-    /// MESSAGE`. Resuming a task acknowledges the error that stopped it.
+    /// Returns what a user has accepted, newest first. Resuming or starting a task acknowledges
+    /// the failures that came before.
     #[must_use]
-    pub fn resumed_over(&self) -> Vec<String> {
-        let is_resume = |what: &str| {
-            [TaskAction::Resume, TaskAction::Start].iter().any(|it| it.as_str() == what)
-        };
-        let newest_first =
-            self.history().rev().skip_while(|history_entry| !is_resume(&history_entry.what));
-        let errors = newest_first.filter_map(|history_entry| {
-            let (_node, error) =
-                history_entry.what.strip_prefix(FAILURE_PREFIX)?.split_once(": ")?;
-            Some(error.to_owned())
+    pub fn acknowledgements(&self) -> Vec<Acknowledgement> {
+        let events = self.history().rev().filter_map(|entry| entry.event.as_ref());
+        let before_resume = events.skip_while(|event| **event != TaskEvent::Resumed);
+        let failures = before_resume.filter_map(|event| match event {
+            TaskEvent::Failed(acknowledgement) => Some(acknowledgement.clone()),
+            TaskEvent::Resumed | TaskEvent::Rewound => None,
         });
-        errors.take(MAX_ACKNOWLEDGED_ERRORS).collect()
+        failures.take(MAX_ACKNOWLEDGEMENTS).collect()
     }
 
     /// Returns whether a user has rewound the task, backwards or forwards, since it failed.
     #[must_use]
     pub fn is_rewound(&self) -> bool {
-        self.history()
-            .next_back()
-            .is_some_and(|history_entry| history_entry.what.starts_with(REWIND_PREFIX))
+        self.history().next_back().is_some_and(|entry| entry.event == Some(TaskEvent::Rewound))
     }
 }
-
-/// Maximum number of acknowledged errors sent to a node. The node continues past a problem that
-/// matches one of them.
-const MAX_ACKNOWLEDGED_ERRORS: usize = 8;

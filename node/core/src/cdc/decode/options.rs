@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Lsn, TablePositions};
+use tidewire_shared::{Acknowledgement, Lsn, TablePositions};
 
 use super::Charset;
 use crate::cdc::facts::{TypeFacts, UniqueKey};
@@ -28,8 +28,8 @@ pub struct Options {
     pub types: HashMap<u32, TypeFacts>,
     /// The end of the server's WAL when `keys` was read.
     pub catalog_lsn: Lsn,
-    /// The errors after which an operator resumed the task, accepting any key that they propose.
-    pub resumed_over: Vec<String>,
+    /// What an operator has accepted by resuming the task, including proposed keys.
+    pub acknowledged: Vec<Acknowledgement>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub charset: Option<Charset>,
     /// The durable position from which the stream starts.
@@ -58,7 +58,7 @@ impl Options {
             keys: HashMap::new(),
             types: HashMap::new(),
             catalog_lsn: start,
-            resumed_over: Vec::new(),
+            acknowledged: Vec::new(),
             charset: None,
             start,
             resume: None,

@@ -204,8 +204,8 @@ impl Relations {
         self.check_exclusions(message, &rule, None, lsn)?;
         let table = facts.as_ref();
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
-        let (history_is_older, resumed_over) = (options.catalog_lsn <= lsn, &options.resumed_over);
-        let evidence = KeyEvidence { message, table, history, history_is_older, resumed_over };
+        let (history_is_older, acknowledged) = (options.catalog_lsn <= lsn, &options.acknowledged);
+        let evidence = KeyEvidence { message, table, history, history_is_older, acknowledged };
         let prepare = |xid| self.prepare(message, &rule, table, evidence.keys(xid));
         let mut included = prepare(xid).map_err(configuration)?;
         if let Some(from) = evidence.next_change(xid) {
@@ -246,7 +246,7 @@ impl Relations {
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
         let evidence =
-            KeyEvidence { message, table, history: &[], history_is_older: true, resumed_over: &[] };
+            KeyEvidence { message, table, history: &[], history_is_older: true, acknowledged: &[] };
         let prepared = self.prepare(message, rule, table, evidence.keys(xid));
         prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }

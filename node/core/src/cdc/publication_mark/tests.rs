@@ -24,7 +24,7 @@ fn snapshot(xmin: u32, tables: &[(u32, &str, u32, u32)]) -> PublicationSnapshot 
 }
 
 fn gap(before: &PublicationSnapshot, now: &PublicationSnapshot) -> Option<String> {
-    Comparison { publication: "p", before: &before.mark, now }.gap()
+    Comparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
 }
 
 /// Two tables, added by transactions 8 and 9.
@@ -41,15 +41,15 @@ fn reverted_changes_are_detected() {
     let written = snapshot(7, &[(1, "a", 100, 16), (2, "b", 101, 9)]);
     let recreated = snapshot(7, &[(5, "a", 110, 12), (2, "b", 101, 9)]);
     for (now, text) in [
-        (readded, "table a was taken out and put back by transaction 12"),
-        (both, "tables a, b were taken out and put back, last by transaction 14"),
+        (readded, "table a was removed and added again by transaction 12"),
+        (both, "tables a, b were removed and added again, last by transaction 14"),
         (
             altered,
-            "was altered, if only for a moment, by transaction 15; \
-             table b was taken out and put back by transaction 13",
+            "was altered by transaction 15; \
+             table b was removed and added again by transaction 13",
         ),
-        (written, "table a was taken out and put back by transaction 16"),
-        (recreated, "table a was dropped and made again by transaction 12"),
+        (written, "table a was removed and added again by transaction 16"),
+        (recreated, "table a was dropped and recreated by transaction 12"),
     ] {
         assert_eq!(gap(&two(), &now).as_deref(), Some(text));
     }
@@ -89,12 +89,12 @@ fn switch_between_table_and_schema_entries_needs_overlap() {
     assert_eq!(gap(&by_schema(50, 9), &by_schema(50, 9)), None);
     assert_eq!(
         gap(&by_schema(50, 9), &by_schema(51, 12)).as_deref(),
-        Some("schema public was taken out and put back by transaction 12")
+        Some("schema public was removed and added again by transaction 12")
     );
     let before = snapshot(7, &[(1, "a", 100, 8)]);
     assert_eq!(
         gap(&before, &by_schema(50, 12)).as_deref(),
-        Some("table a was taken out while another entry came in by transaction 12")
+        Some("table a was removed, possibly before a covering entry was added by transaction 12")
     );
     // The table is covered by both entries, then by one that existed throughout.
     let mut both = before.clone();
@@ -113,13 +113,14 @@ fn resume_acknowledges_only_the_reported_gap() {
     let fault = comparison.fault(&gap, (Lsn(1), Lsn(2)));
     assert!(fault.remedy.contains("between 0/1 and 0/2"), "{}", fault.remedy);
     assert!(fault.remedy.contains("resuming accepts the gap"), "{}", fault.remedy);
-    let resumed = [fault.to_string()];
-    assert!(comparison.is_acknowledged(&gap, &resumed));
+    let acknowledged = [*fault.acknowledgement.expect("an acknowledgement")];
+    let is_acknowledged = |comparison: Comparison<'_>| {
+        Acknowledgement::PublicationGap(comparison.gap().expect("a gap")).is_in(&acknowledged)
+    };
+    assert!(is_acknowledged(comparison));
     let later = snapshot(7, &[(1, "a", 111, 13), (2, "b", 101, 9)]);
-    let comparison = Comparison { now: &later, ..comparison };
-    let gap = comparison.gap().expect("another gap");
-    assert!(!comparison.is_acknowledged(&gap, &resumed));
-    assert!(!Comparison { publication: "q", ..comparison }.is_acknowledged(&gap, &resumed));
+    assert!(!is_acknowledged(Comparison { now: &later, ..comparison }));
+    assert!(!is_acknowledged(Comparison { publication: "q", ..comparison }));
 }
 
 #[test]
@@ -132,7 +133,7 @@ fn many_tables_are_counted_and_transactions_wrap_around() {
     };
     let text = gap(&with(100, u32::MAX - 2), &with(200, u32::MAX)).expect("a gap");
     assert!(text.starts_with("tables t00, t01,"), "{text}");
-    assert!(text.contains("t07 and 12 more were taken out"), "{text}");
+    assert!(text.contains("t07 and 12 more were removed"), "{text}");
     assert_eq!(newest([u32::MAX, 5].into_iter()), Some(5));
     assert_eq!(newest([5, u32::MAX].into_iter()), Some(5));
     assert_eq!(newest(std::iter::empty()), None);

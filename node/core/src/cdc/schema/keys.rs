@@ -3,6 +3,8 @@
 //! The evidence, strongest first: the replica identity flags of the Relation message, current
 //! indexes that are older than the change, and indexes seen earlier on this connection.
 
+use tidewire_shared::acknowledgement::{Acknowledgement, ProposedKey};
+
 use super::POLARDB_ROWID;
 use super::alignment::{Alignment, Position};
 use crate::cdc::decode::pgoutput::RelationMessage;
@@ -15,8 +17,8 @@ pub(crate) struct Keys {
     pub(crate) record: Option<Vec<String>>,
     /// The unique keys whose columns are all published: the primary key first, then by name.
     pub(crate) unique: Vec<UniqueKey>,
-    /// If `record` is unknown, describes the key that an operator can accept by resuming the task.
-    pub(crate) proposal: Option<String>,
+    /// If `record` is unknown, the key that an operator can accept by resuming the task.
+    pub(crate) proposal: Option<ProposedKey>,
 }
 
 /// What is known about the keys of one table.
@@ -28,8 +30,8 @@ pub(crate) struct KeyEvidence<'a> {
     pub(crate) history: &'a [Vec<UniqueKey>],
     /// Whether `history` begins before the change was committed.
     pub(crate) history_is_older: bool,
-    /// The errors, as `OBJECT: MESSAGE`, after which an operator resumed the task.
-    pub(crate) resumed_over: &'a [String],
+    /// What an operator has accepted by resuming the task.
+    pub(crate) acknowledged: &'a [Acknowledgement],
 }
 
 /// Whether transaction ID `left` was assigned before `right`, allowing for wraparound.
@@ -82,18 +84,15 @@ impl KeyEvidence<'_> {
     }
 
     /// Returns the `current` keys if an operator has accepted them, and otherwise proposes them.
-    /// The proposal has a version, so that accepting it does not extend to later DDL.
     fn propose(&self, table: &TableFacts, current: Keys) -> Keys {
-        let key = current.record.unwrap_or_else(|| self.flagged());
-        let created_by = preferred(&table.unique_keys).and_then(|key| key.created_by).unwrap_or(0);
-        let proposal = format!(
-            "proposed key: ({}), schema version [{}.{created_by}.{}]",
-            if key.is_empty() { "none".to_owned() } else { key.join(", ") },
-            table.oid,
-            table.dropped_columns.len()
-        );
-        if self.resumed_over.iter().any(|error| error.contains(&proposal)) {
-            return Keys { record: Some(key), ..current };
+        let proposal = ProposedKey {
+            columns: current.record.unwrap_or_else(|| self.flagged()),
+            table: table.oid,
+            created_by: preferred(&table.unique_keys).and_then(|key| key.created_by).unwrap_or(0),
+            dropped_columns: table.dropped_columns.len(),
+        };
+        if Acknowledgement::ProposedKey(proposal.clone()).is_in(self.acknowledged) {
+            return Keys { record: Some(proposal.columns), ..current };
         }
         Keys { proposal: Some(proposal), ..Keys::default() }
     }

@@ -21,7 +21,7 @@ fn record(task: &str, index: u32, lineage: Lineage) -> PriorRecord {
     }
 }
 
-fn check(resumed_over: &[String]) -> LineageCheck<'_> {
+fn check(acknowledged: &[Acknowledgement]) -> LineageCheck<'_> {
     LineageCheck {
         shard: &SHARD,
         lineage: AFTER,
@@ -29,7 +29,7 @@ fn check(resumed_over: &[String]) -> LineageCheck<'_> {
         unstarted_tasks: &[],
         generations: std::iter::once(2..4).collect(),
         partitions: vec![(2, 2)],
-        resumed_over,
+        acknowledged,
     }
 }
 
@@ -48,8 +48,9 @@ fn old_coordinators_yield_to_the_restored_cluster() {
     let old = LineageCheck { lineage: BEFORE, ..check(&[]) };
     let fault = old.check_own_record(Some(AFTER)).unwrap_err();
     assert!(fault.message.contains("has taken over"), "{fault}");
-    let resumed = LineageCheck { resumed_over: &[fault.to_string()], ..old };
+    let resumed = LineageCheck { acknowledged: &[*fault.acknowledgement.unwrap()], ..old };
     assert_eq!(resumed.check_own_record(Some(AFTER)), Ok(false));
+    assert!(resumed.check_own_record(Some(Lineage { restored_at_ms: 40, ..AFTER })).is_err());
 }
 
 #[test]
@@ -79,7 +80,8 @@ fn changes_after_the_backup_stop_the_task() {
         let records = [record("ours", 2, BEFORE), changed];
         let fault = check(&[]).check_prior_records(&records).unwrap_err();
         assert!(fault.message.contains(expected), "{fault}");
-        let resumed = check(&[fault.to_string()]).check_prior_records(&records);
+        let acknowledged = Vec::from_iter(fault.acknowledgement.as_deref().cloned());
+        let resumed = check(&acknowledged).check_prior_records(&records);
         assert_eq!(resumed.is_ok(), may_resume, "{fault}");
     }
 }

@@ -1,5 +1,7 @@
 //! Tests tables that are dropped, or whose key changes, before their rows are decoded.
 
+use tidewire_shared::Acknowledgement;
+
 use super::*;
 
 /// Decodes an insert and a truncate of a dropped table with the given replica identity.
@@ -75,5 +77,28 @@ fn unknown_key_is_not_guessed() {
             None,
             "this configuration does not need the key"
         );
+    }
+}
+
+#[test]
+fn acknowledged_key_applies_until_the_key_is_replaced_again() {
+    let record_key = |created_by, acknowledged: &[Acknowledgement]| {
+        let columns: Vec<_> =
+            columns().into_iter().map(|c| ColumnSpec { in_identity: true, ..c }).collect();
+        let mut stream = Stream::default();
+        stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'f', &columns);
+        stream.insert(OID, &row("42", "n", "1")).commit(LSN, LSN + 48);
+        let tables = TaskTables::new(&rules(&[("public", "orders", "orders")])).expect("rules");
+        let acknowledged = acknowledged.to_vec();
+        let mut decoder = Decoder::new(Options { acknowledged, ..Options::new(tables, Lsn::ZERO) });
+        let key = UniqueKey { created_by: Some(created_by), ..primary_key(&["id"]) };
+        decoder.provide(OID, Some(TableFacts { unique_keys: vec![key], ..orders() }));
+        key_of(&decode_all(&mut decoder, &stream.bytes).remove(0))
+    };
+    let fault = Fault::from(record_key(800, &[]).expect_err("the key is newer than the change"));
+    let text = Acknowledgement::ErrorText(fault.clone().in_legacy_wording().to_string());
+    for acknowledged in [[*fault.acknowledgement.expect("a proposed key")], [text]] {
+        assert_eq!(record_key(800, &acknowledged), Ok(Some(r#"{"id":"42"}"#.to_owned())));
+        assert!(record_key(801, &acknowledged).is_err());
     }
 }

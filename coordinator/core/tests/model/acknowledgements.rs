@@ -1,0 +1,86 @@
+//! Tests what resuming a failed task acknowledges, before and after the upgrade is finalized.
+
+use tidewire_coordinator_core::state::stored::StateV8;
+use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
+use tidewire_shared::acknowledgement::PublicationGap;
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase};
+
+use crate::commands::bincode_round_trip;
+use crate::lifecycle::running;
+use crate::missing_secret::phase;
+use crate::simulation::Cluster;
+
+fn gap(xid: u32) -> Acknowledgement {
+    let (publication, altered_by) = ("p".to_owned(), Some(xid));
+    Acknowledgement::PublicationGap(PublicationGap { publication, altered_by, entries: Vec::new() })
+}
+
+fn fault(message: &str) -> Fault {
+    Fault::new(FaultKind::SourceState, "publication p", message)
+}
+
+fn text(message: &str) -> Acknowledgement {
+    Acknowledgement::ErrorText(format!("publication p: {message}"))
+}
+
+/// Has the task's owner report an error, and waits until the leader has recorded it.
+fn fail(cluster: &mut Cluster, fault: Fault) {
+    cluster.until("it runs", |it| phase(it, 0) == Phase::Synchronizing);
+    cluster.with(0, |process| {
+        process.shards.values_mut().for_each(|(_, error)| *error = Some(fault.kind));
+    });
+    cluster.failure = Some(fault);
+    cluster.until("it fails", |it| phase(it, 0) == Phase::Failed);
+}
+
+fn request(cluster: &mut Cluster, action: TaskAction) {
+    cluster.propose(CommandKind::SetDesired { task: cluster.task(0), action });
+}
+
+fn acknowledged(cluster: &Cluster) -> Vec<Acknowledgement> {
+    cluster.state.task(&cluster.task(0)).expect("the task").acknowledgements()
+}
+
+fn finalize(cluster: &mut Cluster) {
+    let version = Feature::ACKNOWLEDGEMENTS.version;
+    cluster.propose(CommandKind::RaiseClusterVersion { version });
+}
+
+#[test]
+fn resuming_or_starting_acknowledges_only_earlier_failures() {
+    let mut cluster = running(1);
+    finalize(&mut cluster);
+    fail(&mut cluster, fault("was altered").acknowledged_by(gap(1)));
+    assert_eq!(acknowledged(&cluster), [], "not resumed yet");
+    request(&mut cluster, TaskAction::Resume);
+    assert_eq!(acknowledged(&cluster), [gap(1)]);
+    fail(&mut cluster, fault("as an older node reports it"));
+    assert_eq!(acknowledged(&cluster), [gap(1)], "only the earlier failure");
+    request(&mut cluster, TaskAction::Start);
+    assert_eq!(acknowledged(&cluster), [text("as an older node reports it"), gap(1)]);
+}
+
+#[test]
+fn only_the_text_is_stored_until_the_upgrade_is_finalized() {
+    let mut cluster = running(1);
+    fail(&mut cluster, fault("lost: a table").acknowledged_by(gap(1)));
+    request(&mut cluster, TaskAction::Resume);
+    let stored = bincode_round_trip(&StateV8::from(cluster.state.clone()));
+    assert_eq!(ClusterState::from(stored), cluster.state);
+    finalize(&mut cluster);
+    fail(&mut cluster, fault("was altered").acknowledged_by(gap(2)));
+    request(&mut cluster, TaskAction::Resume);
+    assert_eq!(acknowledged(&cluster), [gap(2), text("lost: a table")]);
+}
+
+#[test]
+fn later_failures_displace_an_acknowledgement() {
+    let mut cluster = running(1);
+    finalize(&mut cluster);
+    for xid in 1..=9 {
+        fail(&mut cluster, fault("was altered").acknowledged_by(gap(xid)));
+        request(&mut cluster, TaskAction::Resume);
+    }
+    assert_eq!(acknowledged(&cluster), Vec::from_iter((2..=9).rev().map(gap)));
+}

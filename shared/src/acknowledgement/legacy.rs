@@ -1,0 +1,214 @@
+//! The error texts by which releases 0.1.0 and 0.2.0 recognize an acknowledged problem.
+//!
+//! Their nodes compare these texts, and clusters below version 3 store nothing else. Do not change
+//! a character of them, and do not share code with the messages that users see.
+
+use super::{
+    Acknowledgement, ChangedEntries, EntryChange, EntryKind, ProposedKey, PublicationGap,
+    RestoreConflict,
+};
+use crate::Fault;
+
+impl Acknowledgement {
+    /// Returns the error text that makes a node of an earlier release accept the problem.
+    #[must_use]
+    pub fn legacy_text(&self) -> String {
+        match self.legacy_error() {
+            (Some(object), message) => format!("{object}: {message}"),
+            (None, message) => message,
+        }
+    }
+
+    pub(super) fn matches_legacy_text(&self, text: &str) -> bool {
+        match self {
+            // The rest of this error names one change, but the key applies to all of them.
+            Self::ProposedKey(key) => text.contains(&proposal(key)),
+            _ => text == self.legacy_text(),
+        }
+    }
+
+    /// Returns the error's object, if it identifies the problem, and its message.
+    fn legacy_error(&self) -> (Option<String>, String) {
+        match self {
+            Self::ErrorText(text) => (None, text.clone()),
+            Self::ProposedKey(key) => {
+                let cause = "the table was altered before this change was decoded, so its key is \
+                             not known any more";
+                (None, format!("{cause}; {}", proposal(key)))
+            }
+            Self::PublicationGap(gap) => {
+                (Some(format!("publication {}", gap.publication)), gap_message(gap))
+            }
+            Self::RestoreConflict { task, restored_at_ms, conflict } => (
+                Some(format!("position records of task {task}")),
+                conflict_message(conflict, *restored_at_ms),
+            ),
+        }
+    }
+}
+
+impl Fault {
+    /// Rewords an error that can be acknowledged, for a cluster that stores only its text.
+    #[must_use]
+    pub fn in_legacy_wording(mut self) -> Self {
+        if let Some(acknowledgement) = &self.acknowledgement {
+            let (object, message) = acknowledgement.legacy_error();
+            self.object = object.unwrap_or(self.object);
+            self.message = message;
+        }
+        self
+    }
+}
+
+fn proposal(ProposedKey { columns, table, created_by, dropped_columns }: &ProposedKey) -> String {
+    let key = if columns.is_empty() { "none".to_owned() } else { columns.join(", ") };
+    format!("proposed key: ({key}), schema version [{table}.{created_by}.{dropped_columns}]")
+}
+
+fn gap_message(gap: &PublicationGap) -> String {
+    let altered = gap
+        .altered_by
+        .map(|xid| format!("was altered, if only for a moment, by transaction {xid}"));
+    altered.into_iter().chain(gap.entries.iter().map(clause)).collect::<Vec<_>>().join("; ")
+}
+
+fn clause(ChangedEntries { kind, change, names, unnamed, xid }: &ChangedEntries) -> String {
+    let noun = match kind {
+        EntryKind::Table => "table",
+        EntryKind::Schema => "schema",
+    };
+    let event = match change {
+        EntryChange::Readded => "taken out and put back",
+        EntryChange::Moved => "out of its schema",
+        EntryChange::Recreated => "dropped and made again",
+        EntryChange::Replaced => "taken out while another entry came in",
+    };
+    if let [name] = names.as_slice() {
+        return format!("{noun} {name} was {event} by transaction {xid}");
+    }
+    let more = if *unnamed == 0 { String::new() } else { format!(" and {unnamed} more") };
+    format!("{noun}s {}{more} were {event}, last by transaction {xid}", names.join(", "))
+}
+
+fn conflict_message(conflict: &RestoreConflict, restore: i64) -> String {
+    match conflict {
+        RestoreConflict::TakenOver => {
+            format!("show that a restored copy of this cluster (restore {restore}) has taken over")
+        }
+        RestoreConflict::Modified(revision) => format!(
+            "show that the task was modified after the backup, up to revision {revision} (restore \
+             {restore})"
+        ),
+        RestoreConflict::Successors(tasks) => format!(
+            "show that tasks started after the backup wrote to the same topics: {} (restore \
+             {restore})",
+            tasks.join(", ")
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::FaultKind;
+
+    /// Problems, each with the error that release 0.2.0 reports for it.
+    fn released_errors() -> Vec<(Acknowledgement, &'static str)> {
+        let strings = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
+        let key = |columns| {
+            let key = ProposedKey { columns, table: 16_400, created_by: 751, dropped_columns: 2 };
+            Acknowledgement::ProposedKey(key)
+        };
+        let entries = |kind, change, names: &[&str], unnamed| ChangedEntries {
+            kind,
+            change,
+            names: strings(names),
+            unnamed,
+            xid: 12,
+        };
+        let gap = |altered_by, entries| {
+            let publication = "p".to_owned();
+            Acknowledgement::PublicationGap(PublicationGap { publication, altered_by, entries })
+        };
+        let restore = |conflict| {
+            let task = "k3v9".parse().unwrap();
+            Acknowledgement::RestoreConflict { task, restored_at_ms: 30, conflict }
+        };
+        let (table, schema) = (EntryKind::Table, EntryKind::Schema);
+        vec![
+            (
+                key(strings(&["a", "b"])),
+                "table t at 0/1: the table was altered before this change was decoded, so its key \
+                 is not known any more; proposed key: (a, b), schema version [16400.751.2]",
+            ),
+            (
+                key(Vec::new()),
+                "table t at 0/1: the table was altered before this change was decoded, so its key \
+                 is not known any more; proposed key: (none), schema version [16400.751.2]",
+            ),
+            (
+                gap(Some(15), Vec::new()),
+                "publication p: was altered, if only for a moment, by transaction 15",
+            ),
+            (
+                gap(Some(15), vec![entries(schema, EntryChange::Readded, &["s"], 0)]),
+                "publication p: was altered, if only for a moment, by transaction 15; schema s was \
+                 taken out and put back by transaction 12",
+            ),
+            (
+                gap(None, vec![entries(table, EntryChange::Moved, &["a", "b"], 0)]),
+                "publication p: tables a, b were out of its schema, last by transaction 12",
+            ),
+            (
+                gap(None, vec![entries(table, EntryChange::Recreated, &["a", "b"], 3)]),
+                "publication p: tables a, b and 3 more were dropped and made again, last by \
+                 transaction 12",
+            ),
+            (
+                gap(None, vec![entries(table, EntryChange::Replaced, &["a"], 0)]),
+                "publication p: table a was taken out while another entry came in by transaction 12",
+            ),
+            (
+                restore(RestoreConflict::TakenOver),
+                "position records of task k3v9: show that a restored copy of this cluster (restore \
+                 30) has taken over",
+            ),
+            (
+                restore(RestoreConflict::Modified(5)),
+                "position records of task k3v9: show that the task was modified after the backup, \
+                 up to revision 5 (restore 30)",
+            ),
+            (
+                restore(RestoreConflict::Successors(strings(&["a", "b"]))),
+                "position records of task k3v9: show that tasks started after the backup wrote to \
+                 the same topics: a, b (restore 30)",
+            ),
+        ]
+    }
+
+    #[test]
+    fn each_form_of_an_acknowledgement_accepts_only_its_own_problem() {
+        for (accepted, text) in released_errors() {
+            let forms = [
+                Acknowledgement::from_json(&accepted.to_json()).unwrap(),
+                Acknowledgement::ErrorText(text.to_owned()),
+                Acknowledgement::ErrorText(accepted.legacy_text()),
+            ];
+            for form in forms.chunks(1) {
+                for (problem, _) in released_errors() {
+                    assert_eq!(problem.is_in(form), problem == accepted, "{form:?}, {problem:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn errors_can_be_reported_in_the_released_wording() {
+        let fault = Fault::new(FaultKind::Encode, "table t at 0/1", "is worded differently");
+        assert_eq!(fault.clone().in_legacy_wording(), fault);
+        for (problem, text) in released_errors() {
+            let reworded = fault.clone().acknowledged_by(problem).in_legacy_wording();
+            assert_eq!(reworded.to_string(), text);
+        }
+    }
+}
