@@ -273,8 +273,8 @@ fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
 
 fn positions_lost(partition: u32, PositionHint { serial, offset, .. }: &PositionHint) -> Fault {
     let message = format!(
-        "has lost positions: serial {serial} was recorded at offset {offset}, but neither it nor a \
-         later serial remains"
+        "is missing committed positions: the coordinators know of position record {serial} at \
+         offset {offset}, but the partition holds neither it nor a later one"
     );
     history_error(partition, message)
 }
