@@ -33,9 +33,10 @@ use tonic::transport::Server;
 use tonic_health::server::HealthReporter;
 
 use self::admission::AdmissionLayer;
-use crate::api::{self, ApiContext};
+use crate::api::{access, admin, cluster, protocol, task};
 use crate::auth::AuthLayer;
 use crate::config::Config;
+use crate::startup::ApiContext;
 
 /// HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -77,7 +78,7 @@ pub(crate) fn serve(
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .layer(AdmissionLayer::transport(dialer.mode()))
-        .layer(AuthLayer::new(config, context))
+        .layer(AuthLayer::new(config, context.clone(), access::token::Service(context)))
         .layer(AdmissionLayer::limits(dialer.mode()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
@@ -94,30 +95,34 @@ fn services(config: &Config, context: &ApiContext) -> Routes {
         ($server:ident, $service:expr, $bytes_max:expr) => {
             InterceptedService::new(
                 $server::new($service).max_decoding_message_size($bytes_max),
-                api::member::ClusterIdCheck(context()),
+                protocol::member::ClusterIdCheck(context()),
             )
         };
     }
-    let raft = RaftServiceServer::new(api::raft::Service(context()));
-    let member = MemberServiceServer::new(api::member::Service(context()));
+    let raft = RaftServiceServer::new(protocol::raft::Service(context()));
+    let member = MemberServiceServer::new(protocol::member::Service(context()));
     Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(member.max_decoding_message_size(SMALL_REQUEST_BYTES_MAX))
-        .add_service(checked!(NodeServiceServer, api::node::Service(context()), MESSAGE_BYTES_MAX))
+        .add_service(checked!(
+            NodeServiceServer,
+            protocol::node::Service(context()),
+            MESSAGE_BYTES_MAX
+        ))
         .add_service(checked!(
             AdminServiceServer,
-            api::admin::Service(context()),
+            admin::Service(context()),
             ADMIN_REQUEST_BYTES_MAX
         ))
-        .add_service(checked!(CallerServiceServer, api::caller::Service(context())))
-        .add_service(checked!(DrillServiceServer, api::drill::Service(context())))
+        .add_service(checked!(CallerServiceServer, access::caller::Service(context())))
+        .add_service(checked!(DrillServiceServer, task::drill::Service(context())))
         .add_service(checked!(
             EnrollmentServiceServer,
-            api::enroll::Service::new(context(), config)
+            access::enroll::Service::new(context(), config)
         ))
-        .add_service(checked!(MembershipServiceServer, api::membership::Service(context())))
-        .add_service(checked!(PeerServiceServer, api::peer::Service(context())))
-        .add_service(checked!(RecoveryServiceServer, api::recovery::Service(context())))
-        .add_service(checked!(SealKeyServiceServer, api::recovery::Service(context())))
-        .add_service(checked!(TokenLookupServiceServer, api::token::Service(context())))
-        .add_service(checked!(TokenServiceServer, api::token::Service(context())))
+        .add_service(checked!(MembershipServiceServer, cluster::membership::Service(context())))
+        .add_service(checked!(PeerServiceServer, protocol::peer::Service(context())))
+        .add_service(checked!(RecoveryServiceServer, cluster::recovery::Service(context())))
+        .add_service(checked!(SealKeyServiceServer, cluster::recovery::Service(context())))
+        .add_service(checked!(TokenLookupServiceServer, access::token::Service(context())))
+        .add_service(checked!(TokenServiceServer, access::token::Service(context())))
 }

@@ -13,9 +13,9 @@ mod alert;
 mod api;
 mod auth;
 mod backup;
-mod certificates;
 mod clock;
 pub mod config;
+mod error;
 mod formation;
 mod grpc;
 mod leader;
@@ -25,6 +25,7 @@ mod random_id;
 mod readiness;
 pub mod restore;
 mod server;
+mod startup;
 mod vault;
 
 pub use auth::{generate_token, hash_token};

@@ -11,12 +11,12 @@ use tidewire_shared::{Fault, Phase};
 use tidewire_tls::{Dialer, Role};
 use tokio::sync::watch;
 
-use crate::api::StartupState;
 use crate::clock;
 use crate::config::Config;
 use crate::leader::Term;
 use crate::raft::Handle;
 use crate::readiness::readiness;
+use crate::startup::StartupState;
 
 /// Starts the HTTP listener if one is configured.
 pub(crate) async fn listen(

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::api::StartupState;
+use crate::startup::StartupState;
 
 /// Readiness expires with time, so it is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

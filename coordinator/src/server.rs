@@ -15,15 +15,15 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::{ApiContext, StartupState};
 use crate::auth::{import_initial_token, publish_revocations};
-use crate::certificates::AuthorityFiles;
 use crate::config::Config;
 use crate::formation;
 use crate::grpc;
 use crate::leader::Leader;
+use crate::leader::certificates::AuthorityFiles;
 use crate::raft::start::Stores;
 use crate::readiness::report_health;
+use crate::startup::{ApiContext, StartupState};
 use crate::vault::Vault;
 
 /// Time allowed for in-flight calls to finish at shutdown.

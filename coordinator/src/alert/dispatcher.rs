@@ -13,9 +13,10 @@ use tidewire_shared::{Channel, ChannelName, ClusterId};
 use tokio::task::JoinSet;
 
 use super::Notification;
+use super::attempt::{DeliveryError, RetryClass};
 use super::pacing::{Pacer, merge, merges};
-use super::retry::{RetryClass, with_retries};
-use super::send::{DeliveryError, send_to_channel};
+use super::retry::with_retries;
+use super::send::send_to_channel;
 use crate::clock;
 use crate::leader::{Access, Leader};
 

@@ -9,7 +9,7 @@ use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
 use tidewire_shared::Secret;
 use tidewire_shared::channel::{Mail, MailSecurity};
 
-use super::send::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
+use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
 use super::{Notification, ehlo};
 
 /// Sends a notification to all recipients.

@@ -10,10 +10,11 @@
 //! | `dispatcher.rs` | sends queued messages and records the results |
 //! | `pacing.rs`, `retry.rs` | chat rate limits and merging; retry policy |
 //! | `notification.rs` | renders messages as text and JSON |
-//! | `send.rs` | a single delivery attempt |
+//! | `send.rs`, `attempt.rs` | a single delivery attempt; its secrets and errors |
 //! | `webhook.rs`, `payload.rs`, `sign.rs` | HTTP requests, per-service formats, signatures |
 //! | `mail.rs`, `ehlo.rs` | SMTP |
 
+mod attempt;
 mod dispatcher;
 mod ehlo;
 mod evaluate;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidewire_shared::channel::Shape;
 
-use super::send::DeliveryError;
+use super::attempt::DeliveryError;
 use super::{Notification, sign};
 
 /// Maximum text size in bytes. WeCom has the lowest limit, 2,048 bytes.
@@ -139,8 +139,8 @@ fn check_result_code(shape: Shape, body: &str) -> Result<(), DeliveryError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::attempt::RetryClass::{Permanent, RateLimited, Transient};
     use super::super::notification::tests::notification;
-    use super::super::retry::RetryClass::{Permanent, RateLimited, Transient};
     use super::*;
 
     const AT_MS: i64 = 1_577_262_236_757;

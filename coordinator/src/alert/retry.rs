@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::send::DeliveryError;
+use super::attempt::{DeliveryError, RetryClass};
 
 /// Seconds between attempts. Only rate-limited attempts go beyond the list, at its last interval.
 const BACKOFF_SECONDS: [u64; 4] = [1, 5, 25, 60];
@@ -12,17 +12,6 @@ const BACKOFF_SECONDS: [u64; 4] = [1, 5, 25, 60];
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(600);
 /// An older notification is not retried at all. DingTalk blocks a robot for ten minutes at a time.
 const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-/// Whether another attempt can succeed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetryClass {
-    /// The receiver would reject it again.
-    Permanent,
-    /// The receiver is unavailable.
-    Transient,
-    /// The receiver works, and will accept it when its rate limit resets.
-    RateLimited,
-}
 
 /// Sends a notification that was created `age` ago. Returns the attempts made and the last result.
 pub(super) async fn with_retries<F: Future<Output = Result<(), DeliveryError>>>(

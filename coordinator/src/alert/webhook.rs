@@ -6,7 +6,7 @@ use tidewire_shared::channel::{Shape, origin};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Error};
 
-use super::send::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
+use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
 use super::{Notification, payload};
 use crate::clock;
 

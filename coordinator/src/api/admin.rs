@@ -10,12 +10,12 @@ use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::TopicHold;
 
-use super::context::ApiContext;
+use super::access::audit;
+use super::cluster::status;
 use super::relay::leader_service;
-use super::{
-    alert, audit, cluster, connection, cutover, document, inspect, lifecycle, rewind, secret,
-    snapshot, tail, task, topics, verify,
-};
+use super::resource::{alert, connection, document, secret};
+use super::task::{control, cutover, inspect, lifecycle, rewind, snapshot, tail, topics, verify};
+use crate::startup::ApiContext;
 
 /// The `AdminService` implementation.
 #[derive(Debug)]
@@ -26,17 +26,17 @@ leader_service! {
     unary {
         Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;
-        Write apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = task::apply;
+        Write apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = control::apply;
         Read precheck_task(pb::PrecheckTaskRequest) -> pb::PrecheckTaskResponse = inspect::precheck;
-        Write start_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Start;
-        Write pause_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Pause;
-        Write resume_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Resume;
+        Write start_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Start;
+        Write pause_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Pause;
+        Write resume_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Resume;
         Write pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
         Write resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
         Write cut_over_task(CutOverTaskRequest) -> CutOverTaskResponse = cutover::step;
-        Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = task::request_action, Terminate;
-        Write delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = task::delete;
-        Read get_task(pb::GetTaskRequest) -> pb::TaskResponse = task::get;
+        Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Terminate;
+        Write delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = control::delete;
+        Read get_task(pb::GetTaskRequest) -> pb::TaskResponse = control::get;
         Read get_source_end(pb::GetTaskRequest) -> SourceEnd = inspect::source_end;
         Read task_history(pb::GetTaskRequest) -> pb::TaskHistoryResponse = lifecycle::history;
         Read task_indicators(pb::GetTaskRequest) -> pb::TaskIndicatorsResponse =
@@ -47,8 +47,8 @@ leader_service! {
         Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;
         Write forget_leftovers(pb::TaskRequest) -> pb::ForgetLeftoversResponse =
             lifecycle::forget_leftovers;
-        Write remove_node(pb::NodeRequest) -> pb::RemoveNodeResponse = cluster::remove_node;
-        Read list_tasks(pb::ListTasksRequest) -> pb::ListTasksResponse = task::list;
+        Write remove_node(pb::NodeRequest) -> pb::RemoveNodeResponse = status::remove_node;
+        Read list_tasks(pb::ListTasksRequest) -> pb::ListTasksResponse = control::list;
         Write apply_connection(pb::ApplyConnectionRequest) -> pb::ApplyConnectionResponse =
             connection::apply;
         Write delete_connection(pb::ConnectionRequest) -> pb::DeleteConnectionResponse =
@@ -71,13 +71,13 @@ leader_service! {
         Read list_alerts(pb::ListAlertsRequest) -> pb::ListAlertsResponse = alert::list;
         Read alert_history(pb::AlertHistoryRequest) -> pb::AlertHistoryResponse = alert::history;
         Write test_channel(pb::TestChannelRequest) -> pb::TestChannelResponse = alert::test;
-        Read list_nodes(pb::ListNodesRequest) -> pb::ListNodesResponse = cluster::nodes;
-        Write drain_node(pb::NodeRequest) -> pb::NodeResponse = cluster::drain_node;
-        Write resume_node(pb::NodeRequest) -> pb::NodeResponse = cluster::resume_node;
+        Read list_nodes(pb::ListNodesRequest) -> pb::ListNodesResponse = status::nodes;
+        Write drain_node(pb::NodeRequest) -> pb::NodeResponse = status::drain_node;
+        Write resume_node(pb::NodeRequest) -> pb::NodeResponse = status::resume_node;
         Read cluster_status(pb::ClusterStatusRequest) -> pb::ClusterStatusResponse =
-            cluster::status;
+            status::status;
         Write finalize_upgrade(pb::FinalizeUpgradeRequest) -> pb::FinalizeUpgradeResponse =
-            cluster::finalize_upgrade;
+            status::finalize_upgrade;
         Read audit_log(pb::AuditLogRequest) -> pb::AuditLogResponse = audit::log;
     }
     streaming {

@@ -1,60 +1,16 @@
-//! What the handlers share: access to the coordinator, linearizable reads and proposals.
+//! What the handlers share: reads, proposals and the errors of work orders.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId};
+use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
-use tidewire_shared::{ClusterId, TaskId, TaskName};
-use tokio::sync::watch;
+use tidewire_shared::{RetryClass, TaskId, TaskName};
 use tonic::Status;
 
-use super::error;
-use crate::clock;
-use crate::leader::{Access, Leader, Term};
-
-/// The startup state of this coordinator.
-#[derive(Clone, Debug)]
-pub(crate) enum StartupState {
-    /// Loading the data directory.
-    Opening,
-    /// Not yet a member of a cluster. Holds the ID of the first cluster that sent a Raft message.
-    Unjoined(Arc<OnceLock<ClusterId>>),
-    /// A member of a cluster.
-    Member(Box<Leader>),
-}
-
-/// Gives the gRPC services access to the coordinator once it has started.
-#[derive(Clone, Debug)]
-pub(crate) struct ApiContext(watch::Receiver<StartupState>);
-
-impl ApiContext {
-    /// Creates a context that follows `startup_state`.
-    pub(crate) fn new(startup_state: watch::Receiver<StartupState>) -> Self {
-        Self(startup_state)
-    }
-
-    /// Returns the current startup state.
-    pub(crate) fn startup_state(&self) -> StartupState {
-        self.0.borrow().clone()
-    }
-
-    /// Returns this coordinator's [`Leader`] handle, even if it is currently a follower.
-    pub(crate) fn leader(&self) -> Result<Leader, Status> {
-        match self.startup_state() {
-            StartupState::Member(leader) => Ok(*leader),
-            StartupState::Opening => Err(error::unavailable(
-                "coordinator",
-                "still loading its data directory",
-                "retry the request",
-            )),
-            StartupState::Unjoined(_) => Err(error::unavailable(
-                "coordinator",
-                "has not joined a cluster yet",
-                "wait for the coordinator to join, or check its log",
-            )),
-        }
-    }
-}
+use super::view;
+use crate::leader::{Access, Leader, Term, WorkError};
+use crate::{clock, error};
 
 /// Parses a request's idempotency key, or generates one if the caller sent none.
 pub(crate) fn request_id(mut text: String) -> Result<RequestId, Status> {
@@ -112,4 +68,32 @@ pub(crate) fn with_term<T>(leader: &Leader, inspect: impl FnOnce(&Term) -> T) ->
     term.map(inspect).ok_or_else(|| {
         error::unavailable("cluster", "a leader change is in progress", "retry the request")
     })
+}
+
+/// Returns the API view of a task as it is now.
+pub(crate) fn view_task(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
+    let state = leader.handle().state();
+    let task = state.task(id).ok_or_else(|| error::task_not_found(object))?;
+    with_term(leader, |term| view::task_with_tables(&state, task, term))
+}
+
+/// Converts the failure of a work order about `object` to a status.
+pub(crate) fn work_failed(object: &str, failure: WorkError) -> Status {
+    let not_run = |remedy| {
+        let message = format!("could not run the request on a node: {failure}");
+        error::unavailable(object, &message, remedy)
+    };
+    match &failure {
+        WorkError::NotLeader | WorkError::ResponseLost => not_run("retry the request"),
+        WorkError::NoNode => not_run("start a node: only nodes connect to sources and targets"),
+        WorkError::Unresolved(rejection) => error::rejected(rejection),
+        WorkError::Unsupported(_) => {
+            error::unimplemented(object, &failure.to_string(), "upgrade a node")
+        }
+        WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
+            error::unavailable(object, &fault.to_string(), &fault.remedy)
+        }
+        // A retry would fail the same way.
+        WorkError::Failed(fault) => error::refused(object, &fault.to_string(), &fault.remedy),
+    }
 }

@@ -1,45 +1,18 @@
-//! The gRPC services and their handlers.
+//! The gRPC services and their handlers, in one folder per subject.
 //!
-//! `admin` dispatches to one handler module per subject. Handlers build on `context`, `validate`,
-//! `view` and `error`, and never import `admin`.
+//! `admin` dispatches to the handlers, and `relay` runs them on the leader. Handlers build on
+//! `context`, `validate` and `view`, and never import `admin`.
 
+pub(crate) mod access;
 pub(crate) mod admin;
-mod alert;
-mod audit;
-pub(crate) mod caller;
-mod certificate;
-mod cluster;
-mod connection;
+pub(crate) mod cluster;
 mod context;
-mod cutover;
-mod document;
-pub(crate) mod drill;
-pub(crate) mod enroll;
-pub(crate) mod error;
-mod inspect;
-mod lifecycle;
-pub(crate) mod member;
-pub(crate) mod membership;
-pub(crate) mod node;
-pub(crate) mod peer;
-pub(crate) mod raft;
-pub(crate) mod recovery;
+pub(crate) mod protocol;
 mod relay;
-mod rewind;
-mod secret;
-mod snapshot;
-mod table_lookup;
-mod tail;
-mod task;
-mod topics;
+mod resource;
+pub(crate) mod task;
 mod validate;
-mod verify;
 mod view;
-mod waive;
-
-pub(crate) use context::{ApiContext, StartupState};
-pub(crate) use relay::RELAYED_METADATA;
 
 #[cfg(test)]
 mod tests;
-pub(crate) mod token;

@@ -9,14 +9,11 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Response, Status};
 
 use super::context::read;
-use super::{ApiContext, error};
-use crate::auth::Caller;
+use crate::auth::{Caller, RELAYED_METADATA};
+use crate::error;
 use crate::leader::Leader;
 use crate::raft::Handle;
-
-/// Metadata key that marks a forwarded call. Its value is the client's IP address. A client cannot
-/// pass a value through a follower of any release, because a marked call is not forwarded.
-pub(crate) const RELAYED_METADATA: &str = "tidewire-relayed";
+use crate::startup::ApiContext;
 
 /// Whether a call has effects, which decides whether it is safe to retry after a lost response.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,9 @@ use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::{Connection, Period, SecretRef, TaskSpec, version};
 use tonic::Code;
 
-use super::{connection, context, task};
+use super::context;
+use super::resource::connection;
+use super::task::control;
 use crate::TimingConfig;
 use crate::leader::{Leader, WorkError};
 use crate::raft::Identity;
@@ -59,15 +61,15 @@ async fn stored_invalid_spec_can_be_started_paused_corrected_and_deleted() {
     let directory = tempfile::tempdir().expect("directory");
     let leader = sole_leader(directory.path()).await;
     let named = |name: &str| pb::TaskRequest { name: name.into(), ..Default::default() };
-    let act = |action| task::request_action(leader.clone(), named("orders"), action);
+    let act = |action| control::request_action(leader.clone(), named("orders"), action);
     let apply = |heartbeat| {
         let spec = Some(spec("orders", heartbeat).into());
-        task::apply(leader.clone(), pb::ApplyTaskRequest { spec, ..Default::default() })
+        control::apply(leader.clone(), pb::ApplyTaskRequest { spec, ..Default::default() })
     };
     let too_short = Period(1);
     assert_eq!(apply(too_short).await.expect_err("invalid").code(), Code::InvalidArgument);
     for name in ["orders", "unused"] {
-        let create = task::apply_command(&leader.handle().state(), spec(name, too_short));
+        let create = control::apply_command(&leader.handle().state(), spec(name, too_short));
         commit(&leader, create.expect("command")).await;
     }
 
@@ -79,7 +81,7 @@ async fn stored_invalid_spec_can_be_started_paused_corrected_and_deleted() {
     commit(&leader, CommandKind::RecordPrecheck { task, revision: 1, report }).await;
     assert_eq!(act(TaskAction::Pause).await.expect("paused").task.expect("task").phase, "Paused");
     assert_eq!(apply(Period::from_secs(1)).await.expect("corrected").revision, 2);
-    task::delete(leader.clone(), named("unused")).await.expect("deleted");
+    control::delete(leader.clone(), named("unused")).await.expect("deleted");
 }
 
 #[tokio::test]
@@ -89,11 +91,11 @@ async fn stored_addresses_without_ports_can_be_applied_again() {
     let mut cdc = spec("orders", Period::from_secs(1)).as_postgres().expect("CDC").clone();
     (cdc.source.hosts, cdc.target.brokers) = (vec!["db1".into()], vec!["k1".into()]);
     cdc.source.password = Some(SecretRef::Value("secret".into()));
-    let create = task::apply_command(&leader.handle().state(), cdc.clone().into());
+    let create = control::apply_command(&leader.handle().state(), cdc.clone().into());
     commit(&leader, create.expect("command")).await;
     let spec = Some(TaskSpec::from(cdc.clone()).redacted().into());
     let request = pb::ApplyTaskRequest { spec, ..Default::default() };
-    assert_eq!(task::apply(leader.clone(), request).await.expect("applied").revision, 1);
+    assert_eq!(control::apply(leader.clone(), request).await.expect("applied").revision, 1);
 
     let (brokers, security) = (cdc.target.brokers, cdc.target.security);
     let endpoint = Endpoint::Kafka(KafkaEndpoint { brokers, security, properties: [].into() });

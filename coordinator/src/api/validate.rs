@@ -14,14 +14,14 @@ use tidewire_shared::connection::{
 use tidewire_shared::{ByteSize, Channel, Connection, SecretRef, TaskSpec};
 use tonic::Status;
 
-use super::error;
+use crate::error;
 use crate::leader::{Leader, SizeError};
 
 /// The largest request that release 0.1.0 accepted. `leader::limits` has a lower limit for specs that
 /// grow, so a larger spec could never be stored and is not worth validating.
 const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
 
-pub(super) async fn task(
+pub(crate) async fn task(
     leader: &Leader,
     wire: Option<task::v1::TaskSpec>,
 ) -> Result<TaskSpec, Status> {
@@ -42,7 +42,7 @@ pub(super) async fn task(
     Ok(spec)
 }
 
-pub(super) async fn connection(
+pub(crate) async fn connection(
     leader: &Leader,
     wire: Option<connection::v1::Connection>,
 ) -> Result<Connection, Status> {
@@ -56,18 +56,18 @@ pub(super) async fn connection(
     Ok(connection)
 }
 
-pub(super) async fn channel(wire: Option<alert::v1::Channel>) -> Result<Channel, Status> {
+pub(crate) async fn channel(wire: Option<alert::v1::Channel>) -> Result<Channel, Status> {
     validated("channel", wire, validate_channel).await
 }
 
 /// Parses documents of any kinds, and returns them in dependency order.
-pub(super) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
+pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
     in_background(move || tidewire_document::parse_all(&text).map_err(|it| wire_problems(&it)))
         .await
 }
 
 /// Rejects redacted secrets, for requests that cannot restore them from a stored document.
-pub(super) fn unredacted(object: &str, secrets: &[Option<&mut SecretRef>]) -> Result<(), Status> {
+pub(crate) fn unredacted(object: &str, secrets: &[Option<&mut SecretRef>]) -> Result<(), Status> {
     if secrets.iter().flatten().any(|secret| secret.is_redacted()) {
         let message = format!("the document contains a redacted secret (`{REDACTED}`)");
         let remedy = format!("provide the actual secret, or test the registered {object} by name");

@@ -12,7 +12,7 @@ use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId, TopicHold};
 
-use super::rewind;
+use super::task::rewindable;
 use crate::clock;
 use crate::leader::Term;
 
@@ -57,7 +57,7 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
 
 /// Like [`task()`], but includes the immutable keys and held topics, and the tables and topic problems in the shard
 /// reports.
-pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
+pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task(state, stored, term);
     if stored.has_run() {
         view.immutable_keys = immutable_keys().map(str::to_owned).collect();
@@ -81,7 +81,7 @@ pub(super) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term)
 }
 
 /// Returns the API view of a task and its shards. Its size does not depend on the number of tables.
-pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
+pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     let now = clock::now();
     let mut shards: Vec<_> =
         task.shards().map(|(id, it)| shard(task, &id, it, term, now.mono_ms)).collect();
@@ -141,7 +141,7 @@ pub(super) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
 
 /// Keeps a cut-over partition in the end of a source only if a shard watches it and it has uncopied
 /// records. Nodes of release 0.2.0 watch none, and a wait for those would never end.
-pub(super) fn awaited_end(
+pub(crate) fn awaited_end(
     state: &ClusterState,
     task: &Task,
     term: &Term,
@@ -168,7 +168,10 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
         ("modify", settled != Phase::Terminated),
         ("snapshot", task.check_snapshot_request().is_ok()),
         ("verify", if is_copy { task.has_run() } else { phase == Phase::Synchronizing }),
-        ("rewind", rewind::is_possible(task) || !rewind::idle_topics(state, task, term).is_empty()),
+        (
+            "rewind",
+            rewindable::is_possible(task) || !rewindable::idle_topics(state, task, term).is_empty(),
+        ),
         ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
@@ -176,7 +179,7 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
 }
 
 /// Returns the API view of a deleted task's leftovers.
-pub(super) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
+pub(crate) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
     pb::Leftovers {
         task: left.document.spec.name().to_string(),
         id: id.to_string(),
@@ -186,7 +189,7 @@ pub(super) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
 }
 
 /// Returns the API views of all nodes and their loads.
-pub(super) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<pb::Node> {
+pub(crate) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<pb::Node> {
     let loads = state.loads();
     let load = |it: &Node| loads.get(it.name()).copied().unwrap_or_default();
     state.nodes().map(|it| node(state, observed, it, load(it), now_ms)).collect()
@@ -214,7 +217,7 @@ fn node(
 }
 
 /// Returns a task's alert rules with their current states.
-pub(super) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec<Alert> {
+pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec<Alert> {
     let view = |rule: &AlertRule| {
         let alert_state = state.alerts().alert_state(task.id(), &rule.name);
         let progress = term.alerts.phase(state, task.id(), &rule.name);
@@ -231,7 +234,7 @@ pub(super) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec
 }
 
 /// Names the result of applying a document that now has the given revision.
-pub(super) fn apply_outcome(outcome: &Outcome, revision: u64) -> &'static str {
+pub(crate) fn apply_outcome(outcome: &Outcome, revision: u64) -> &'static str {
     match outcome {
         Outcome::Unchanged | Outcome::Exists(_) => "unchanged",
         _ if revision == 1 => "created",

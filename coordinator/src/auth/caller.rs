@@ -9,9 +9,11 @@ use tidewire_shared::NodeName;
 use tidewire_tls::{ConnectionInfo, PeerIdentity, Role, TlsMode};
 use tonic::{Request, Status};
 
-use crate::api::{RELAYED_METADATA, error};
-use crate::clock;
+use crate::{clock, error};
 
+/// Metadata key that marks a forwarded call. Its value is the client's IP address. A client cannot
+/// pass a value through a follower of any release, because a marked call is not forwarded.
+pub(crate) const RELAYED_METADATA: &str = "tidewire-relayed";
 /// Maximum length of a self-reported name, which is ASCII.
 const CLAIMED_NAME_MAX: usize = 128;
 

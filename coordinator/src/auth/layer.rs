@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Request, Response};
+use tidewire_proto::token::v1::token_lookup_service_server::TokenLookupService;
 use tidewire_tls::{ConnectionInfo, TlsMode};
 use tonic::Status;
 use tonic::body::Body;
@@ -15,10 +16,11 @@ use tower::{Layer, Service, ServiceExt};
 use super::policy::Requirement;
 use super::revocation::while_valid;
 use super::verify::Verifier;
-use super::{Caller, revoked_members};
-use crate::api::{ApiContext, RELAYED_METADATA, error};
+use super::{Caller, RELAYED_METADATA, revoked_members};
 use crate::config::Config;
+use crate::error;
 use crate::raft::Handle;
+use crate::startup::ApiContext;
 
 /// Returns whether this coordinator refuses callers without credentials.
 pub(crate) fn is_enforced(raft: &Handle) -> bool {
@@ -26,7 +28,7 @@ pub(crate) fn is_enforced(raft: &Handle) -> bool {
 }
 
 /// Checks each call against the access policy, and adds its [`Caller`] to the extensions.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct AuthLayer {
     context: ApiContext,
     tls_mode: Option<TlsMode>,
@@ -34,8 +36,13 @@ pub(crate) struct AuthLayer {
 }
 
 impl AuthLayer {
-    pub(crate) fn new(config: &Config, context: ApiContext) -> Self {
-        let verifier = Arc::new(Verifier::new(context.clone(), config.admin_token_hash.clone()));
+    pub(crate) fn new(
+        config: &Config,
+        context: ApiContext,
+        lookup: impl TokenLookupService,
+    ) -> Self {
+        let verifier =
+            Arc::new(Verifier::new(context.clone(), lookup, config.admin_token_hash.clone()));
         Self { context, tls_mode: config.tls.as_ref().map(|tls| tls.mode), verifier }
     }
 
@@ -98,7 +105,7 @@ impl<S> Layer<S> for AuthLayer {
 }
 
 /// A service behind an [`AuthLayer`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Authorized<S> {
     layer: AuthLayer,
     inner: S,

@@ -17,7 +17,7 @@ mod revoked_members;
 mod secret;
 mod verify;
 
-pub(crate) use caller::Caller;
+pub(crate) use caller::{Caller, RELAYED_METADATA};
 pub(crate) use initial_token::import_initial_token;
 pub(crate) use layer::{AuthLayer, is_enforced};
 pub(crate) use policy::permitted_methods;

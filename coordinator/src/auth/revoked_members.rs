@@ -11,8 +11,8 @@ use tidewire_tls::Role;
 use tidewire_tls::issue::MemberCertificate;
 use tonic::Status;
 
-use crate::api::error;
-use crate::certificates::member_name;
+use crate::error;
+use crate::leader::certificates::member_name;
 use crate::raft::Handle;
 
 fn revocation_of<'a>(

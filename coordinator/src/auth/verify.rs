@@ -21,9 +21,9 @@ use tonic::Status;
 use super::caller::Bearer;
 use super::failed_logins::{FAILURES_MAX, FailedLogins};
 use super::secret::parse_bearer;
-use crate::api::{ApiContext, error, token};
-use crate::clock;
 use crate::raft::Handle;
+use crate::startup::ApiContext;
+use crate::{clock, error};
 
 /// Maximum number of concurrent calls that wait for the leader's answer about a token.
 const LOOKUPS_MAX: usize = 32;
@@ -33,18 +33,23 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const REMEDY: &str = "check the token, or ask an administrator for a new one";
 
 /// Checks tokens and limits failed logins.
-#[derive(Debug)]
 pub(super) struct Verifier {
     context: ApiContext,
+    /// Asks the leader whether a token exists.
+    lookup: Box<dyn TokenLookupService>,
     admin_token_hash: Option<TokenHash>,
     failed_logins: Mutex<FailedLogins>,
     lookups: Semaphore,
 }
 
 impl Verifier {
-    pub(super) fn new(context: ApiContext, admin_token_hash: Option<TokenHash>) -> Self {
-        let lookups = Semaphore::new(LOOKUPS_MAX);
-        Self { context, admin_token_hash, failed_logins: Mutex::default(), lookups }
+    pub(super) fn new(
+        context: ApiContext,
+        lookup: impl TokenLookupService,
+        admin_token_hash: Option<TokenHash>,
+    ) -> Self {
+        let (lookup, lookups) = (Box::new(lookup), Semaphore::new(LOOKUPS_MAX));
+        Self { context, lookup, admin_token_hash, failed_logins: Mutex::default(), lookups }
     }
 
     /// Verifies the `authorization` header of a call from `client`.
@@ -76,8 +81,7 @@ impl Verifier {
         let _permit = permit.map_err(|_| retry("is verifying too many unknown tokens"))?;
         let query = LookupTokenRequest { hash: hash.to_string() };
         let request = request_for(Some(&raft.identity().cluster), query);
-        let service = token::Service(self.context.clone());
-        let Ok(answer) = timeout(LOOKUP_TIMEOUT, service.lookup_token(request)).await else {
+        let Ok(answer) = timeout(LOOKUP_TIMEOUT, self.lookup.lookup_token(request)).await else {
             return Err(error::no_leader(raft).await);
         };
         if !answer?.into_inner().exists {

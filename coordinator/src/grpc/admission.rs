@@ -20,8 +20,7 @@ use tower::{Layer, Service};
 
 use super::listener::{LogThrottle, Origin};
 use super::slots::Pool;
-use crate::api::RELAYED_METADATA;
-use crate::auth::Caller;
+use crate::auth::{Caller, RELAYED_METADATA};
 
 /// Runs one of the two checks that surround authorization.
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@
 
 mod activity;
 mod audit;
+pub(crate) mod certificates;
 mod cluster_id_check;
 mod dispatch;
 mod drill;
@@ -45,7 +46,6 @@ pub(crate) use term::Term;
 pub(crate) use verify::Verification;
 pub(crate) use work::WorkError;
 
-use crate::certificates::Reports;
 use crate::clock;
 use crate::raft::Handle;
 use crate::vault::Vault;
@@ -61,7 +61,8 @@ pub(crate) struct Leader {
     wakeup: Arc<Notify>,
     /// Serializes the requests that count against the size limits.
     used_space: Arc<tokio::sync::Mutex<limits::UsedSpace>>,
-    certificates: Arc<Reports>,
+    /// What the members have reported about their certificates.
+    certificates: Arc<certificates::Reports>,
     /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
     recent_accesses: Arc<audit::RecentAccesses>,
@@ -114,11 +115,6 @@ impl Leader {
     /// Returns the vault that encrypts and decrypts stored secrets.
     pub(crate) fn vault(&self) -> &Vault {
         &self.vault
-    }
-
-    /// Returns what the members have reported about their certificates.
-    pub(crate) fn certificates(&self) -> &Reports {
-        &self.certificates
     }
 
     /// Returns the configured timeouts and intervals.

@@ -1,0 +1,144 @@
+//! What a delivery attempt has in every transport: its secrets, its time limit and its errors.
+
+use std::time::Duration;
+
+use tidewire_secret::{AllowList, Reader, resolve_by};
+use tidewire_shared::channel::ChannelTransport;
+use tidewire_shared::{Channel, Fault, Secret, SecretRef};
+
+/// Time limit for one delivery attempt.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum length of a failure reason, in characters.
+const MAX_REASON_CHARS: usize = 300;
+
+/// Whether another attempt can succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetryClass {
+    /// The receiver would reject it again.
+    Permanent,
+    /// The receiver is unavailable.
+    Transient,
+    /// The receiver works, and will accept it when its rate limit resets.
+    RateLimited,
+}
+
+/// A failed delivery attempt.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub(crate) struct DeliveryError {
+    /// The failure reason, with secrets redacted.
+    pub(crate) why: String,
+    /// Whether trying again can help.
+    pub(super) class: RetryClass,
+}
+
+impl DeliveryError {
+    /// An error that retrying cannot fix.
+    pub(super) fn permanent(why: impl Into<String>) -> Self {
+        Self { why: why.into(), class: RetryClass::Permanent }
+    }
+
+    /// A secret could not be read. This is transient: an operator may provide it, or the next
+    /// leader may have it.
+    pub(super) fn secret_unavailable(fault: Fault) -> Self {
+        Self::transient(format!("{fault}: {}", fault.remedy))
+    }
+
+    /// An error that may not recur on a later attempt.
+    pub(super) fn transient(why: impl Into<String>) -> Self {
+        Self { why: why.into(), class: RetryClass::Transient }
+    }
+
+    /// The receiver's rate limit was exceeded.
+    pub(super) fn rate_limited(why: impl Into<String>) -> Self {
+        Self { why: why.into(), class: RetryClass::RateLimited }
+    }
+
+    /// Redacts `secrets` from the reason and reduces it to one line of bounded length.
+    pub(super) fn redact(mut self, secrets: &Secrets) -> Self {
+        for secret in secrets.sensitive_strings() {
+            self.why = self.why.replace(secret, "***");
+        }
+        let sanitize = |content: char| if content.is_control() { ' ' } else { content };
+        self.why = self.why.chars().map(sanitize).take(MAX_REASON_CHARS).collect();
+        self
+    }
+}
+
+/// A channel's secrets, resolved on this machine.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Secrets {
+    /// The webhook URL.
+    pub(super) url: Option<Secret>,
+    pub(super) sign: Option<Secret>,
+    /// The SMTP password.
+    pub(super) password: Option<Secret>,
+    pub(super) ca: Option<Secret>,
+}
+
+impl Secrets {
+    pub(super) fn read(channel: &Channel, allowed: &AllowList) -> Result<Self, DeliveryError> {
+        let find = |reference: Option<&SecretRef>| {
+            let found = reference
+                .map(|reference| resolve_by(Reader::Coordinator, allowed, reference))
+                .transpose();
+            found.map_err(DeliveryError::secret_unavailable)
+        };
+        Ok(match &channel.way {
+            ChannelTransport::Webhook(hook) => Self {
+                url: find(Some(&hook.url))?,
+                sign: find(hook.sign.as_ref())?,
+                ca: find(hook.ca.as_ref())?,
+                password: None,
+            },
+            ChannelTransport::Mail(mail) => Self {
+                password: find(mail.password.as_ref())?,
+                ca: find(mail.ca.as_ref())?,
+                url: None,
+                sign: None,
+            },
+        })
+    }
+
+    /// Returns the strings to redact: each secret, the part of the URL after the host, and each
+    /// component of that part.
+    fn sensitive_strings(&self) -> Vec<&str> {
+        let url = self.url.as_ref().map_or("", |url| url.expose());
+        let after_host =
+            tidewire_shared::channel::origin(url).and_then(|host| url.strip_prefix(host));
+        let parts = after_host.unwrap_or(url).split(['/', '?', '&', '=', '#']);
+        let whole = [Some(url), after_host, exposed(&self.sign), exposed(&self.password)];
+        let mut strings: Vec<&str> =
+            whole.into_iter().flatten().chain(parts).filter(|text| text.len() >= 6).collect();
+        // Redact the longest first so that no fragment of a secret remains.
+        strings.sort_by_key(|text| std::cmp::Reverse(text.len()));
+        strings
+    }
+}
+
+fn exposed(secret: &Option<Secret>) -> Option<&str> {
+    secret.as_ref().map(Secret::expose)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_reason_redacts_secrets() {
+        let secret = |text: &str| Some(Secret::new(text.to_owned()));
+        let secrets = Secrets {
+            url: secret("https://oapi.example.com/robot/send?access_token=abcdef123456"),
+            sign: secret("SECxyz000"),
+            ..Secrets::default()
+        };
+        let error = |why: &str| DeliveryError::transient(why).redact(&secrets).why;
+        assert_eq!(error("token abcdef123456 is not known"), "token *** is not known");
+        assert_eq!(error("POST /robot/send?access_token=abcdef123456: no"), "POST ***: no");
+        assert_eq!(error("bad sign SECxyz000\nhere"), "bad sign *** here");
+        assert_eq!(
+            error("https://oapi.example.com answered 500"),
+            "https://oapi.example.com answered 500"
+        );
+    }
+}

@@ -1,0 +1,82 @@
+//! Lists member certificates and revocations, and decides what a revocation covers.
+
+use std::mem::discriminant;
+
+use tidewire_coordinator_core::revocation::MemberName;
+use tidewire_proto::membership::v1 as pb;
+use tidewire_tls::Role;
+use tonic::Status;
+
+use crate::api::context::read;
+use crate::auth::is_enforced;
+use crate::leader::Leader;
+use crate::{clock, error};
+
+pub(crate) async fn list(
+    leader: Leader,
+    _: pb::ListCertificatesRequest,
+) -> Result<pb::ListCertificatesResponse, Status> {
+    let state = read(&leader).await?;
+    let certificates = leader.certificate_reports().into_iter().map(|(member, report)| {
+        let (role, name) = role_and_name(&member);
+        pb::Certificate {
+            role,
+            name,
+            expires_at_ms: report.expiry.certificate.saturating_mul(1_000),
+            ca_expires_at_ms: report.expiry.ca.saturating_mul(1_000),
+            renewal: report.renewal.to_string(),
+            shared: report.certificate.identity.name.is_none(),
+        }
+    });
+    let revocations = state.revocations().iter().map(|(member, revocation)| {
+        let (role, name) = role_and_name(member);
+        let (revoked_at_ms, by) = (revocation.issued_until_ms, revocation.by.clone());
+        pb::Revocation { role, name, revoked_at_ms, by }
+    });
+    Ok(pb::ListCertificatesResponse {
+        certificates: certificates.collect(),
+        revocations: revocations.collect(),
+    })
+}
+
+fn role_and_name(member: &MemberName) -> (String, String) {
+    match member {
+        MemberName::Coordinator(name) => (Role::Coordinator.to_string(), name.to_string()),
+        MemberName::Node(name) => (Role::Node.to_string(), name.to_string()),
+    }
+}
+
+pub(crate) fn member_role(text: &str) -> Result<Role, Status> {
+    text.parse()
+        .map_err(|_| error::invalid("role", "is not a member's role", "use node or coordinator"))
+}
+
+/// Returns the time up to which certificates must be revoked, unless that would have no effect.
+pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i64, Status> {
+    let raft = leader.handle();
+    let Some(own) = raft.dialer().credentials().filter(|_| is_enforced(raft)) else {
+        return Err(error::refused(
+            "cluster",
+            "certificates can be revoked only if the coordinators require TLS",
+            "secure the cluster first: see docs/guides/tls.md",
+        ));
+    };
+    let mut reports = leader.certificate_reports();
+    let reported = reports.remove(member).map(|it| it.certificate);
+    // Without a report, the certificates of other members show how the cluster was set up.
+    let peers = reports.into_iter().filter(|(it, _)| discriminant(it) == discriminant(member));
+    let mut samples = peers.map(|(_, report)| report.certificate).chain([own.certificate()]);
+    let is_shared = match &reported {
+        Some(certificate) => certificate.identity.name.is_none(),
+        None => samples.any(|certificate| certificate.identity.name.is_none()),
+    };
+    if is_shared {
+        return Err(error::refused(
+            &member.to_string(),
+            "the members of its role share a certificate, which is valid for any name",
+            "replace the CA instead: see docs/guides/tls.md",
+        ));
+    }
+    // The issuer's clock may have been ahead of this one.
+    Ok(clock::wall_ms().max(reported.map_or(0, |it| it.first_issued_ms)))
+}

@@ -1,0 +1,251 @@
+//! `NodeService`: node control streams, work streams and shard ownership checks.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use tidewire_coordinator_core::{Command, CommandKind, NodeRegistration, Outcome, RejectionCode};
+use tidewire_proto::convert::{ConvertError, parsed};
+use tidewire_proto::node::v1::from_node::Message;
+use tidewire_proto::node::v1::node_service_server::NodeService;
+use tidewire_proto::node::v1::{
+    ConfirmOwnershipRequest, ConfirmOwnershipResponse, FromNode, Register, ToNode, WorkDone,
+    WorkOrder,
+};
+use tidewire_shared::{Epoch, NodeName, ShardId};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::auth::Caller;
+use crate::formation::supported_version;
+use crate::leader::{Leader, OpenError, SessionKey};
+use crate::raft::{ProposeError, ReadError};
+use crate::startup::ApiContext;
+use crate::{clock, error};
+
+/// How long to wait for the first message on a stream.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+type ToClient<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
+
+/// The `NodeService` implementation.
+#[derive(Debug)]
+pub(crate) struct Service(pub(crate) ApiContext);
+
+#[tonic::async_trait]
+impl NodeService for Service {
+    type SessionStream = ToClient<ToNode>;
+    type WorkStream = ToClient<WorkOrder>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<FromNode>>,
+    ) -> Result<Response<ToClient<ToNode>>, Status> {
+        let leader = require_leader(self.0.leader()?)?;
+        let supported = supported_version(request.metadata());
+        let caller = Caller::of(&request);
+        let mut messages = request.into_inner();
+        let register = match first_message(&mut messages).await?.message {
+            Some(Message::Register(register)) => registration(register)?,
+            Some(_) | None => {
+                return Err(ConvertError::new("register", "must be the first message").into());
+            }
+        };
+        caller.check_node(&register.name)?;
+        let opened = leader.open_session(register, supported).await;
+        let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
+        tokio::spawn(async move {
+            if let Err(status) = listen(&leader, &key, messages).await {
+                tracing::warn!(node = %key.node(), %status, "node session failed");
+            }
+            leader.close_session(&key);
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(inbox))))
+    }
+
+    async fn work(
+        &self,
+        request: Request<Streaming<WorkDone>>,
+    ) -> Result<Response<ToClient<WorkOrder>>, Status> {
+        let leader = require_leader(self.0.leader()?)?;
+        let caller = Caller::of(&request);
+        let mut messages = request.into_inner();
+        let hello = first_message(&mut messages).await?;
+        let node: NodeName = parsed("node", &hello.node)?;
+        caller.check_node(&node)?;
+        let (key, inbox) = leader.open_work(&node, hello.instance).ok_or_else(|| {
+            let object = format!("node {node}");
+            error::refused(
+                &object,
+                "has no session with this coordinator",
+                "open a session before the work stream",
+            )
+        })?;
+        tokio::spawn(async move {
+            loop {
+                let done = match messages.message().await {
+                    // A node reports only for itself, whatever name the message carries.
+                    Ok(Some(done)) => {
+                        let done = WorkDone { node: node.to_string(), ..done };
+                        leader.work_done(done).await.map_err(Status::from)
+                    }
+                    Ok(None) => break,
+                    Err(status) => Err(status),
+                };
+                if let Err(status) = done {
+                    tracing::warn!(node = %key.node(), %status, "node work stream failed");
+                    break;
+                }
+            }
+            leader.close_work(&key);
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(inbox))))
+    }
+
+    async fn confirm_ownership(
+        &self,
+        request: Request<ConfirmOwnershipRequest>,
+    ) -> Result<Response<ConfirmOwnershipResponse>, Status> {
+        let leader = self.0.leader()?;
+        let caller = Caller::of(&request);
+        let query = OwnershipQuery::try_from(request.into_inner())?;
+        caller.check_node(&query.node)?;
+        Ok(Response::new(query.evaluate(&leader).await?))
+    }
+}
+
+/// Redirects the caller unless this coordinator is the leader. Only the leader serves sessions.
+fn require_leader(leader: Leader) -> Result<Leader, Status> {
+    if leader.is_leader() { Ok(leader) } else { Err(redirect(&leader)) }
+}
+
+/// Names the leader, unless that is this coordinator, which is then not ready.
+fn redirect(local: &Leader) -> Status {
+    let leader = local.handle().leader().filter(|it| it.name != local.handle().identity().name);
+    error::not_leader(leader.as_ref().map(|it| it.address.as_str()))
+}
+
+async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
+    match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await {
+        Ok(Ok(Some(message))) => Ok(message),
+        Ok(Ok(None)) => Err(Status::cancelled("the stream ended before its first message")),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first message")),
+    }
+}
+
+fn registration(register: Register) -> Result<NodeRegistration, ConvertError> {
+    Ok(NodeRegistration {
+        name: parsed("register.name", &register.name)?,
+        instance: register.instance,
+        capacity: register.capacity,
+        version: register.version,
+        host: register.host,
+        pid: register.pid,
+    })
+}
+
+fn open_failed(leader: &Leader, error: OpenError) -> Status {
+    match error {
+        OpenError::NotLeader => redirect(leader),
+        OpenError::Refused(rejection) if rejection.code == RejectionCode::AlreadyExists => {
+            error::already_exists(
+                &rejection.object,
+                &rejection.message,
+                "stop the other process, or start this one with another --name",
+            )
+        }
+        OpenError::Refused(rejection) => error::rejected(&rejection),
+        OpenError::NotCommitted => error::unavailable(
+            "cluster",
+            "the coordinators could not commit the registration",
+            "retry the registration",
+        ),
+    }
+}
+
+async fn listen(
+    leader: &Leader,
+    key: &SessionKey,
+    mut messages: Streaming<FromNode>,
+) -> Result<(), Status> {
+    while let Some(message) = messages.message().await? {
+        match message.message {
+            Some(Message::Heartbeat(heartbeat)) => {
+                if !leader.heartbeat(key, heartbeat)? {
+                    return Ok(());
+                }
+            }
+            Some(Message::Released(released)) => leader.released(key, released)?,
+            Some(Message::Leaving(_)) => leader.leaving(key).await,
+            Some(Message::Register(_)) => {
+                return Err(ConvertError::new("register", "must be sent only once").into());
+            }
+            None => return Err(ConvertError::new("message", "is missing").into()),
+        }
+    }
+    Ok(())
+}
+
+/// Asks whether a node process still owns a shard in the given epoch.
+struct OwnershipQuery {
+    node: NodeName,
+    instance: u64,
+    shard: ShardId,
+    epoch: Epoch,
+    seen_epoch: Epoch,
+}
+
+impl TryFrom<ConfirmOwnershipRequest> for OwnershipQuery {
+    type Error = ConvertError;
+
+    fn try_from(request: ConfirmOwnershipRequest) -> Result<Self, ConvertError> {
+        Ok(Self {
+            node: parsed("node", &request.node)?,
+            instance: request.instance,
+            shard: ShardId { task: parsed("task_id", &request.task_id)?, index: request.shard },
+            epoch: Epoch(request.epoch),
+            seen_epoch: Epoch(request.seen_epoch),
+        })
+    }
+}
+
+impl OwnershipQuery {
+    async fn evaluate(&self, leader: &Leader) -> Result<ConfirmOwnershipResponse, Status> {
+        let read = leader.handle().read_linearizable().await;
+        let state = read.map_err(|error| match error {
+            ReadError::NotLeader(leader_address) => error::not_leader(leader_address.as_deref()),
+            ReadError::NoQuorum => error::unavailable(
+                "cluster",
+                "no quorum of coordinators is reachable",
+                "retry the request",
+            ),
+        })?;
+        let object = format!("shard {}", self.shard);
+        let shard = state.shard(&self.shard).ok_or_else(|| {
+            error::not_found(&object, "stop the shard: its task was deleted or resharded")
+        })?;
+        if self.seen_epoch > shard.epoch() {
+            let current = self.raise_epoch(leader, &object).await?;
+            return Ok(ConfirmOwnershipResponse { current: false, current_epoch: current.0 });
+        }
+        Ok(ConfirmOwnershipResponse {
+            current: state.owns(&self.node, self.instance, &self.shard, self.epoch),
+            current_epoch: shard.epoch().0,
+        })
+    }
+
+    /// Raises the shard's epoch above one that the node found in the target but the Raft log never
+    /// issued, as happens after restoring a backup.
+    async fn raise_epoch(&self, leader: &Leader, object: &str) -> Result<Epoch, Status> {
+        let kind = CommandKind::RaiseEpoch { shard: self.shard.clone(), above: self.seen_epoch };
+        match leader.handle().propose(Command::internal(clock::wall_ms(), kind)).await {
+            Ok(Outcome::Epoch(epoch)) => Ok(epoch),
+            Ok(_) => Err(Status::internal("RaiseEpoch did not return an epoch")),
+            Err(ProposeError::Rejected(rejection)) => Err(error::rejected(&rejection)),
+            Err(ProposeError::NotLeader(leader_address)) => {
+                Err(error::not_leader(leader_address.as_deref()))
+            }
+            Err(ProposeError::Unknown) => Err(error::unknown_outcome(object)),
+        }
+    }
+}

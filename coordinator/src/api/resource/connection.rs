@@ -1,0 +1,198 @@
+//! Admin API handlers for registered connections.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::{ClusterState, CommandKind, Registered};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, parsed};
+use tidewire_proto::node::v1::ConnectionWork;
+use tidewire_proto::node::v1::work_done::Outcome as Answer;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_shared::connection::Endpoint;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
+use tonic::Status;
+
+use crate::api::context::{propose, read, request_id, work_failed};
+use crate::api::validate;
+use crate::api::view::apply_outcome;
+use crate::error;
+use crate::leader::{Leader, WorkError};
+
+pub(crate) async fn apply(
+    leader: Leader,
+    request: pb::ApplyConnectionRequest,
+) -> Result<pb::ApplyConnectionResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let connection = validate::connection(&leader, request.connection).await?;
+    let (name, object) = (connection.name.clone(), format!("connection {}", connection.name));
+    let kind = CommandKind::ApplyConnection { connection: Arc::new(connection) };
+    let outcome = propose(&leader, request_id, kind, &object).await?;
+    let state = leader.handle().state();
+    let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
+    Ok(pb::ApplyConnectionResponse {
+        connection: Some(view(&state, registered)),
+        outcome: apply_outcome(&outcome, registered.revision()).to_owned(),
+    })
+}
+
+pub(crate) async fn delete(
+    leader: Leader,
+    request: pb::ConnectionRequest,
+) -> Result<pb::DeleteConnectionResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let name: ConnectionName = parsed("name", &request.name)?;
+    let object = format!("connection {name}");
+    propose(&leader, request_id, CommandKind::DeleteConnection { name }, &object).await?;
+    Ok(pb::DeleteConnectionResponse {})
+}
+
+pub(crate) async fn get(
+    leader: Leader,
+    request: pb::GetConnectionRequest,
+) -> Result<pb::ConnectionResponse, Status> {
+    let name: ConnectionName = parsed("name", &request.name)?;
+    let state = read(&leader).await?;
+    let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
+    Ok(pb::ConnectionResponse { connection: Some(view(&state, registered)) })
+}
+
+pub(crate) async fn list(
+    leader: Leader,
+    _: pb::ListConnectionsRequest,
+) -> Result<pb::ListConnectionsResponse, Status> {
+    let state = read(&leader).await?;
+    let connections = state.connections().map(|registered| view(&state, registered)).collect();
+    Ok(pb::ListConnectionsResponse { connections })
+}
+
+pub(crate) async fn test(
+    leader: Leader,
+    request: pb::TestConnectionRequest,
+) -> Result<pb::TestConnectionResponse, Status> {
+    use pb::test_connection_request::Subject;
+    let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
+    let connection = match subject {
+        Subject::Connection(connection) => {
+            let mut provided = validate::connection(&leader, Some(connection)).await?;
+            validate::unredacted(
+                &format!("connection {}", provided.name),
+                &provided.secrets_mut(),
+            )?;
+            provided
+        }
+        Subject::Name(name) => find_connection(&leader, &name).await?,
+    };
+    let object = format!("connection {}", connection.name);
+    match run_on_node(&leader, connection, Work::Test).await? {
+        Answer::Tested(test) => Ok(pb::TestConnectionResponse { test: Some(test) }),
+        _ => Err(unexpected_response(&object)),
+    }
+}
+
+pub(crate) async fn discover(
+    leader: Leader,
+    request: pb::DiscoverConnectionRequest,
+) -> Result<pb::DiscoverConnectionResponse, Status> {
+    let connection = with_database(&leader, &request.name, request.database).await?;
+    let object = format!("connection {}", connection.name);
+    match run_on_node(&leader, connection, Work::Discover).await? {
+        Answer::Discovered(found) => Ok(pb::DiscoverConnectionResponse { discovery: Some(found) }),
+        _ => Err(unexpected_response(&object)),
+    }
+}
+
+pub(crate) async fn discover_columns(
+    leader: Leader,
+    request: pb::DiscoverColumnsRequest,
+) -> Result<pb::DiscoverColumnsResponse, Status> {
+    let mut table = request.table.ok_or_else(|| ConvertError::new("table", "is missing"))?;
+    if table.schema.is_empty() {
+        TableName::DEFAULT_SCHEMA.clone_into(&mut table.schema);
+    }
+    let connection = with_database(&leader, &request.name, request.database).await?;
+    let object = format!("connection {}", connection.name);
+    if let Endpoint::Kafka(_) = connection.endpoint {
+        let remedy = "name a PostgreSQL connection";
+        return Err(error::invalid(&object, "a Kafka connection has no tables", remedy));
+    }
+    let work = |work| Work::Discover(ConnectionWork { table: Some(table), ..work });
+    match run_on_node(&leader, connection, work).await? {
+        Answer::Columns(found) => Ok(pb::DiscoverColumnsResponse { columns: found.columns }),
+        _ => Err(unexpected_response(&object)),
+    }
+}
+
+/// Returns a registered connection, with `database` in place of its own unless that is empty.
+async fn with_database(
+    leader: &Leader,
+    name: &str,
+    database: String,
+) -> Result<Connection, Status> {
+    let mut connection = find_connection(leader, name).await?;
+    match &mut connection.endpoint {
+        _ if database.is_empty() => {}
+        Endpoint::Postgres(to) => to.database = Some(database),
+        Endpoint::Kafka(_) => {
+            let (object, message) =
+                (format!("connection {name}"), "a Kafka connection has no databases");
+            return Err(error::invalid(&object, message, "omit the database"));
+        }
+    }
+    Ok(connection)
+}
+
+async fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
+    let name: ConnectionName = parsed("name", name)?;
+    let state = read(leader).await?;
+    let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
+    Ok(registered.document().as_ref().clone())
+}
+
+async fn run_on_node(
+    leader: &Leader,
+    mut connection: Connection,
+    work: impl FnOnce(ConnectionWork) -> Work,
+) -> Result<Answer, Status> {
+    let object = format!("connection {}", connection.name);
+    let state = leader.handle().state();
+    state.check_secrets_exist(connection.stored_secrets()).map_err(|it| error::rejected(&it))?;
+    let filled = leader.vault().fill(&state, connection.secrets_mut());
+    filled.map_err(|fault| work_failed(&object, WorkError::Failed(Box::new(fault))))?;
+    let order = work(ConnectionWork { connection: Some(connection.into()), table: None });
+    leader.run_work(order).await.map_err(|error| match error {
+        // Use a status that clients do not retry, so that the operator sees the connection error
+        // immediately.
+        WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
+            error::unreachable(&object, &fault.to_string(), &fault.remedy)
+        }
+        error => work_failed(&object, error),
+    })
+}
+
+fn unexpected_response(object: &str) -> Status {
+    error::unavailable(
+        object,
+        "the node returned an unexpected response",
+        "run the same release on coordinators and nodes",
+    )
+}
+
+fn connection_not_found(name: &ConnectionName) -> Status {
+    error::not_found(
+        &format!("connection {name}"),
+        "register it with `tidewire connection apply`, or see `tidewire connection list`",
+    )
+}
+
+fn view(state: &ClusterState, registered: &Registered) -> pb::RegisteredConnection {
+    let connection = registered.document().as_ref().clone().redacted();
+    let tasks = state.users_of(&connection.name);
+    pb::RegisteredConnection {
+        connection: Some(connection.into()),
+        revision: registered.revision(),
+        created_at_ms: registered.created_at_ms(),
+        updated_at_ms: registered.updated_at_ms(),
+        tasks: tasks.iter().map(TaskName::to_string).collect(),
+    }
+}

@@ -1,0 +1,100 @@
+//! `ApplyDocuments`: applies connections, channels and tasks that are given as YAML or JSON text.
+//!
+//! Each document becomes the same Raft command as in its typed call. The commands first run on a copy
+//! of the state, so that a missing connection or a forbidden change in one document applies none.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use sha2::{Digest, Sha256};
+use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId};
+use tidewire_document::{Parsed, Resource};
+use tidewire_proto::admin::v1 as pb;
+use tonic::Status;
+
+use crate::api::context::{propose, read, request_id};
+use crate::api::task::control;
+use crate::api::{validate, view};
+use crate::leader::Leader;
+use crate::{clock, error};
+
+/// One document and the command that applies it.
+struct Step {
+    document: Parsed,
+    object: String,
+    request_id: RequestId,
+    kind: CommandKind,
+}
+
+pub(crate) async fn apply(
+    leader: Leader,
+    request: pb::ApplyDocumentsRequest,
+) -> Result<pb::ApplyDocumentsResponse, Status> {
+    let batch_id = request_id(request.request_id)?;
+    let parsed = validate::documents(request.text).await?;
+    let steps = plan(Arc::unwrap_or_clone(read(&leader).await?), &batch_id, parsed)?;
+    let mut documents = Vec::new();
+    for Step { document, object, request_id, kind } in steps {
+        let outcome = propose(&leader, request_id, kind, &object).await?;
+        let applied = view_applied(&leader.handle().state(), document, &outcome);
+        let remedy = "it has since been deleted; apply it again with a new request_id";
+        documents.push(applied.ok_or_else(|| error::not_found(&object, remedy))?);
+    }
+    Ok(pb::ApplyDocumentsResponse { documents })
+}
+
+/// Builds the commands and tries them on `state`.
+fn plan(
+    mut state: ClusterState,
+    batch_id: &RequestId,
+    documents: Vec<Parsed>,
+) -> Result<Vec<Step>, Status> {
+    // A single command is atomic, and proposing it also records a rejection in the audit log.
+    let needs_trial = documents.len() > 1;
+    let step = |document: Parsed| {
+        let object = format!("{} {}", document.resource.noun(), document.resource.name());
+        // A retry derives the same IDs, and so skips the documents that are already applied.
+        let digest = Sha256::digest(format!("{batch_id} {object}"));
+        let request_id = request_id(BASE64_STANDARD.encode(digest))?;
+        let kind = match document.resource.clone() {
+            Resource::Connection(it) => CommandKind::ApplyConnection { connection: Arc::new(it) },
+            Resource::Channel(it) => CommandKind::ApplyChannel { channel: Arc::new(it) },
+            Resource::Task(spec) => control::apply_command(&state, spec)?,
+        };
+        if needs_trial {
+            state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
+            let command = Command::requested(clock::wall_ms(), request_id.clone(), kind.clone());
+            let trial = tidewire_coordinator_core::apply(&mut state, &command);
+            trial.map_err(|rejection| error::rejected(&rejection))?;
+        }
+        Ok(Step { document, object, request_id, kind })
+    };
+    documents.into_iter().map(step).collect()
+}
+
+/// Returns `None` if the object no longer exists.
+fn view_applied(
+    state: &ClusterState,
+    Parsed { resource, warnings, .. }: Parsed,
+    outcome: &Outcome,
+) -> Option<pb::AppliedDocument> {
+    let current = match &resource {
+        Resource::Connection(connection) => state.connection(&connection.name)?.revision(),
+        Resource::Channel(channel) => state.alerts().channel(&channel.name)?.revision(),
+        Resource::Task(spec) => state.task_named(spec.name())?.revision(),
+    };
+    let revision = match outcome {
+        Outcome::Created(_) => 1,
+        Outcome::Modified { revision, .. } => *revision,
+        _ => current,
+    };
+    let outcome =
+        if revision > current { "checking" } else { view::apply_outcome(outcome, revision) };
+    Some(pb::AppliedDocument {
+        kind: resource.noun().to_owned(),
+        name: resource.name().to_owned(),
+        outcome: outcome.to_owned(),
+        revision,
+        warnings,
+    })
+}

@@ -1,0 +1,128 @@
+//! Admin API handlers that apply, read, start, stop and delete tasks.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, TaskAction};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{TaskId, TaskSpec};
+use tonic::Status;
+
+use super::waive::RequestedWaivers;
+use crate::api::context::{propose, read, request_id, resolve, view_task, with_term};
+use crate::api::{validate, view};
+use crate::leader::Leader;
+use crate::{error, random_id};
+
+pub(crate) async fn apply(
+    leader: Leader,
+    request: pb::ApplyTaskRequest,
+) -> Result<pb::ApplyTaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let spec = validate::task(&leader, request.spec).await?;
+    let object = format!("task {}", spec.name());
+    let mut waivers = RequestedWaivers::parse(request.waive)?;
+    let kind = apply_command(&*read(&leader).await?, spec)?;
+    if let CommandKind::ModifyTask { task, .. } = &kind {
+        // The modification starts a precheck, which must already see the waivers.
+        std::mem::take(&mut waivers).store(&leader, &request_id, task, &object).await?;
+    }
+    let (id, created, revision) = match propose(&leader, request_id.clone(), kind, &object).await? {
+        Outcome::Created(id) => (id, true, None),
+        Outcome::Exists(id) => (id, false, None),
+        Outcome::Modified { task, revision } => (task, false, Some(revision)),
+        Outcome::Done | Outcome::Unchanged | Outcome::Epoch(_) | Outcome::Checkpointed { .. } => {
+            return Err(error::request_id_reused());
+        }
+    };
+    waivers.store(&leader, &request_id, &id, &object).await?;
+    let task = view_task(&leader, &id, &object)?;
+    let revision = revision.unwrap_or(task.revision);
+    Ok(pb::ApplyTaskResponse { task: Some(task), created, revision })
+}
+
+/// Returns the command that creates the task, or modifies it if the name exists.
+pub(crate) fn apply_command(state: &ClusterState, spec: TaskSpec) -> Result<CommandKind, Status> {
+    let spec = Arc::new(spec);
+    Ok(match state.task_named(spec.name()) {
+        Some(task) => CommandKind::ModifyTask { task: task.id().clone(), spec },
+        None => CommandKind::CreateTask { task: unused_task_id(state)?, spec },
+    })
+}
+
+fn unused_task_id(state: &ClusterState) -> Result<TaskId, Status> {
+    loop {
+        let id: TaskId = random_id::random()
+            .parse()
+            .map_err(|_| Status::internal("generated an invalid task ID"))?;
+        if state.task(&id).is_none()
+            && state.removed(&id).is_none()
+            && state.leftovers_of(&id).is_none()
+        {
+            return Ok(id);
+        }
+    }
+}
+
+pub(crate) async fn request_action(
+    leader: Leader,
+    request: pb::TaskRequest,
+    action: TaskAction,
+) -> Result<pb::TaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let waivers = RequestedWaivers::parse(request.waive)?;
+    let (id, object) = resolve(&leader, &request.name).await?;
+    waivers.store(&leader, &request_id, &id, &object).await?;
+    let kind = CommandKind::SetDesired { task: id.clone(), action };
+    propose(&leader, request_id, kind, &object).await?;
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+}
+
+/// Deletes a task and waits until it is gone. Returns the objects that cleanup could not remove.
+pub(crate) async fn delete(
+    leader: Leader,
+    request: pb::TaskRequest,
+) -> Result<pb::DeleteTaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let resolved = resolve(&leader, &request.name).await;
+    if resolved.is_err() && leader.handle().state().outcome_of(&request_id).is_some() {
+        // A retry of a request that has already succeeded.
+        return Ok(pb::DeleteTaskResponse { left: Vec::new() });
+    }
+    let (task, object) = resolved?;
+    let kind = CommandKind::SetDesired { task: task.clone(), action: TaskAction::Delete };
+    propose(&leader, request_id, kind, &object).await?;
+    let mut states = leader.handle().watch_state();
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        if state.task(&task).is_none() {
+            let left = state.removed(&task).map(|removed| removed.left.clone());
+            return Ok(pb::DeleteTaskResponse { left: left.unwrap_or_default() });
+        }
+        let timeout = std::time::Duration::from_millis(leader.timing().work_ms);
+        match tokio::time::timeout(timeout, states.changed()).await {
+            Ok(Ok(())) if leader.is_leader() => {}
+            Ok(_) | Err(_) => return Err(error::unknown_outcome(&object)),
+        }
+    }
+}
+
+pub(crate) async fn get(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<pb::TaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+}
+
+pub(crate) async fn list(
+    leader: Leader,
+    _: pb::ListTasksRequest,
+) -> Result<pb::ListTasksResponse, Status> {
+    let state = read(&leader).await?;
+    let mut tasks: Vec<pb::Task> = with_term(&leader, |term| {
+        state.tasks().map(|task| view::task(&state, task, term)).collect()
+    })?;
+    tasks.sort_by(|a, b| a.name.cmp(&b.name));
+    let leftovers = state.leftovers().map(|(id, left)| view::leftovers(id, left)).collect();
+    Ok(pb::ListTasksResponse { tasks, leftovers })
+}

@@ -1,0 +1,124 @@
+//! `CutOverTask`: performs one step of a cutover. The held topics are the only state between steps, so
+//! any leader can continue a cutover, and repeating a step is harmless.
+
+mod plan;
+
+use std::time::Duration;
+
+use tidewire_coordinator_core::{CommandKind, Task, TaskAction, allowed_actions, settled_phase};
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::node::v1::{Cutover, CutoverFacts};
+use tidewire_shared::{TaskId, TopicHold};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use crate::api::context::{propose, request_id, resolve, with_term, work_failed};
+use crate::clock;
+use crate::error::{self, task_not_found};
+use crate::leader::{Leader, WorkError};
+use plan::{Situation, Step};
+
+/// How long a step waits for the shards to restart without the stopped topics.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A node stops translating offsets well before this.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(crate) async fn step(
+    leader: Leader,
+    request: CutOverTaskRequest,
+) -> Result<CutOverTaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    wait_for_restart(&leader, &id).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    task.check_topic_holds().map_err(|it| error::rejected(&it))?;
+    let hold =
+        |topics, hold, notes| CommandKind::HoldTopics { task: id.clone(), topics, hold, notes };
+    state.check_version(&hold([].into(), None, Vec::new())).map_err(|it| error::rejected(&it))?;
+    if !task.has_run() {
+        return Err(error::refused(&object, "has not copied anything yet", "start the task first"));
+    }
+    let holds = state.topic_holds(task.name());
+    let (has_restarted, problems) = with_term(&leader, |term| {
+        let problems = term.observed.topic_problems(task, clock::mono_ms()).cloned();
+        (term.observed.follows_topic_holds(task), problems.collect::<Vec<_>>())
+    })?;
+    let is_selected = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
+    let stopped =
+        holds.iter().filter(|(topic, hold)| **hold == TopicHold::CuttingOver && is_selected(topic));
+    let translated: Vec<String> = stopped
+        .filter(|_| has_restarted && !request.dry_run)
+        .map(|(topic, _)| topic.clone())
+        .collect();
+    let facts = inspect(&leader, task, &request, translated.clone())
+        .await
+        .map_err(|it| work_failed(&object, it))?;
+    let situation = Situation {
+        request: &request,
+        facts: &facts,
+        holds,
+        translated: &translated,
+        problems: &problems,
+        is_running: task.may_run(),
+    };
+    let Step { stage, activity, obstacles, change } = situation.step();
+    let warnings = situation.warnings();
+    if let Some((topics, to)) = change {
+        let notes = if to == Some(TopicHold::CutOver) {
+            situation.audit_notes(&topics)
+        } else {
+            Vec::new()
+        };
+        propose(&leader, request_id(String::new())?, hold(topics, to, notes), &object).await?;
+    }
+    let is_last = stage == Stage::Done && request.topics.is_empty() && !request.dry_run;
+    if is_last && allowed_actions(settled_phase(task)).contains(&TaskAction::Pause) {
+        let kind = CommandKind::SetDesired { task: id, action: TaskAction::Pause };
+        propose(&leader, request_id(String::new())?, kind, &object).await?;
+    }
+    let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
+    Ok(CutOverTaskResponse {
+        stage: stage.into(),
+        activity,
+        obstacles: obstacles.into_iter().map(|fault| fault.of_task(task.name()).into()).collect(),
+        warnings,
+        target_brokers: spec.target().brokers.clone(),
+        partitions: facts.partitions,
+        groups: facts.groups,
+    })
+}
+
+/// Waits briefly until the task's shards follow its held topics.
+async fn wait_for_restart(leader: &Leader, id: &TaskId) -> Result<(), Status> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while let Some(task) = leader.handle().state().task(id)
+        && !with_term(leader, |term| term.observed.follows_topic_holds(task))?
+        && Instant::now() < deadline
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn inspect(
+    leader: &Leader,
+    task: &Task,
+    request: &CutOverTaskRequest,
+    translate: Vec<String>,
+) -> Result<CutoverFacts, WorkError> {
+    let watch = translate.is_empty() && !request.force;
+    let order = Cutover {
+        task: Some(leader.copy_task(task)?),
+        topics: request.topics.clone(),
+        watch,
+        translate,
+    };
+    match timeout(INSPECTION_TIMEOUT, leader.run_work(Work::Cutover(order))).await {
+        Ok(Ok(Outcome::Cutover(facts))) => Ok(facts),
+        Ok(Err(error)) => Err(error),
+        Ok(Ok(_)) | Err(_) => Err(WorkError::ResponseLost),
+    }
+}

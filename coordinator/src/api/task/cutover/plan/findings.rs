@@ -1,0 +1,168 @@
+//! What prevents a cutover, and what clients may lose or read twice after it.
+
+use std::collections::BTreeSet;
+
+use tidewire_proto::cutover::v1::{Group, GroupState, Partition};
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::{Fault, FaultKind, TopicHold};
+
+use super::{Situation, lag};
+
+const STOP_ON_TARGET: &str = "stop its consumers on the target until the cutover is complete";
+const DELETE_ON_TARGET: &str =
+    "if it has not moved, delete those offsets with `kafka-consumer-groups.sh --delete-offsets`";
+
+impl Situation<'_> {
+    pub(super) fn obstacles(&self) -> Vec<Fault> {
+        if let Some(fault) = parsed(self.facts.source_fault.as_ref()) {
+            let remedy =
+                "repair the source; if it is lost, add --force to stop at the last copied offsets";
+            return vec![fault.remedy(remedy)];
+        }
+        let mut obstacles = self.topic_obstacles();
+        obstacles.extend(self.group_obstacles());
+        obstacles
+    }
+
+    /// Returns the first obstacle of each topic.
+    fn topic_obstacles(&self) -> Vec<Fault> {
+        let obstacle = |at: &Partition| {
+            let blocked = self.problems.iter().find(|it| it.blocked && it.topic == at.topic);
+            let (message, remedy) = if let Some(problem) = blocked {
+                return Some(problem.fault.clone());
+            } else if at.has_producer {
+                (
+                    "is still being written to, or has an open transaction",
+                    "stop its producers".to_owned(),
+                )
+            } else if at.end_offset.is_none() || at.end_offset < at.copied_offset {
+                (
+                    "was deleted, recreated or truncated after it was copied",
+                    "exclude it from the task, or add --force".to_owned(),
+                )
+            } else if lag(at) == 0 {
+                return None;
+            } else if self.holds.get(&at.topic) == Some(&TopicHold::Paused) {
+                (
+                    "is paused and not completely copied",
+                    format!("run `tidewire task resume <task> --topic {}`", at.topic),
+                )
+            } else if !self.is_running {
+                (
+                    "is not completely copied, and the task is not running",
+                    "run `tidewire task resume <task>`".to_owned(),
+                )
+            } else {
+                return None;
+            };
+            Some(topic_fault(&at.topic, message).remedy(remedy))
+        };
+        let mut named = BTreeSet::new();
+        self.remaining().filter_map(|at| obstacle(at).filter(|_| named.insert(&at.topic))).collect()
+    }
+
+    fn group_obstacles(&self) -> Vec<Fault> {
+        let fault = |group: &Group, message: &str, remedy: &str| {
+            Fault::new(FaultKind::TargetState, format!("consumer group {}", group.name), message)
+                .remedy(remedy)
+        };
+        let active = self.groups(GroupState::Outdated).filter(|group| group.is_active_on_target);
+        let active = active.map(|it| {
+            fault(it, "has members on the target, so its offsets cannot be written", STOP_ON_TARGET)
+        });
+        let in_both = self.groups(GroupState::Moved).filter(|group| group.is_consuming);
+        let in_both = in_both.map(|it| {
+            fault(
+                it,
+                "consumes from the source, but has committed offsets on the target",
+                DELETE_ON_TARGET,
+            )
+        });
+        let obstacles: Vec<_> = active.chain(in_both).collect();
+        let failed = parsed(self.facts.group_fault.as_ref()).filter(|_| obstacles.is_empty());
+        let failed = failed.map(|it| {
+            if it.kind == FaultKind::TargetState { it.remedy(STOP_ON_TARGET) } else { it }
+        });
+        obstacles.into_iter().chain(failed).collect()
+    }
+
+    /// Returns an error for each topic whose source has grown since it was cut over.
+    pub(super) fn late_records(&self) -> Vec<Fault> {
+        let behind = self.facts.partitions.iter().filter(|at| lag(at) > 0);
+        let fault = |topic: &String| {
+            topic_fault(topic, "has records that its cutover did not copy").remedy(format!(
+                "stop its producers; to copy the records, run `tidewire task resume <task> --topic {topic}`, \
+                 resume the task if it is paused, and cut over again"
+            ))
+        };
+        behind.map(|at| &at.topic).collect::<BTreeSet<_>>().into_iter().map(fault).collect()
+    }
+
+    /// Returns what clients may lose or read twice.
+    pub(in crate::api::task::cutover) fn warnings(&self) -> Vec<String> {
+        let (partitions, is_forced) = (&self.facts.partitions, self.request.force);
+        let ended = || partitions.iter().filter(|at| is_forced || self.is_cut_over(&at.topic));
+        let mut warnings = Vec::new();
+        if self.facts.source_fault.is_some() && ended().next().is_some() {
+            warnings.push("the source is unreachable: records from the copied offsets on are not in the target".to_owned());
+        }
+        warnings.extend(ended().filter(|at| lag(at) > 0).map(|at| {
+            format!("{}/{} has {} offsets that are not copied", at.topic, at.partition, lag(at))
+        }));
+        let is_selected = |topic: &String| partitions.iter().any(|at| at.topic == *topic);
+        let problems = self.problems.iter().filter(|it| !it.blocked && is_selected(&it.topic));
+        warnings.extend(problems.map(|problem| problem.fault.to_string()));
+        let group_fault = parsed(self.facts.group_fault.as_ref()).filter(|_| is_forced);
+        warnings.extend(group_fault.map(|fault| fault.to_string()));
+        warnings.extend(self.group_warnings());
+        warnings
+    }
+
+    fn group_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut warn = |groups: &mut dyn Iterator<Item = &Group>, text: &str| {
+            warnings.extend(groups.map(|group| format!("consumer group {} {text}", group.name)));
+        };
+        warn(
+            &mut self.groups(GroupState::NotSynchronized),
+            "is not in syncGroups, so auto.offset.reset decides where it starts",
+        );
+        warn(
+            &mut self.groups(GroupState::Moved),
+            &format!("keeps the offsets that it has committed on the target; {DELETE_ON_TARGET}"),
+        );
+        let mut unexplained =
+            self.groups(GroupState::Untranslatable).filter(|it| it.detail.is_empty());
+        warn(
+            &mut unexplained,
+            "has offsets that cannot be translated exactly, and may read records again",
+        );
+        if self.request.force {
+            warn(
+                &mut self.groups(GroupState::Outdated),
+                "may read again what it consumed since its last translation",
+            );
+        } else if self.request.dry_run {
+            let consuming: BTreeSet<_> = self.consuming_groups().map(|group| &group.name).collect();
+            let mut consuming =
+                self.facts.groups.iter().filter(|group| consuming.contains(&group.name));
+            warn(
+                &mut consuming,
+                "is still consuming from the source; the cutover waits until it finishes or stops",
+            );
+        }
+        warnings.extend(
+            self.facts.groups.iter().map(|it| it.detail.clone()).filter(|it| !it.is_empty()),
+        );
+        warnings
+    }
+}
+
+fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
+    let unreadable = |error| Fault::new(FaultKind::Internal, "the node's error", error);
+    fault.map(|fault| Fault::try_from(fault.clone()).unwrap_or_else(unreadable))
+}
+
+fn topic_fault(topic: &str, message: &str) -> Fault {
+    Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
+}

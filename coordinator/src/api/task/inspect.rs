@@ -1,0 +1,85 @@
+//! Calls that have a node inspect a task's source or target: prechecks and the end of the source.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::ConvertError;
+use tidewire_proto::node::v1::ReadSourceEnd;
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::position::v1::SourceEnd;
+use tonic::Status;
+
+use super::waive::RequestedWaivers;
+use crate::api::context::{read, resolve, with_term, work_failed};
+use crate::api::validate;
+use crate::api::view;
+use crate::clock;
+use crate::error::{self, task_not_found};
+use crate::leader::Leader;
+
+pub(crate) async fn precheck(
+    leader: Leader,
+    request: pb::PrecheckTaskRequest,
+) -> Result<pb::PrecheckTaskResponse, Status> {
+    use pb::precheck_task_request::Subject;
+    let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
+    let decisions = RequestedWaivers::parse(request.waive)?;
+    let report = match subject {
+        Subject::Spec(spec) => {
+            let spec = validate::task(&leader, Some(spec)).await?;
+            let object = format!("task {}", spec.name());
+            let state = read(&leader).await?;
+            let spec = state.dry_run_apply(&Arc::new(spec));
+            let spec = spec.map_err(|rejection| error::rejected(&rejection))?;
+            let existing = state.task_named(spec.name());
+            let facts = existing.map(|task| (task.id(), task.started_before()));
+            let report = leader.run_precheck(&spec, facts).await;
+            let (mut report, clusters) = report.map_err(|error| work_failed(&object, error))?;
+            if let Some(task) = existing {
+                leader.check_cluster_ids(task.id(), &spec, &mut report, clusters.as_ref());
+            }
+            let waivers = existing.map(|task| task.waivers().clone()).unwrap_or_default();
+            report.waived(&decisions.merged_with(waivers, leader.caller()))
+        }
+        Subject::Name(name) => {
+            let (id, object) = resolve(&leader, &name).await?;
+            decisions.store_for_precheck(&leader, &id, &object).await?;
+            let state = leader.handle().state();
+            let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+            let facts = Some((&id, task.started_before()));
+            let report = leader.run_precheck(task.spec(), facts).await;
+            let (report, clusters) = report.map_err(|error| work_failed(&object, error))?;
+            let (report, cluster_update) = leader.finalize_report(&id, report, clusters);
+            let (revision, stored_report) = (task.revision(), report.clone());
+            let record = CommandKind::RecordPrecheck { task: id, revision, report: stored_report };
+            for kind in cluster_update.into_iter().chain([record]) {
+                let command = Command::internal(clock::wall_ms(), kind);
+                if let Err(error) = leader.handle().propose(command).await {
+                    return Err(error::propose_failed(leader.handle(), &object, error).await);
+                }
+            }
+            report
+        }
+    };
+    Ok(pb::PrecheckTaskResponse { report: Some(report.into()) })
+}
+
+pub(crate) async fn source_end(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<SourceEnd, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
+    let order = ReadSourceEnd { spec: Some(spec), task_id: id.to_string() };
+    match leader.run_work(Work::ReadSourceEnd(order)).await {
+        Ok(Outcome::SourceEnd(end)) => {
+            with_term(&leader, |term| view::awaited_end(&state, task, term, end))
+        }
+        Ok(_) => Err(Status::internal("the node answered a different work order")),
+        Err(error) => Err(work_failed(&object, error)),
+    }
+}

@@ -1,0 +1,15 @@
+//! Calls about one task: its document, its state, its positions and its data.
+
+pub(super) mod control;
+pub(super) mod cutover;
+pub(crate) mod drill;
+pub(super) mod inspect;
+pub(super) mod lifecycle;
+pub(super) mod rewind;
+pub(super) mod rewindable;
+pub(super) mod snapshot;
+mod table_lookup;
+pub(super) mod tail;
+pub(super) mod topics;
+pub(super) mod verify;
+mod waive;

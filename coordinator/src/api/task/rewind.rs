@@ -1,0 +1,298 @@
+//! `RewindTask`: changes the positions from which a stopped task resumes. A node moves the
+//! positions, and the Raft log records the caller and the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_coordinator_core::{
+    Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, Outcome, PositionHint, Task,
+    TaskAction,
+};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, each, required};
+use tidewire_proto::node::v1::work_done::Outcome as Done;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::node::v1::{RewindCopy, RewindDone, RewindLog, Rewound, ShardAtRest};
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::{
+    CopyRewindTarget, Fault, FaultKind, Lsn, RetryClass, ShardId, TaskId, TaskSpec, WalRewindTarget,
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::rewindable::{idle_topics, is_owned, should_stop, stopped_shards};
+use crate::api::context::{propose, request_id, resolve, view_task, with_term, work_failed};
+use crate::clock;
+use crate::error::{self, task_not_found};
+use crate::leader::{Leader, WorkError, wire_generation, wire_hint};
+use crate::raft::ProposeError;
+
+pub(crate) async fn rewind(
+    leader: Leader,
+    request: pb::RewindTaskRequest,
+) -> Result<pb::RewindTaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let idle = with_term(&leader, |term| idle_topics(&state, task, term))?;
+    if request.places.is_empty() || !request.places.iter().all(|it| idle.contains(&it.topic)) {
+        return rewind_stopped(leader, request).await;
+    }
+    // The task must be resumed even if the client disconnects.
+    let rewound =
+        tokio::spawn(rewind_between_pause_and_resume(leader, request, id, object.clone()));
+    rewound.await.map_err(|_| unknown_outcome(&object))?
+}
+
+/// A shard has one position record for all of its topics, and only one writer of it at a time.
+async fn rewind_between_pause_and_resume(
+    leader: Leader,
+    request: pb::RewindTaskRequest,
+    id: TaskId,
+    object: String,
+) -> Result<pb::RewindTaskResponse, Status> {
+    let set = async |action| {
+        let kind = CommandKind::SetDesired { task: id.clone(), action };
+        propose(&leader, request_id(String::new())?, kind, &object).await
+    };
+    let name = request.name.clone();
+    let left_paused = |_| {
+        let remedy = format!(
+            "check `tidewire positions show {name}`, then run `tidewire task resume {name}`"
+        );
+        error::refused(&object, "was paused for the rewind, and may still be paused", &remedy)
+    };
+    set(TaskAction::Pause).await?;
+    let rewound = rewind_stopped(leader.clone(), request).await;
+    set(TaskAction::Resume).await.map_err(left_paused)?;
+    Ok(pb::RewindTaskResponse {
+        moved: rewound?.moved,
+        task: Some(view_task(&leader, &id, &object)?),
+    })
+}
+
+async fn rewind_stopped(
+    leader: Leader,
+    request: pb::RewindTaskRequest,
+) -> Result<pb::RewindTaskResponse, Status> {
+    let request_id = request_id(request.request_id.clone())?;
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = wait_until_stopped(&leader, &id).await;
+    let mut moved = Vec::new();
+    match state.outcome_of(&request_id) {
+        // A retry of a request that has already succeeded.
+        Some(Ok(_)) => {}
+        Some(Err(rejection)) => return Err(error::rejected(rejection)),
+        None => {
+            let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+            let shards = stopped_shards(task, &object)?;
+            let spec =
+                leader.resolve_spec(task.spec()).map_err(|reason| work_failed(&object, reason))?;
+            let stopped = StoppedTask { leader: &leader, task, spec, shards };
+            let done = match task.spec().as_ref() {
+                TaskSpec::PostgresToKafka(_) => stopped.rewind_cdc(&request, &object).await?,
+                TaskSpec::KafkaToKafka(_) => stopped.rewind_copy(&request, &object).await?,
+            };
+            moved = done.moved;
+            if request.look_only {
+                return Ok(pb::RewindTaskResponse {
+                    task: Some(view_task(&leader, &id, &object)?),
+                    moved,
+                });
+            }
+            stopped.store_positions(&done.kept, &object).await?;
+            let kind = CommandKind::RecordMove { task: id.clone(), moved: moved.clone() };
+            let failed = done.failed;
+            if let Some(fault) = failed {
+                let fault: Fault = required("failed", Some(fault))?;
+                return Err(record_partial(&leader, kind, fault, &object).await);
+            }
+            let command = Command::requested(clock::wall_ms(), request_id, kind);
+            let recorded = leader.handle().propose(command.requested_by(leader.caller())).await;
+            recorded.map_err(|error| record_failed(error, &object))?;
+        }
+    }
+    Ok(pb::RewindTaskResponse { task: Some(view_task(&leader, &id, &object)?), moved })
+}
+
+/// Records the positions moved before an error. Omits the request ID so that a retry moves the
+/// remaining positions.
+async fn record_partial(leader: &Leader, kind: CommandKind, fault: Fault, object: &str) -> Status {
+    let command = Command::internal(clock::wall_ms(), kind).requested_by(leader.caller());
+    match leader.handle().propose(command).await {
+        Ok(_) => rewind_failed(WorkError::Failed(Box::new(fault)), object),
+        Err(error) => record_failed(error, object),
+    }
+}
+
+/// Returns the status for a rewind that could not be recorded in the Raft log.
+fn record_failed(error: ProposeError, object: &str) -> Status {
+    match error {
+        ProposeError::Rejected(rejection) => error::rejected(&rejection),
+        ProposeError::NotLeader(_) | ProposeError::Unknown => unknown_outcome(object),
+    }
+}
+
+fn unknown_outcome(object: &str) -> Status {
+    error::rewind_outcome_unknown(object, "the outcome is unknown")
+}
+
+/// Returns the status for a failed rewind. After a timeout or connection error the outcome is
+/// unknown, so clients must not retry automatically.
+fn rewind_failed(error: WorkError, object: &str) -> Status {
+    match error {
+        WorkError::ResponseLost => unknown_outcome(object),
+        WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
+            error::rewind_outcome_unknown(object, &fault.to_string())
+        }
+        error => work_failed(object, error),
+    }
+}
+
+/// Waits for all shards of a stopping task to stop, then returns the state. A task is reported as
+/// failed as soon as one shard fails, while others may still be running.
+async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
+    let mut states = leader.handle().watch_state();
+    let is_settled = |state: &Arc<ClusterState>| {
+        state.task(id).is_none_or(|task| !should_stop(task) || !is_owned(task))
+    };
+    match timeout(STOP_TIMEOUT, states.wait_for(is_settled)).await {
+        Ok(Ok(state)) => Arc::clone(&state),
+        Ok(Err(_)) | Err(_) => leader.handle().state(),
+    }
+}
+
+/// How long to wait for stopping shards.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interprets a node's response to a rewind or its dry run.
+fn rewind_result(
+    response: Result<Done, WorkError>,
+    dry_run: bool,
+    object: &str,
+) -> Result<RewindDone, Status> {
+    match response {
+        Ok(Done::Rewind(done)) => Ok(done),
+        Ok(_) => Err(ConvertError::new("outcome", "does not match the work order").into()),
+        Err(error) if dry_run => Err(work_failed(object, error)),
+        Err(error) => Err(rewind_failed(error, object)),
+    }
+}
+
+/// A task with no running shards.
+struct StoppedTask<'a> {
+    leader: &'a Leader,
+    task: &'a Task,
+    /// The spec as sent to nodes.
+    spec: wire::TaskSpec,
+    shards: Vec<ShardId>,
+}
+
+impl StoppedTask<'_> {
+    /// Rewinds the single shard of a CDC task.
+    async fn rewind_cdc(
+        &self,
+        request: &pb::RewindTaskRequest,
+        object: &str,
+    ) -> Result<RewindDone, Status> {
+        if !request.places.is_empty() {
+            let reason = "reads from PostgreSQL, so topic offsets do not apply";
+            return Err(error::invalid(
+                object,
+                reason,
+                "specify slot, now or an LSN such as 0/16B3748",
+            ));
+        }
+        let at = match request.at {
+            Some(at) => WalRewindTarget::try_from(at).map_err(|error| error.within("at"))?,
+            None => WalRewindTarget::Lsn(Lsn(request.to)),
+        };
+        let shard = self.shards.first().and_then(|shard| self.stopped_shard(shard));
+        let order = RewindLog {
+            spec: Some(self.spec.clone()),
+            task_id: self.task.id().to_string(),
+            shard: Some(shard.ok_or_else(|| task_not_found(object))?),
+            at: Some(at.into()),
+            look_only: request.look_only,
+        };
+        let response = self.leader.run_work(Work::RewindLog(order)).await;
+        rewind_result(response, request.look_only, object)
+    }
+
+    /// Rewinds partitions of a copy task.
+    async fn rewind_copy(
+        &self,
+        request: &pb::RewindTaskRequest,
+        object: &str,
+    ) -> Result<RewindDone, Status> {
+        let _checked: Vec<CopyRewindTarget> = each("places", request.places.clone())?;
+        if request.look_only {
+            let reason = "copies topics, so the rewind cannot be previewed";
+            return Err(error::invalid(object, reason, "add --yes to rewind without a preview"));
+        }
+        if request.places.is_empty() {
+            let reason = "copies topics, so a PostgreSQL WAL position does not apply";
+            return Err(error::invalid(
+                object,
+                reason,
+                "specify offsets such as orders/0=120 or orders=earliest",
+            ));
+        }
+        let order = RewindCopy {
+            spec: Some(self.spec.clone()),
+            task_id: self.task.id().to_string(),
+            shards: self.shards.iter().filter_map(|shard| self.stopped_shard(shard)).collect(),
+            places: request.places.clone(),
+            before: self.task.predecessors().iter().map(wire_generation).collect(),
+        };
+        rewind_result(self.leader.run_work(Work::RewindCopy(order)).await, false, object)
+    }
+
+    fn stopped_shard(&self, id: &ShardId) -> Option<ShardAtRest> {
+        let (_, shard) = self.task.shards().find(|(other, _)| other == id)?;
+        Some(ShardAtRest {
+            shard: id.index,
+            ordinal: shard.ordinal(),
+            epoch: shard.epoch().0,
+            hint: shard.checkpoint().map(|checkpoint| wire_hint(checkpoint.hint)),
+            record: shard.checkpoint().map_or_else(Vec::new, |it| it.record.clone()),
+        })
+    }
+
+    /// Stores the new positions in the Raft log, which holds the only copy for an `at_least_once`
+    /// task.
+    async fn store_positions(&self, positions: &[Rewound], object: &str) -> Result<(), Status> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        let report = |rewound: &Rewound| {
+            let id = self.shards.iter().find(|id| id.index == rewound.shard)?;
+            let (_, shard) = self.task.shards().find(|(other, _)| other == id)?;
+            let hint = PositionHint { serial: rewound.serial, ..PositionHint::default() };
+            let checkpoint = Checkpoint {
+                lsn: Lsn(rewound.lsn),
+                hint,
+                at_ms: clock::wall_ms(),
+                record: rewound.record.clone(),
+            };
+            Some(CheckpointReport { shard: id.clone(), epoch: shard.epoch(), checkpoint })
+        };
+        let reports: Vec<_> = positions.iter().filter_map(report).collect();
+        let kind = CommandKind::Checkpoints { reports };
+        let command = Command::internal(clock::wall_ms(), kind);
+        match self.leader.handle().propose(command).await {
+            Ok(Outcome::Checkpointed { stale: 0, .. }) => Ok(()),
+            Ok(_) => {
+                let fault = Fault::new(
+                    FaultKind::Fenced,
+                    object,
+                    "the task restarted during the rewind, so some positions were not moved",
+                )
+                .remedy("pause the task, wait until it is Paused, then rewind it again");
+                Err(work_failed(object, WorkError::Failed(Box::new(fault))))
+            }
+            Err(ProposeError::Unknown) => Err(unknown_outcome(object)),
+            Err(error) => Err(error::propose_failed(self.leader.handle(), object, error).await),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Finds the table that a user names among those that a task reports.
+
+use tidewire_document::parse_table_reference;
+use tidewire_shared::{TableReport, TaskName, spelling};
+use tonic::Status;
+
+use crate::error;
+
+/// Longer than any valid name, even if every character is an escaped quote.
+const NAME_BYTES_MAX: usize = 300;
+/// Number of tables listed for an ambiguous name.
+const CANDIDATES_MAX: usize = 5;
+
+/// Finds a published table by its name in SQL syntax, or by the unquoted name that status shows.
+/// The schema is optional if only one table has that name.
+pub(super) fn find_published<'t>(
+    tables: &'t [TableReport],
+    text: &str,
+    task: &TaskName,
+) -> Result<&'t TableReport, Status> {
+    if text.len() > NAME_BYTES_MAX {
+        return Err(error::invalid("table", "the name is too long", "use TABLE or SCHEMA.TABLE"));
+    }
+    let object = format!("table {text}");
+    let mut found: Vec<_> = tables.iter().filter(|table| table.name == text).collect();
+    if found.is_empty() {
+        let (schema, name) = parse_table_reference(text).map_err(|it| {
+            if text.contains([',', '*', '?']) && !text.contains('"') {
+                return error::invalid(
+                    &object,
+                    "is a list or a pattern",
+                    "repeat --table for each table",
+                );
+            }
+            error::invalid(&object, &it.problem, &it.remedy)
+        })?;
+        let qualified = schema.map(|schema| format!("{schema}.{name}"));
+        found.extend(tables.iter().filter(|table| match &qualified {
+            Some(qualified) => table.name == *qualified,
+            None => unqualified(&table.name) == name,
+        }));
+    }
+    match found.as_slice() {
+        [] => Err(unknown_table(tables, text, task)),
+        [table] if table.published => Ok(*table),
+        [table] => Err(unpublished_table(table, task)),
+        several => {
+            let names: Vec<_> = several.iter().take(CANDIDATES_MAX).map(|it| &*it.name).collect();
+            let message = format!("matches {} tables of task {task}", several.len());
+            Err(error::invalid(&object, &message, &format!("add the schema: {}", names.join(", "))))
+        }
+    }
+}
+
+fn unqualified(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(_, table)| table)
+}
+
+fn unknown_table(tables: &[TableReport], text: &str, task: &TaskName) -> Status {
+    // A shared schema would make all names look similar, so only the table names are compared.
+    let wanted = unqualified(text).trim_matches('"');
+    let nearest = spelling::nearest(wanted, tables.iter().map(|it| unqualified(&it.name)))
+        .and_then(|nearest| tables.iter().find(|it| unqualified(&it.name) == nearest));
+    let hint = nearest.map(|it| format!("did you mean {}? ", it.name)).unwrap_or_default();
+    let remedy = format!("{hint}`tidewire task get {task} -o json` lists the task's tables");
+    error::not_found(&format!("table {text} in task {task}"), &remedy)
+}
+
+fn unpublished_table(table: &TableReport, task: &TaskName) -> Status {
+    let cause = table.fault.as_ref().map(|it| format!(": {}", it.message)).unwrap_or_default();
+    let remedy = format!("retry when it is published; see `tidewire task get {task}`");
+    error::refused(
+        &format!("table {}", table.name),
+        &format!("is not published yet{cause}"),
+        &remedy,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_proto::convert::detail_of;
+    use tidewire_shared::TableState;
+
+    use super::*;
+
+    /// Returns the name of the table that `text` selects, or the error's code and remedy.
+    fn find(text: &str) -> String {
+        let names = [
+            "public.orders",
+            "public.Order Items",
+            "public.Users",
+            "public.log",
+            "audit.log",
+            "public.locked",
+        ];
+        let table = |(name, oid): (&str, u32)| TableReport {
+            oid,
+            name: name.to_owned(),
+            state: TableState::Streaming,
+            published: name != "public.locked",
+            fault: None,
+            incomplete: false,
+            snapshot: None,
+        };
+        let tables: Vec<_> = names.into_iter().zip(1..).map(table).collect();
+        match find_published(&tables, text, &"shop".parse().expect("a name")) {
+            Ok(table) => table.name.clone(),
+            Err(status) => {
+                let detail = detail_of(&status).expect("a detail");
+                format!("{}: {}", detail.code, detail.remedy)
+            }
+        }
+    }
+
+    #[test]
+    fn names_are_read_as_in_sql_or_as_status_shows_them() {
+        for text in ["orders", "ORDERS", "public.orders", "Public.Orders", r#""public"."orders""#] {
+            assert_eq!(find(text), "public.orders");
+        }
+        for text in [r#""Order Items""#, r#"public."Order Items""#, "public.Order Items"] {
+            assert_eq!(find(text), "public.Order Items");
+        }
+        assert_eq!(find("audit.log"), "audit.log");
+    }
+
+    #[test]
+    fn errors_suggest_a_fix() {
+        for (text, expected) in [
+            ("ordres", "not_found: did you mean public.orders? "),
+            ("sales.orders", "not_found: did you mean public.orders? "),
+            ("Users", "not_found: did you mean public.Users? "),
+            ("public.zzz", "not_found: `tidewire task get shop -o json`"),
+            ("log", "invalid: add the schema: public.log, audit.log"),
+            ("locked", "refused: retry when it is published"),
+            ("shop.public.orders", "invalid: use TABLE or SCHEMA.TABLE"),
+            ("public.*", "invalid: repeat --table"),
+            ("public.log,public.orders", "invalid: repeat --table"),
+            ("", "invalid: "),
+            (&"x".repeat(10_000), "invalid: "),
+        ] {
+            assert!(find(text).starts_with(expected), "{text}: {}", find(text));
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Has a node read a task's delivered records. They pass through the coordinators without being
+//! logged or stored.
+
+use tidewire_proto::node::v1::Tail;
+use tidewire_proto::node::v1::work_done::Outcome;
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
+use tonic::Status;
+
+use crate::api::context::{resolve, work_failed};
+use crate::error::{self, task_not_found};
+use crate::leader::{Leader, target_topic_rules};
+
+const RECORDS_MAX: u32 = 1_000;
+
+pub(crate) async fn read(
+    leader: Leader,
+    request: TailTaskRequest,
+) -> Result<TailTaskResponse, Status> {
+    if request.limit > RECORDS_MAX {
+        let remedy = format!("request at most {RECORDS_MAX} records");
+        return Err(error::invalid("limit", "is too large", &remedy));
+    }
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
+    let order = Tail {
+        spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),
+        topics: target_topic_rules(&resolved).into_iter().map(Into::into).collect(),
+        request: Some(request),
+    };
+    match leader.run_work(Work::Tail(order)).await {
+        Ok(Outcome::Tail(response)) => Ok(response),
+        Ok(_) => Err(Status::internal("the node answered a different work order")),
+        Err(error) => Err(work_failed(&object, error)),
+    }
+}

@@ -1,0 +1,77 @@
+//! The admin API handler that pauses and resumes single topics of a copy task.
+
+use std::collections::BTreeSet;
+
+use tidewire_coordinator_core::{CommandKind, Task, TopicHolds};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{TopicHold, spelling, topic_name};
+use tonic::Status;
+
+use crate::api::context::{propose, request_id, resolve, view_task};
+use crate::error::{self, task_not_found};
+use crate::leader::Leader;
+
+pub(crate) async fn hold(
+    leader: Leader,
+    request: pb::TopicsRequest,
+    hold: Option<TopicHold>,
+) -> Result<pb::TaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    task.check_topic_holds().map_err(|it| error::rejected(&it))?;
+    if request.topics.is_empty() {
+        return Err(error::invalid("topics", "is empty", "name at least one source topic"));
+    }
+    if state.outcome_of(&request_id).is_none() {
+        let view = view_task(&leader, &id, &object)?;
+        let (holds, reported) = (state.topic_holds(task.name()), reported_topics(&view));
+        request
+            .topics
+            .iter()
+            .try_for_each(|topic| check_known(task, holds, reported.as_ref(), topic))?;
+    }
+    let topics = request.topics.into_iter().collect();
+    let kind = CommandKind::HoldTopics { task: id.clone(), topics, hold, notes: Vec::new() };
+    propose(&leader, request_id, kind, &object).await?;
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+}
+
+/// Returns the topics that the shards copy or have blocked, if all shards are streaming.
+fn reported_topics(task: &pb::Task) -> Option<BTreeSet<&str>> {
+    use tidewire_proto::task::v1::ShardPhase::Synchronizing;
+    let mut topics = BTreeSet::new();
+    for shard in &task.shards {
+        let report = shard.report.as_ref().filter(|report| report.phase() == Synchronizing)?;
+        topics.extend(report.partitions.iter().map(|it| it.topic.as_str()));
+        topics.extend(report.topic_problems.iter().map(|it| it.topic.as_str()));
+    }
+    Some(topics)
+}
+
+/// Rejects a misspelled name. Without reports, accepts any name that the task's rules select.
+fn check_known(
+    task: &Task,
+    holds: &TopicHolds,
+    reported: Option<&BTreeSet<&str>>,
+    topic: &str,
+) -> Result<(), Status> {
+    let is_name = topic_name::check(topic).is_ok();
+    let is_selected =
+        task.spec().as_copy().is_some_and(|it| it.topics.iter().any(|rule| rule.selects(topic)));
+    if holds.contains_key(topic) || reported.map_or(is_name && is_selected, |it| it.contains(topic))
+    {
+        return Ok(());
+    }
+    let known = reported.into_iter().flatten().copied().chain(holds.keys().map(String::as_str));
+    let remedy = match spelling::nearest(topic, known) {
+        Some(nearest) => format!("did you mean {nearest}?"),
+        None => format!(
+            "use its exact name on the source; `tidewire positions show {}` lists them",
+            task.name()
+        ),
+    };
+    let shown: String = topic.chars().take(topic_name::MAX_LENGTH).collect();
+    Err(error::not_found(&format!("source topic {shown} of task {}", task.name()), &remedy))
+}

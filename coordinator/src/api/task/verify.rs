@@ -1,0 +1,72 @@
+//! Streams the progress and results of a verification for as long as the client listens.
+
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::table_lookup::find_published;
+use crate::api::context::{resolve, work_failed};
+use crate::error::{self, task_not_found};
+use crate::leader::{Leader, Verification};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) async fn run(
+    leader: Leader,
+    mut request: VerifyTaskRequest,
+) -> Result<BoxStream<'static, Result<VerifyTaskResponse, Status>>, Status> {
+    let (id, object) = resolve(&leader, &request.name).await?;
+    let state = leader.handle().state();
+    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let is_copy = task.spec().as_copy().is_some();
+    let tables = match (is_copy, request.tables.is_empty(), request.topics.is_empty()) {
+        (true, false, _) => {
+            return Err(error::invalid(
+                &object,
+                "copies topics, so it has no tables",
+                "use --topic",
+            ));
+        }
+        (false, _, false) => {
+            return Err(error::invalid(
+                &object,
+                "reads tables, so it has no source topics",
+                "use --table",
+            ));
+        }
+        (true, ..) if task.has_run() => Vec::new(),
+        (true, ..) => {
+            return Err(error::refused(
+                &object,
+                "has not copied anything yet",
+                "start the task first",
+            ));
+        }
+        (false, ..) => {
+            Verification::tables(&leader, task).map_err(|it| work_failed(&object, it))?
+        }
+    };
+    for name in &mut request.tables {
+        let table = find_published(&tables, name, task.name())?;
+        name.clone_from(&table.name);
+    }
+    let started = Verification::start(leader, task, &tables, request).await;
+    let verification = started.map_err(|error| work_failed(&object, error))?;
+    // The node is polled again only after the client has taken the previous update.
+    let (sender, updates) = mpsc::channel(1);
+    tokio::spawn(async move {
+        loop {
+            let update = verification.poll().await.map_err(|error| work_failed(&object, error));
+            let is_last = !update.as_ref().is_ok_and(|update| !update.done);
+            if sender.send(update).await.is_err() || is_last {
+                return verification.cancel().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    });
+    Ok(Box::pin(ReceiverStream::new(updates)))
+}

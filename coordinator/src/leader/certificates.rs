@@ -1,0 +1,274 @@
+//! The leader's knowledge of member certificates: it collects reports, renews what is due, and warns
+//! about the rest.
+//!
+//! Every member reports every few seconds, so a new leader soon knows all that are running.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
+use tidewire_coordinator_core::revocation::MemberName;
+use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::enroll::v1::RenewCertificateRequest;
+use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
+use tidewire_shared::{Fault, NodeName};
+use tidewire_tls::issue::{Authority, MemberCertificate};
+use tidewire_tls::{EXPIRY_WARNING, Expiry, Role};
+use tonic::Status;
+
+use super::Leader;
+use crate::config::Config;
+use crate::raft::{Handle, ProposeError};
+use crate::{clock, error};
+
+/// Returns the name under which the replicated state knows a member.
+pub(crate) fn member_name(role: Role, name: NodeName) -> MemberName {
+    match role {
+        Role::Coordinator => MemberName::Coordinator(name),
+        Role::Node => MemberName::Node(name),
+    }
+}
+
+/// The CA certificate and its key. They are read for each use, so they can be replaced at any time.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthorityFiles(Option<(PathBuf, PathBuf)>);
+
+impl AuthorityFiles {
+    pub(crate) fn of(config: &Config) -> Self {
+        Self(config.tls.as_ref().map(|tls| tls.ca.clone()).zip(config.ca_key_file.clone()))
+    }
+
+    /// Returns `None` if this coordinator has no CA key.
+    pub(crate) fn load(&self) -> Option<Result<Authority, Fault>> {
+        self.0.as_ref().map(|(ca, key)| Authority::load(ca, key))
+    }
+}
+
+/// Who renews a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Renewal {
+    Automatic,
+    /// The leader lacks the key of the certificate's CA, or that CA expires no later.
+    Manual,
+    /// The member runs with a renewed certificate, but its configured file is still needed.
+    NotStored,
+}
+
+impl fmt::Display for Renewal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Automatic => "automatic",
+            Self::Manual => "manual",
+            Self::NotStored => "not_stored",
+        })
+    }
+}
+
+/// A member's latest report.
+#[derive(Clone, Debug)]
+pub(crate) struct Report {
+    /// The certificate that it presented.
+    pub(crate) certificate: Arc<MemberCertificate>,
+    pub(crate) expiry: Expiry,
+    pub(crate) renewal: Renewal,
+    term: u64,
+    /// The renewal of `certificate`. It is sent again if the member keeps asking, so that one member
+    /// cannot fill the audit log.
+    renewed: Option<String>,
+}
+
+/// The reports of the current members in the current term.
+#[derive(Debug, Default)]
+pub(super) struct Reports(Mutex<BTreeMap<MemberName, Report>>);
+
+impl Reports {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberName, Report>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether a coordinator or node belongs to the cluster.
+pub(crate) fn is_member(raft: &Handle, member: &MemberName) -> bool {
+    match member {
+        MemberName::Node(name) => raft.state().node(name).is_some(),
+        MemberName::Coordinator(name) => {
+            raft.status().members.iter().any(|it| it.name == name.as_str())
+        }
+    }
+}
+
+impl Leader {
+    /// Returns the reports of the current members.
+    pub(crate) fn certificate_reports(&self) -> BTreeMap<MemberName, Report> {
+        let (term, mut reports) = (self.handle().leader_term(), self.certificates.lock().clone());
+        reports.retain(|member, it| Some(it.term) == term && is_member(self.handle(), member));
+        reports
+    }
+
+    /// Records a member's report. Returns a new certificate once half of its lifetime has passed.
+    pub(crate) async fn renew_certificate(
+        &self,
+        authority: &AuthorityFiles,
+        member: MemberName,
+        certificate: Arc<MemberCertificate>,
+        expiry: Expiry,
+    ) -> Result<Option<String>, Status> {
+        let raft = self.handle();
+        let term = raft.leader_term().ok_or_else(|| error::not_leader(None))?;
+        if !is_member(raft, &member) {
+            let (message, remedy) = ("is not a member of the cluster", "let it join first");
+            return Err(error::refused(&member.to_string(), message, remedy));
+        }
+        let authority = authority.load().and_then(Result::ok);
+        let authority = authority.filter(|it| it.can_extend(&certificate));
+        let earlier = self.certificates.lock().get(&member).cloned();
+        if earlier.is_none() {
+            // Only a new entry can make the map outgrow the membership.
+            self.certificates.lock().retain(|member, _| is_member(raft, member));
+        }
+        let mut renewed =
+            earlier.filter(|it| it.certificate == certificate).and_then(|it| it.renewed);
+        let is_due = certificate.expires <= SystemTime::now() + certificate.lifetime / 2;
+        if let Some(authority) = authority.as_ref().filter(|_| is_due && renewed.is_none()) {
+            let pem = authority.renew(&certificate, certificate.lifetime);
+            renewed = Some(pem.map_err(|it| error::refused(&it.object, &it.message, &it.remedy))?);
+            audit_renewal(raft, &member).await?;
+        }
+        let renewal = match authority {
+            None => Renewal::Manual,
+            Some(_) if time_of(expiry.certificate) < certificate.expires => Renewal::NotStored,
+            Some(_) => Renewal::Automatic,
+        };
+        let report = Report { certificate, expiry, renewal, term, renewed: renewed.clone() };
+        self.certificates.lock().insert(member, report);
+        Ok(renewed)
+    }
+
+    /// Reports this coordinator's certificate to the leader, and installs its renewals.
+    pub(crate) async fn keep_certificate_renewed(self, authority: AuthorityFiles) {
+        let dialer = self.handle().dialer();
+        if let Some(credentials) = dialer.credentials().filter(|_| dialer.uses_tls()) {
+            let report = |expiry| self.report_own(&authority, credentials.certificate(), expiry);
+            credentials.keep_renewed(report).await;
+        }
+    }
+
+    async fn report_own(
+        &self,
+        authority: &AuthorityFiles,
+        certificate: Arc<MemberCertificate>,
+        expiry: Expiry,
+    ) -> Result<Option<String>, Status> {
+        let (raft, name) = (self.handle(), self.handle().identity().name.clone());
+        let leader = raft.leader().ok_or_else(|| error::not_leader(None))?;
+        if leader.name == name {
+            let member = MemberName::Coordinator(tidewire_proto::convert::parsed("name", &name)?);
+            return self.renew_certificate(authority, member, certificate, expiry).await;
+        }
+        let channel = raft.dialer().channel(&leader.address);
+        let channel = channel.map_err(|fault| Status::unavailable(fault.message))?;
+        let Expiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
+        let request = RenewCertificateRequest { name, expires_at_s, ca_expires_at_s };
+        let request = request_for(Some(&raft.identity().cluster), request);
+        let response = EnrollmentServiceClient::new(channel).renew_certificate(request).await?;
+        Ok(response.into_inner().certificate)
+    }
+}
+
+async fn audit_renewal(raft: &Handle, member: &MemberName) -> Result<(), Status> {
+    let (object, action) = (member.to_string(), "renew certificate".to_owned());
+    let kind = CommandKind::RecordAction { object, action, refused: None };
+    match raft.propose(Command::internal(clock::wall_ms(), kind)).await {
+        // Cluster version 1 rejects the entry, which is no reason to let a certificate expire.
+        Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+        Err(failure) => Err(error::propose_failed(raft, "cluster", failure).await),
+    }
+}
+
+fn timestamp(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
+}
+
+fn time_of(seconds: i64) -> SystemTime {
+    timestamp(seconds).into()
+}
+
+/// Describes the certificates that need an operator, with one warning per remedy.
+pub(crate) fn warnings(reports: &BTreeMap<MemberName, Report>, now: SystemTime) -> Vec<String> {
+    let mut expiring = BTreeMap::<_, (i64, Vec<String>)>::new();
+    let mut note = |advice, member: &MemberName, at: i64, margin: Duration| {
+        if time_of(at) < now + margin {
+            let (earliest, members) = expiring.entry(advice).or_insert_with(|| (at, Vec::new()));
+            *earliest = at.min(*earliest);
+            members.push(member.to_string());
+        }
+    };
+    for (member, Report { certificate, expiry, renewal, .. }) in reports {
+        let (margin, remedy) = match renewal {
+            // A short lifetime alone is no reason to warn.
+            Renewal::Automatic => (
+                EXPIRY_WARNING.min(certificate.lifetime / 3),
+                "its automatic renewal is overdue, so check that the member runs and read its log",
+            ),
+            Renewal::Manual => (
+                EXPIRY_WARNING,
+                "the leader cannot renew it, so use `tidewire cluster renew-cert` or your own CA",
+            ),
+            Renewal::NotStored => (
+                EXPIRY_WARNING,
+                "its renewal is not in the configured file, so update that file with `tidewire \
+                 cluster renew-cert`",
+            ),
+        };
+        note(("certificate", remedy), member, expiry.certificate, margin);
+        let remedy = "replace the CA as docs/guides/tls.md describes";
+        note(("CA certificate", remedy), member, expiry.ca, EXPIRY_WARNING);
+    }
+    let describe = |((kind, remedy), (at, members)): ((&str, &str), (i64, Vec<String>))| {
+        format!(
+            "{}: the {kind} is valid only until {}; {remedy}",
+            members.join(", "),
+            timestamp(at)
+        )
+    };
+    expiring.into_iter().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_tls::PeerIdentity;
+
+    use super::*;
+
+    const DAY: Duration = Duration::from_hours(24);
+
+    /// Counts the warnings about a certificate with this lifetime and these days left.
+    fn count(renewal: Renewal, lifetime_days: u32, days_left: u32, ca_days_left: u32) -> usize {
+        let (file, node) =
+            (tempfile::NamedTempFile::new().unwrap(), PeerIdentity::new(Role::Node, "n1"));
+        let issued = Authority::generate().unwrap().issue(&node, &[], DAY * lifetime_days).unwrap();
+        std::fs::write(&file, issued.cert).unwrap();
+        let certificate = Arc::new(MemberCertificate::read(file.path()).unwrap());
+        let [own, ca] = [days_left, ca_days_left].map(|days| i64::from(days) * 86_400);
+        let expiry = Expiry { certificate: own, ca };
+        let report = Report { certificate, expiry, renewal, term: 1, renewed: None };
+        let reports = BTreeMap::from([(MemberName::Node("n1".parse().unwrap()), report)]);
+        warnings(&reports, SystemTime::UNIX_EPOCH).len()
+    }
+
+    #[test]
+    fn warns_a_month_ahead_unless_a_renewal_is_still_to_come() {
+        for renewal in [Renewal::Automatic, Renewal::Manual, Renewal::NotStored] {
+            assert_eq!(count(renewal, 365, 31, 31), 0);
+            assert_eq!(count(renewal, 365, 29, 31), 1);
+            assert_eq!(count(renewal, 365, 29, 29), 2);
+        }
+        assert_eq!(count(Renewal::Automatic, 9, 4, 99), 0);
+        assert_eq!(count(Renewal::Automatic, 9, 2, 99), 1);
+        assert_eq!(count(Renewal::Manual, 9, 4, 99), 1);
+    }
+}
