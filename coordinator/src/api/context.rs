@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId};
+use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId, Task};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::{RetryClass, TaskId, TaskName};
@@ -21,6 +21,10 @@ pub(crate) fn request_id(mut text: String) -> Result<RequestId, Status> {
 }
 
 /// Returns a state that includes every write acknowledged before this call.
+///
+/// It costs a round of heartbeats. [`super::relay::at_leader`] has made one before a handler runs,
+/// and the handler's own proposals are applied locally before they return, so handlers normally use
+/// the local state.
 pub(crate) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
     match leader.handle().read_linearizable().await {
         Ok(state) => Ok(state),
@@ -28,15 +32,19 @@ pub(crate) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
     }
 }
 
-/// Looks up a task by name. Returns its ID and its label for error messages.
-pub(crate) async fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, String), Status> {
+/// Looks up a task by name. Returns it and its label for error messages.
+pub(crate) fn find_task<'s>(
+    state: &'s ClusterState,
+    name: &str,
+) -> Result<(&'s Task, String), Status> {
     let name: TaskName = parsed("name", name)?;
-    let object = format!("task {name}");
-    let state = read(leader).await?;
-    match state.task_named(&name) {
-        Some(task) => Ok((task.id().clone(), object)),
-        None => Err(error::unknown_task(&state, &name)),
-    }
+    let task = state.task_named(&name).ok_or_else(|| error::unknown_task(state, &name))?;
+    Ok((task, format!("task {name}")))
+}
+
+/// Like [`find_task`], for a handler that needs only the task's ID.
+pub(crate) fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, String), Status> {
+    find_task(&leader.handle().state(), name).map(|(task, object)| (task.id().clone(), object))
 }
 
 /// Commits a command on the caller's behalf. `object` names its subject in errors.

@@ -4,14 +4,13 @@ use tidewire_coordinator_core::AuditEntry;
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
-use crate::api::context::read;
 use crate::leader::Leader;
 
 pub(crate) async fn log(
     leader: Leader,
     request: pb::AuditLogRequest,
 ) -> Result<pb::AuditLogResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let filter = state.audit().filter(|entry| matches_filter(&request.object, &entry.object));
     Ok(pb::AuditLogResponse { entries: filter.map(view).collect() })
 }

@@ -7,7 +7,6 @@ use tidewire_proto::membership::v1 as pb;
 use tidewire_tls::Role;
 use tonic::Status;
 
-use crate::api::context::read;
 use crate::auth::is_enforced;
 use crate::leader::Leader;
 use crate::{clock, error};
@@ -16,7 +15,7 @@ pub(crate) async fn list(
     leader: Leader,
     _: pb::ListCertificatesRequest,
 ) -> Result<pb::ListCertificatesResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let certificates = leader.certificate_reports().into_iter().map(|(member, report)| {
         let (role, name) = role_and_name(&member);
         pb::Certificate {

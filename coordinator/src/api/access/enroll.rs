@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::certificate::member_role;
 use super::token;
-use crate::api::context::{read, with_term};
+use crate::api::context::with_term;
 use crate::api::relay::{Access, at_leader};
 use crate::auth::{Caller, is_enforced};
 use crate::config::Config;
@@ -161,10 +161,10 @@ impl Service {
 
 /// A node that has not yet reconnected to a new leader counts as running.
 async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool, Status> {
-    let (state, raft) = (read(leader).await?, leader.handle());
+    let raft = leader.handle();
     if role == Role::Node {
         let liveness = with_term(leader, |term| term.observed.liveness(name, clock::mono_ms()))?;
-        return Ok(state.node(name).is_some() && liveness != NodeLiveness::Gone);
+        return Ok(raft.state().node(name).is_some() && liveness != NodeLiveness::Gone);
     }
     match raft.status().members.into_iter().find(|member| member.name == name.as_str()) {
         // Heartbeats would show a coordinator as healthy for a while after it lost its disk.

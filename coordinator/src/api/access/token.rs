@@ -11,7 +11,7 @@ use tidewire_proto::token::v1::token_service_server::TokenService;
 use tidewire_shared::{NodeName, Period, TokenName};
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id};
+use crate::api::context::{propose, request_id};
 use crate::api::relay::leader_service;
 use crate::auth::{Caller, generate_token, hash_token, is_enforced};
 use crate::leader::Leader;
@@ -115,7 +115,7 @@ pub(crate) async fn redeem(
 }
 
 async fn list(leader: Leader, _: pb::ListTokensRequest) -> Result<pb::ListTokensResponse, Status> {
-    let mut tokens: Vec<_> = read(&leader).await?.tokens().iter().map(view).collect();
+    let mut tokens: Vec<_> = leader.handle().state().tokens().iter().map(view).collect();
     tokens.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(pb::ListTokensResponse { tokens })
 }
@@ -137,7 +137,7 @@ async fn lookup(
     request: pb::LookupTokenRequest,
 ) -> Result<pb::LookupTokenResponse, Status> {
     let hash = parsed("hash", &request.hash)?;
-    Ok(pb::LookupTokenResponse { exists: read(&leader).await?.tokens().get(&hash).is_some() })
+    Ok(pb::LookupTokenResponse { exists: leader.handle().state().tokens().get(&hash).is_some() })
 }
 
 fn view(token: &Token) -> pb::Token {

@@ -14,7 +14,7 @@ use tidewire_shared::NodeName;
 use tonic::Status;
 
 use crate::api::access::certificate;
-use crate::api::context::{propose, read, request_id};
+use crate::api::context::{propose, request_id};
 use crate::api::relay::leader_service;
 use crate::error;
 use crate::leader::Leader;
@@ -77,7 +77,7 @@ async fn revoke(
     let id = request_id(request.request_id)?;
     let member =
         member_name(certificate::member_role(&request.role)?, parsed("name", &request.name)?);
-    let (object, state) = (member.to_string(), read(&leader).await?);
+    let (object, state) = (member.to_string(), leader.handle().state());
     let issued_until_ms = certificate::newest_issue_ms(&leader, &member)?;
     let kind = CommandKind::RevokeMember { member: member.clone(), issued_until_ms };
     state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;

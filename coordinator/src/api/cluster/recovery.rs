@@ -64,7 +64,7 @@ async fn take_backup(
         Ok(false) => tracing::info!(by = leader.caller(), object = "cluster", action, "access"),
         Err(error) => return Err(error::propose_failed(leader.handle(), "backup", error).await),
     }
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let (cluster, taken_at_ms) = (leader.handle().identity().cluster.clone(), clock::wall_ms());
     let encoded = tokio::task::spawn_blocking(move || {
         Ok(pb::BackupResponse {
@@ -119,6 +119,7 @@ async fn reseal(
 ) -> Result<pb::ResealSecretsResponse, Status> {
     let (raft, vault) = (leader.handle(), leader.vault());
     let _exclusive = vault.lock_writes().await;
+    // Another leader may have changed the secrets while this call waited for the lock.
     let state = read(&leader).await?;
     let supported = state.check_version(&CommandKind::ResealSecrets { secrets: Vec::new() });
     supported.map_err(|rejection| error::rejected(&rejection))?;

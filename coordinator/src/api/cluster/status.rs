@@ -8,7 +8,7 @@ use tidewire_proto::convert::parsed;
 use tidewire_shared::NodeName;
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id, with_term};
+use crate::api::context::{propose, request_id, with_term};
 use crate::api::view;
 use crate::leader::{Leader, certificates};
 use crate::{clock, error};
@@ -17,7 +17,7 @@ pub(crate) async fn status(
     leader: Leader,
     _: pb::ClusterStatusRequest,
 ) -> Result<pb::ClusterStatusResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let group = leader.handle().probed_status().await;
     let tasks: Vec<pb::Task> = with_term(&leader, |term| {
         state.tasks().map(|task| view::task(&state, task, term)).collect()
@@ -57,7 +57,6 @@ pub(crate) async fn finalize_upgrade(
     request: pb::FinalizeUpgradeRequest,
 ) -> Result<pb::FinalizeUpgradeResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    read(&leader).await?;
     let version = leader.handle().upgrade_target().await.map_err(|it| error::rejected(&it))?;
     let kind = CommandKind::RaiseClusterVersion { version };
     let outcome = propose(&leader, request_id, kind, "cluster").await?;
@@ -71,7 +70,7 @@ pub(crate) async fn nodes(
     leader: Leader,
     _: pb::ListNodesRequest,
 ) -> Result<pb::ListNodesResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     Ok(pb::ListNodesResponse { nodes: view_nodes(&leader, &state)? })
 }
 

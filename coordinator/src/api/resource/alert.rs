@@ -10,7 +10,7 @@ use tidewire_shared::{Channel, ChannelName, TaskName};
 use tonic::Status;
 
 use crate::alert::{Notification, delivery_status, subject};
-use crate::api::context::{propose, read, request_id, with_term};
+use crate::api::context::{propose, request_id, with_term};
 use crate::api::validate;
 use crate::api::view::{apply_outcome, task_alerts};
 use crate::leader::Leader;
@@ -49,7 +49,7 @@ pub(crate) async fn get(
     request: pb::GetChannelRequest,
 ) -> Result<pb::ChannelResponse, Status> {
     let name: ChannelName = parsed("name", &request.name)?;
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let registered = state.alerts().channel(&name).ok_or_else(|| channel_not_found(&name))?;
     Ok(pb::ChannelResponse { channel: Some(view(&state, registered)) })
 }
@@ -58,7 +58,7 @@ pub(crate) async fn list(
     leader: Leader,
     _: pb::ListAlertsRequest,
 ) -> Result<pb::ListAlertsResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let channels = state.alerts().channels().map(|it| view(&state, it)).collect();
     let mut alerts: Vec<wire::Alert> = with_term(&leader, |term| {
         state.tasks().flat_map(|task| task_alerts(&state, task, term)).collect()
@@ -78,7 +78,7 @@ pub(crate) async fn history(
         "" => None,
         name => Some(parsed("task", name)?),
     };
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let mut messages: Vec<wire::Message> = (state.alerts().history())
         .chain(state.alerts().outbox())
         .filter(|message| task.as_ref().is_none_or(|task| message.task == *task))
@@ -95,6 +95,7 @@ pub(crate) async fn test(
 ) -> Result<pb::TestChannelResponse, Status> {
     use pb::test_channel_request::Subject;
     let subject = request.subject.ok_or_else(|| ConvertError::new("subject", "is missing"))?;
+    let state = leader.handle().state();
     let channel: Arc<Channel> = match subject {
         Subject::Channel(channel) => {
             let mut channel = validate::channel(Some(channel)).await?;
@@ -103,7 +104,6 @@ pub(crate) async fn test(
         }
         Subject::Name(name) => {
             let name: ChannelName = parsed("name", &name)?;
-            let state = read(&leader).await?;
             let registered =
                 state.alerts().channel(&name).ok_or_else(|| channel_not_found(&name))?;
             Arc::clone(registered.document())
@@ -114,7 +114,6 @@ pub(crate) async fn test(
         &leader.handle().identity().cluster,
         clock::wall_ms(),
     );
-    let state = leader.handle().state();
     state.check_secrets_exist(channel.stored_secrets()).map_err(|it| error::rejected(&it))?;
     let result = leader.test_channel(&channel, &notification).await;
     let (at_ms, attempts) = (clock::wall_ms(), 1);

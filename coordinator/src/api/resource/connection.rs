@@ -13,7 +13,7 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id, work_failed};
+use crate::api::context::{propose, request_id, work_failed};
 use crate::api::validate;
 use crate::api::view::apply_outcome;
 use crate::error;
@@ -52,7 +52,7 @@ pub(crate) async fn get(
     request: pb::GetConnectionRequest,
 ) -> Result<pb::ConnectionResponse, Status> {
     let name: ConnectionName = parsed("name", &request.name)?;
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
     Ok(pb::ConnectionResponse { connection: Some(view(&state, registered)) })
 }
@@ -61,7 +61,7 @@ pub(crate) async fn list(
     leader: Leader,
     _: pb::ListConnectionsRequest,
 ) -> Result<pb::ListConnectionsResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let connections = state.connections().map(|registered| view(&state, registered)).collect();
     Ok(pb::ListConnectionsResponse { connections })
 }
@@ -81,7 +81,7 @@ pub(crate) async fn test(
             )?;
             provided
         }
-        Subject::Name(name) => find_connection(&leader, &name).await?,
+        Subject::Name(name) => find_connection(&leader, &name)?,
     };
     let object = format!("connection {}", connection.name);
     match run_on_node(&leader, connection, Work::Test).await? {
@@ -94,7 +94,7 @@ pub(crate) async fn discover(
     leader: Leader,
     request: pb::DiscoverConnectionRequest,
 ) -> Result<pb::DiscoverConnectionResponse, Status> {
-    let connection = with_database(&leader, &request.name, request.database).await?;
+    let connection = with_database(&leader, &request.name, request.database)?;
     let object = format!("connection {}", connection.name);
     match run_on_node(&leader, connection, Work::Discover).await? {
         Answer::Discovered(found) => Ok(pb::DiscoverConnectionResponse { discovery: Some(found) }),
@@ -110,7 +110,7 @@ pub(crate) async fn discover_columns(
     if table.schema.is_empty() {
         TableName::DEFAULT_SCHEMA.clone_into(&mut table.schema);
     }
-    let connection = with_database(&leader, &request.name, request.database).await?;
+    let connection = with_database(&leader, &request.name, request.database)?;
     let object = format!("connection {}", connection.name);
     if let Endpoint::Kafka(_) = connection.endpoint {
         let remedy = "name a PostgreSQL connection";
@@ -124,12 +124,8 @@ pub(crate) async fn discover_columns(
 }
 
 /// Returns a registered connection, with `database` in place of its own unless that is empty.
-async fn with_database(
-    leader: &Leader,
-    name: &str,
-    database: String,
-) -> Result<Connection, Status> {
-    let mut connection = find_connection(leader, name).await?;
+fn with_database(leader: &Leader, name: &str, database: String) -> Result<Connection, Status> {
+    let mut connection = find_connection(leader, name)?;
     match &mut connection.endpoint {
         _ if database.is_empty() => {}
         Endpoint::Postgres(to) => to.database = Some(database),
@@ -142,9 +138,9 @@ async fn with_database(
     Ok(connection)
 }
 
-async fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
+fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
     let name: ConnectionName = parsed("name", name)?;
-    let state = read(leader).await?;
+    let state = leader.handle().state();
     let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
     Ok(registered.document().as_ref().clone())
 }

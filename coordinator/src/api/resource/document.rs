@@ -12,7 +12,7 @@ use tidewire_document::{Parsed, Resource};
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id};
+use crate::api::context::{propose, request_id};
 use crate::api::task::control;
 use crate::api::{validate, view};
 use crate::leader::Leader;
@@ -32,7 +32,7 @@ pub(crate) async fn apply(
 ) -> Result<pb::ApplyDocumentsResponse, Status> {
     let batch_id = request_id(request.request_id)?;
     let parsed = validate::documents(request.text).await?;
-    let steps = plan(Arc::unwrap_or_clone(read(&leader).await?), &batch_id, parsed)?;
+    let steps = plan(Arc::unwrap_or_clone(leader.handle().state()), &batch_id, parsed)?;
     let mut documents = Vec::new();
     for Step { document, object, request_id, kind } in steps {
         let outcome = propose(&leader, request_id, kind, &object).await?;

@@ -8,7 +8,7 @@ use tidewire_proto::convert::parsed;
 use tidewire_shared::SecretName;
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id};
+use crate::api::context::{propose, request_id};
 use crate::error;
 use crate::leader::Leader;
 
@@ -67,7 +67,7 @@ pub(crate) async fn list(
     leader: Leader,
     _: pb::ListSecretsRequest,
 ) -> Result<pb::ListSecretsResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let secrets = state.secrets().map(|(name, stored)| view(&state, name, stored)).collect();
     Ok(pb::ListSecretsResponse { secrets })
 }

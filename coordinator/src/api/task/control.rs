@@ -8,7 +8,7 @@ use tidewire_shared::{TaskId, TaskSpec};
 use tonic::Status;
 
 use super::waive::RequestedWaivers;
-use crate::api::context::{propose, read, request_id, resolve, view_task, with_term};
+use crate::api::context::{propose, request_id, resolve, view_task, with_term};
 use crate::api::{validate, view};
 use crate::leader::Leader;
 use crate::{error, random_id};
@@ -21,7 +21,7 @@ pub(crate) async fn apply(
     let spec = validate::task(&leader, request.spec).await?;
     let object = format!("task {}", spec.name());
     let mut waivers = RequestedWaivers::parse(request.waive)?;
-    let kind = apply_command(&*read(&leader).await?, spec)?;
+    let kind = apply_command(&leader.handle().state(), spec)?;
     if let CommandKind::ModifyTask { task, .. } = &kind {
         // The modification starts a precheck, which must already see the waivers.
         std::mem::take(&mut waivers).store(&leader, &request_id, task, &object).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn request_action(
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let waivers = RequestedWaivers::parse(request.waive)?;
-    let (id, object) = resolve(&leader, &request.name).await?;
+    let (id, object) = resolve(&leader, &request.name)?;
     waivers.store(&leader, &request_id, &id, &object).await?;
     let kind = CommandKind::SetDesired { task: id.clone(), action };
     propose(&leader, request_id, kind, &object).await?;
@@ -83,7 +83,7 @@ pub(crate) async fn delete(
     request: pb::TaskRequest,
 ) -> Result<pb::DeleteTaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let resolved = resolve(&leader, &request.name).await;
+    let resolved = resolve(&leader, &request.name);
     if resolved.is_err() && leader.handle().state().outcome_of(&request_id).is_some() {
         // A retry of a request that has already succeeded.
         return Ok(pb::DeleteTaskResponse { left: Vec::new() });
@@ -110,7 +110,7 @@ pub(crate) async fn get(
     leader: Leader,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
+    let (id, object) = resolve(&leader, &request.name)?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
 }
 
@@ -118,7 +118,7 @@ pub(crate) async fn list(
     leader: Leader,
     _: pb::ListTasksRequest,
 ) -> Result<pb::ListTasksResponse, Status> {
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     let mut tasks: Vec<pb::Task> = with_term(&leader, |term| {
         state.tasks().map(|task| view::task(&state, task, term)).collect()
     })?;

@@ -30,7 +30,7 @@ pub(crate) async fn step(
     leader: Leader,
     request: CutOverTaskRequest,
 ) -> Result<CutOverTaskResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
+    let (id, object) = resolve(&leader, &request.name)?;
     wait_for_restart(&leader, &id).await?;
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;

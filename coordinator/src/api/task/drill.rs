@@ -10,7 +10,7 @@ use tidewire_proto::drill::v1::drill_service_server::DrillService;
 use tidewire_shared::drill::DrillFault;
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id, resolve};
+use crate::api::context::{find_task, propose, request_id};
 use crate::api::relay::leader_service;
 use crate::leader::{DrillError, Leader};
 use crate::startup::ApiContext;
@@ -30,7 +30,7 @@ leader_service! { DrillService via DrillServiceClient;
 async fn run(leader: Leader, request: pb::RunDrillRequest) -> Result<pb::Drill, Status> {
     let request_id = request_id(request.request_id)?;
     let fault: DrillFault = tidewire_proto::convert::parsed("fault", &request.fault)?;
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     if state.outcome_of(&request_id).is_some_and(Result::is_ok) {
         return started_by(&state, &request_id, fault);
     }
@@ -77,7 +77,7 @@ async fn first_possible_plan(
         running.sort_by(|a, b| a.name().cmp(b.name()));
         running.into_iter().map(|task| task.id().clone()).collect()
     } else {
-        vec![resolve(leader, name).await?.0]
+        vec![find_task(state, name)?.0.id().clone()]
     };
     let coordinators = leader.count_coordinators().await;
     let mut first_refusal = None;
@@ -101,14 +101,14 @@ async fn first_possible_plan(
 }
 
 async fn get(leader: Leader, request: pb::GetDrillRequest) -> Result<pb::Drill, Status> {
-    let (state, id) = (read(&leader).await?, request.id);
+    let (state, id) = (leader.handle().state(), request.id);
     let drill = state.drills().rfind(|drill| id.is_empty() || drill.id.to_string() == id);
     let object = format!("drill {id}");
     drill.map(view).ok_or_else(|| error::not_found(object.trim_end(), "see `tidewire drill list`"))
 }
 
 async fn list(leader: Leader, _: pb::ListDrillsRequest) -> Result<pb::ListDrillsResponse, Status> {
-    Ok(pb::ListDrillsResponse { drills: read(&leader).await?.drills().map(view).collect() })
+    Ok(pb::ListDrillsResponse { drills: leader.handle().state().drills().map(view).collect() })
 }
 
 fn view(drill: &Drill) -> pb::Drill {

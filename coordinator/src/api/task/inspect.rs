@@ -12,9 +12,8 @@ use tidewire_proto::position::v1::SourceEnd;
 use tonic::Status;
 
 use super::waive::RequestedWaivers;
-use crate::api::context::{read, resolve, with_term, work_failed};
-use crate::api::validate;
-use crate::api::view;
+use crate::api::context::{find_task, resolve, with_term, work_failed};
+use crate::api::{validate, view};
 use crate::clock;
 use crate::error::{self, task_not_found};
 use crate::leader::Leader;
@@ -30,7 +29,7 @@ pub(crate) async fn precheck(
         Subject::Spec(spec) => {
             let spec = validate::task(&leader, Some(spec)).await?;
             let object = format!("task {}", spec.name());
-            let state = read(&leader).await?;
+            let state = leader.handle().state();
             let spec = state.dry_run_apply(&Arc::new(spec));
             let spec = spec.map_err(|rejection| error::rejected(&rejection))?;
             let existing = state.task_named(spec.name());
@@ -44,7 +43,7 @@ pub(crate) async fn precheck(
             report.waived(&decisions.merged_with(waivers, leader.caller()))
         }
         Subject::Name(name) => {
-            let (id, object) = resolve(&leader, &name).await?;
+            let (id, object) = resolve(&leader, &name)?;
             decisions.store_for_precheck(&leader, &id, &object).await?;
             let state = leader.handle().state();
             let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
@@ -70,11 +69,10 @@ pub(crate) async fn source_end(
     leader: Leader,
     request: pb::GetTaskRequest,
 ) -> Result<SourceEnd, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
-    let order = ReadSourceEnd { spec: Some(spec), task_id: id.to_string() };
+    let order = ReadSourceEnd { spec: Some(spec), task_id: task.id().to_string() };
     match leader.run_work(Work::ReadSourceEnd(order)).await {
         Ok(Outcome::SourceEnd(end)) => {
             with_term(&leader, |term| view::awaited_end(&state, task, term, end))

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::api::context::{propose, read, request_id, resolve, view_task, with_term};
-use crate::error::{self, task_not_found};
+use crate::api::context::{find_task, propose, request_id, resolve, view_task, with_term};
+use crate::error;
 use crate::leader::Leader;
 
 /// Number of log lines buffered per client.
@@ -23,9 +23,8 @@ pub(crate) async fn history(
     leader: Leader,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskHistoryResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, _) = find_task(&state, &request.name)?;
     let entries = task.history().map(|entry| pb::Deed {
         at_ms: entry.at_ms,
         by: entry.by.clone(),
@@ -61,9 +60,8 @@ pub(crate) async fn indicators(
     leader: Leader,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskIndicatorsResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, _) = find_task(&state, &request.name)?;
     let minutes = task.indicators().map(|minute| pb::Indicators {
         at_ms: minute.at_ms,
         phase: minute.phase.to_string(),
@@ -82,17 +80,16 @@ pub(crate) async fn move_task(
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let node: NodeName = parsed("node", &request.node)?;
-    let (task, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let existing = state.task(&task).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     let shard = match request.shard {
-        Some(index) => shard_of(existing, index)?,
-        None => only_shard(existing)?,
+        Some(index) => shard_of(task, index)?,
+        None => only_shard(task)?,
     };
-    with_term(&leader, |term| term.observed.check_support(&state, existing, &node))?
+    with_term(&leader, |term| term.observed.check_support(&state, task, &node))?
         .map_err(|it| error::rejected(&it))?;
     propose(&leader, request_id, CommandKind::MoveShard { shard, node }, &object).await?;
-    Ok(pb::TaskResponse { task: Some(view_task(&leader, &task, &object)?) })
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
 }
 
 fn shard_of(task: &Task, index: u32) -> Result<ShardId, Status> {
@@ -133,7 +130,7 @@ pub(crate) async fn forget_leftovers(
 ) -> Result<pb::ForgetLeftoversResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let object = format!("task {}", request.name);
-    let state = read(&leader).await?;
+    let state = leader.handle().state();
     match state.outcome_of(&request_id) {
         // A retry of a request that has already succeeded.
         Some(Ok(_)) => return Ok(pb::ForgetLeftoversResponse { left: Vec::new() }),
@@ -157,7 +154,7 @@ pub(crate) async fn logs(
     leader: Leader,
     request: pb::TaskLogsRequest,
 ) -> Result<BoxStream<'static, Result<pb::TaskLogLine, Status>>, Status> {
-    let (task, _) = resolve(&leader, &request.name).await?;
+    let (task, _) = resolve(&leader, &request.name)?;
     let mut appended = with_term(&leader, |term| term.logs_appended.subscribe())?;
     let (sender, lines) = mpsc::channel(LOG_BUFFER_LINES);
     tokio::spawn(async move {

@@ -21,7 +21,9 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::rewindable::{idle_topics, is_owned, should_stop, stopped_shards};
-use crate::api::context::{propose, request_id, resolve, view_task, with_term, work_failed};
+use crate::api::context::{
+    find_task, propose, request_id, resolve, view_task, with_term, work_failed,
+};
 use crate::clock;
 use crate::error::{self, task_not_found};
 use crate::leader::{Leader, WorkError, wire_generation, wire_hint};
@@ -31,16 +33,19 @@ pub(crate) async fn rewind(
     leader: Leader,
     request: pb::RewindTaskRequest,
 ) -> Result<pb::RewindTaskResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     let idle = with_term(&leader, |term| idle_topics(&state, task, term))?;
     if request.places.is_empty() || !request.places.iter().all(|it| idle.contains(&it.topic)) {
         return rewind_stopped(leader, request).await;
     }
     // The task must be resumed even if the client disconnects.
-    let rewound =
-        tokio::spawn(rewind_between_pause_and_resume(leader, request, id, object.clone()));
+    let rewound = tokio::spawn(rewind_between_pause_and_resume(
+        leader,
+        request,
+        task.id().clone(),
+        object.clone(),
+    ));
     rewound.await.map_err(|_| unknown_outcome(&object))?
 }
 
@@ -76,7 +81,7 @@ async fn rewind_stopped(
     request: pb::RewindTaskRequest,
 ) -> Result<pb::RewindTaskResponse, Status> {
     let request_id = request_id(request.request_id.clone())?;
-    let (id, object) = resolve(&leader, &request.name).await?;
+    let (id, object) = resolve(&leader, &request.name)?;
     let state = wait_until_stopped(&leader, &id).await;
     let mut moved = Vec::new();
     match state.outcome_of(&request_id) {

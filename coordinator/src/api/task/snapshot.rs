@@ -9,19 +9,17 @@ use tidewire_shared::{Phase, TableReport};
 use tonic::Status;
 
 use super::table_lookup::find_published;
-use crate::api::context::{propose, request_id, resolve, view_task, with_term};
-use crate::clock;
-use crate::error::{self, task_not_found};
+use crate::api::context::{find_task, propose, request_id, view_task, with_term};
 use crate::leader::Leader;
+use crate::{clock, error};
 
 pub(crate) async fn request(
     leader: Leader,
     request: pb::SnapshotTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     // A retry must not look the tables up again: the first attempt has restarted the shard.
     match state.outcome_of(&request_id) {
         Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => {}
@@ -32,7 +30,7 @@ pub(crate) async fn request(
             propose(&leader, request_id, kind, &object).await?;
         }
     }
-    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
 }
 
 /// Builds the command, with the OIDs of the named tables.

@@ -7,8 +7,8 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tonic::Status;
 
-use crate::api::context::{resolve, work_failed};
-use crate::error::{self, task_not_found};
+use crate::api::context::{find_task, work_failed};
+use crate::error;
 use crate::leader::{Leader, target_topic_rules};
 
 const RECORDS_MAX: u32 = 1_000;
@@ -21,9 +21,8 @@ pub(crate) async fn read(
         let remedy = format!("request at most {RECORDS_MAX} records");
         return Err(error::invalid("limit", "is too large", &remedy));
     }
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
     let order = Tail {
         spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),

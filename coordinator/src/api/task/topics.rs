@@ -7,8 +7,8 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{TopicHold, spelling, topic_name};
 use tonic::Status;
 
-use crate::api::context::{propose, request_id, resolve, view_task};
-use crate::error::{self, task_not_found};
+use crate::api::context::{find_task, propose, request_id, view_task};
+use crate::error;
 use crate::leader::Leader;
 
 pub(crate) async fn hold(
@@ -17,15 +17,14 @@ pub(crate) async fn hold(
     hold: Option<TopicHold>,
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     task.check_topic_holds().map_err(|it| error::rejected(&it))?;
     if request.topics.is_empty() {
         return Err(error::invalid("topics", "is empty", "name at least one source topic"));
     }
     if state.outcome_of(&request_id).is_none() {
-        let view = view_task(&leader, &id, &object)?;
+        let view = view_task(&leader, task.id(), &object)?;
         let (holds, reported) = (state.topic_holds(task.name()), reported_topics(&view));
         request
             .topics
@@ -33,9 +32,9 @@ pub(crate) async fn hold(
             .try_for_each(|topic| check_known(task, holds, reported.as_ref(), topic))?;
     }
     let topics = request.topics.into_iter().collect();
-    let kind = CommandKind::HoldTopics { task: id.clone(), topics, hold, notes: Vec::new() };
+    let kind = CommandKind::HoldTopics { task: task.id().clone(), topics, hold, notes: Vec::new() };
     propose(&leader, request_id, kind, &object).await?;
-    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
 }
 
 /// Returns the topics that the shards copy or have blocked, if all shards are streaming.

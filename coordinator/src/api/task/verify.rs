@@ -9,8 +9,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::table_lookup::find_published;
-use crate::api::context::{resolve, work_failed};
-use crate::error::{self, task_not_found};
+use crate::api::context::{find_task, work_failed};
+use crate::error;
 use crate::leader::{Leader, Verification};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -19,9 +19,8 @@ pub(crate) async fn run(
     leader: Leader,
     mut request: VerifyTaskRequest,
 ) -> Result<BoxStream<'static, Result<VerifyTaskResponse, Status>>, Status> {
-    let (id, object) = resolve(&leader, &request.name).await?;
     let state = leader.handle().state();
-    let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
+    let (task, object) = find_task(&state, &request.name)?;
     let is_copy = task.spec().as_copy().is_some();
     let tables = match (is_copy, request.tables.is_empty(), request.topics.is_empty()) {
         (true, false, _) => {
