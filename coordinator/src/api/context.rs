@@ -94,6 +94,7 @@ pub(crate) fn work_failed(object: &str, failure: WorkError) -> Status {
     match &failure {
         WorkError::NotLeader | WorkError::ResponseLost => not_run("retry the request"),
         WorkError::NoNode => not_run("start a node: only nodes connect to sources and targets"),
+        WorkError::UnexpectedResponse => not_run("run the same release on coordinators and nodes"),
         WorkError::Unresolved(rejection) => error::rejected(rejection),
         WorkError::Unsupported(_) => {
             error::unimplemented(object, &failure.to_string(), "upgrade a node")

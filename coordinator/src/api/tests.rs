@@ -115,7 +115,7 @@ async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
     let subscriber = subscriber.with_writer(log.reopen().expect("opened")).finish();
     let _logging = tracing::subscriber::set_default(subscriber);
     let leader = sole_leader(directory.path()).await.on_behalf_of("token:ann");
-    let spec = spec("orders", Period::from_secs(1));
+    let spec = spec("orders", Period::from_secs(1)).into();
     for _ in 0..3 {
         assert!(matches!(leader.run_precheck(&spec, None).await, Err(WorkError::NoNode)));
     }

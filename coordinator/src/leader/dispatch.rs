@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use tidewire_coordinator_core::observed::routes::RoundId;
 use tidewire_coordinator_core::{Action, ClusterState, Command, Directive, WorkKind};
 use tidewire_proto::node::v1::to_node::Message;
-use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, Revoke, ToNode};
+use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskId};
 
-use super::neighbours::WorkContext;
 use super::observation::{wire_generation, wire_hint};
-use super::term::Term;
-use super::work::{StepFacts, copying_shards, running_spec};
+use super::term::{Purpose, Term};
+use super::work::step_order;
 use crate::vault::Vault;
 
 /// Time allowed for a new session to open its work stream.
@@ -53,7 +53,7 @@ pub(super) fn dispatch(
                 Err(fault) => withhold(term, directive, fault),
             },
             Action::Order { kind, task, node, .. } => {
-                send_order(term, context, task, *kind, node, now_ms)
+                send_step(term, context, task, *kind, node, now_ms)
             }
             // A probe that could not be sent is like one that gets no answer.
             Action::Probe { round, task, nodes } => {
@@ -156,58 +156,6 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
     })
 }
 
-/// Returns the input for a work order, `None` if the work is no longer needed, or an error if a
-/// secret cannot be decrypted.
-fn facts(
-    (state, vault): SpecContext<'_>,
-    id: &TaskId,
-    kind: WorkKind,
-) -> Option<Result<StepFacts, Fault>> {
-    if kind == WorkKind::Sweep {
-        let left = state.leftovers_of(id)?;
-        let spec = state.resolve(&left.document.spec).ok()?;
-        let shards = left.shards.clone();
-        return Some(vault.for_node(state, &spec).map(|spec| StepFacts {
-            spec,
-            started_before: true,
-            shards,
-            revision: 0,
-            context: WorkContext::for_cleanup(state, id),
-            copying: Vec::new(),
-            before: None,
-        }));
-    }
-    let task = state.task(id)?;
-    let (spec, revision) = match kind {
-        WorkKind::Revision => {
-            let draft = task.unchecked_draft()?;
-            (&draft.document.spec, draft.revision)
-        }
-        WorkKind::Precheck | WorkKind::CleanUp | WorkKind::Sweep => (task.spec(), task.revision()),
-    };
-    let spec = state.resolve(spec).ok()?;
-    Some(vault.for_node(state, &spec).map(|for_node| StepFacts {
-        spec: for_node,
-        started_before: task.started_before(),
-        shards: task.all_shard_ordinals(),
-        revision,
-        context: match kind {
-            WorkKind::Precheck | WorkKind::Revision => {
-                WorkContext::for_precheck(state, Some(id), &spec)
-            }
-            WorkKind::CleanUp | WorkKind::Sweep => WorkContext::for_cleanup(state, id),
-        },
-        copying: match kind {
-            WorkKind::Precheck | WorkKind::Revision => copying_shards(task),
-            WorkKind::CleanUp | WorkKind::Sweep => Vec::new(),
-        },
-        before: match kind {
-            WorkKind::Revision => running_spec(state, id),
-            WorkKind::Precheck | WorkKind::CleanUp | WorkKind::Sweep => None,
-        },
-    }))
-}
-
 fn send_probes(
     term: &mut Term,
     (state, vault): SpecContext<'_>,
@@ -217,27 +165,30 @@ fn send_probes(
 ) {
     let spec = state.task(task).and_then(|task| state.resolve(task.spec()).ok());
     if let Some(Ok(spec)) = spec.map(|spec| vault.for_node(state, &spec)) {
-        nodes.iter().for_each(|node| term.order_probe(node, round, spec.clone()));
+        for node in nodes {
+            let work = Work::ProbeRoute(ProbeRoute { spec: Some(spec.clone()) });
+            term.send_order(node, work, Purpose::Probe(round, node.clone()));
+        }
     }
 }
 
-fn send_order(
+fn send_step(
     term: &mut Term,
-    context: SpecContext<'_>,
+    (state, vault): SpecContext<'_>,
     task: &TaskId,
     kind: WorkKind,
     node: &NodeName,
     now_ms: u64,
 ) -> bool {
-    let facts = match facts(context, task, kind) {
-        Some(Ok(facts)) => facts,
+    let (work, purpose) = match step_order(state, vault, task, kind) {
+        Some(Ok(order)) => order,
         Some(Err(fault)) => {
             term.observed.work_failed(task, kind, fault, now_ms);
             return false;
         }
         None => return false,
     };
-    let sent = term.order_step(node, task, kind, &facts);
+    let sent = term.send_order(node, work, purpose);
     let opened_ms = term.observed.session(node).map_or(now_ms, |session| session.opened_ms);
     if !sent && now_ms.saturating_sub(opened_ms) > WORK_STREAM_GRACE_MS {
         let fault = Fault::new(

@@ -10,8 +10,6 @@ use tidewire_coordinator_core::drill::{
 use tidewire_coordinator_core::observed::routes::addresses;
 use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;
@@ -347,10 +345,7 @@ impl Leader {
         step: Step,
     ) -> Result<pb::DrillStepDone, WorkError> {
         let order = pb::DrillOrder { drill_id: id.to_string(), step: Some(step) };
-        match Box::pin(self.run_work_on(node, Work::Drill(order))).await? {
-            Outcome::Drill(done) => Ok(done),
-            _ => Err(WorkError::ResponseLost),
-        }
+        self.run_order_on(node, order).await
     }
 }
 

@@ -9,8 +9,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::Failback;
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::precheck::ClusterIds;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId};
@@ -53,14 +51,11 @@ impl Leader {
     ) -> Option<Vec<String>> {
         let (forward, reverse) = (self.copy_task(forward).ok()?, self.copy_task(reverse).ok()?);
         let order = Failback { forward: Some(forward), reverse: Some(reverse), warnings };
-        match timeout(POLL_TIMEOUT, self.run_work(Work::Failback(order))).await.ok()? {
-            Ok(Outcome::Failback(done)) => Some(done.warnings),
-            Ok(_) => None,
-            Err(error) => {
-                tracing::debug!(%error, "could not translate consumer group offsets back");
-                None
-            }
+        let done = timeout(POLL_TIMEOUT, self.run_order(order)).await.ok()?;
+        if let Err(error) = &done {
+            tracing::debug!(%error, "could not translate consumer group offsets back");
         }
+        Some(done.ok()?.warnings)
     }
 }
 

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Task};
 use tidewire_proto::node::v1::WeighWal;
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::{Fault, TaskId};
 use tokio::time::timeout;
 
@@ -59,8 +57,8 @@ impl Leader {
                     task_id: task.id().to_string(),
                     durable_lsn: durable.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
                 };
-                match timeout(POLL_TIMEOUT, self.run_work(Work::WeighWal(order))).await {
-                    Ok(Ok(Outcome::WalWeighed(measurement))) => {
+                match timeout(POLL_TIMEOUT, self.run_order(order)).await {
+                    Ok(Ok(measurement)) => {
                         self.record_idle_wal(task.id(), measurement.retained_bytes);
                         self.record_lost_slot(
                             task.id(),
@@ -71,9 +69,6 @@ impl Leader {
                         {
                             self.record_dropped_slot(task, &measurement.node, fault).await;
                         }
-                    }
-                    Ok(Ok(_)) => {
-                        tracing::warn!(task = %task.id(), "unexpected response to a WAL measurement")
                     }
                     Ok(Err(error)) => {
                         tracing::debug!(task = %task.id(), %error, "WAL measurement failed")

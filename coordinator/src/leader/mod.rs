@@ -44,7 +44,7 @@ pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
 pub(crate) use term::Term;
 pub(crate) use verify::Verification;
-pub(crate) use work::WorkError;
+pub(crate) use work::{WorkError, order};
 
 use crate::clock;
 use crate::raft::Handle;

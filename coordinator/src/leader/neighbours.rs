@@ -6,58 +6,19 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
-use tidewire_proto::position::v1::PositionHint;
 use tidewire_shared::spec::{
     BadRecord, Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
-use super::observation::wire_hint;
-
-/// The cluster context that accompanies a precheck or cleanup.
-#[derive(Debug, Default)]
-pub(super) struct WorkContext {
-    /// For a precheck: the other tasks that may conflict with this one.
-    pub(super) neighbours: Vec<Neighbour>,
-    /// For a precheck: the other tasks that hold this task's slot.
-    pub(super) slot_owners: Vec<SlotOwner>,
-    /// For a precheck: the location of this task's latest known position record.
-    pub(super) position: Option<PositionHint>,
-    /// For a precheck: when the cluster was last restored, or 0.
-    pub(super) restored_at_ms: i64,
-    /// For a cleanup: the slots and publications that other tasks use.
-    pub(super) in_use: HashMap<String, String>,
-}
-
-impl WorkContext {
-    /// Builds the context for a precheck. If the task has no ID yet, it is identified by name.
-    pub(super) fn for_precheck(
-        state: &ClusterState,
-        id: Option<&TaskId>,
-        spec: &Arc<TaskSpec>,
-    ) -> Self {
-        let neighbours =
-            state.resolve(spec).map(|it| neighbours(state, id, &it)).unwrap_or_default();
-        let slot_owners = match spec.as_postgres().map(|task| &task.source.slot) {
-            Some(Managed::Existing(slot)) => slot_owners(state, id, spec.name(), slot),
-            Some(Managed::Managed) | None => Vec::new(),
-        };
-        let shards = id.and_then(|id| state.task(id)).into_iter().flat_map(Task::shards);
-        let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
-        let position = newest.map(|checkpoint| wire_hint(checkpoint.hint));
-        let restored_at_ms = state.restored().unwrap_or_default().at_ms;
-        Self { neighbours, slot_owners, position, restored_at_ms, ..Self::default() }
-    }
-
-    /// Builds the context for a cleanup.
-    pub(super) fn for_cleanup(state: &ClusterState, id: &TaskId) -> Self {
-        Self { in_use: in_use(state, id), ..Self::default() }
-    }
-}
-
 /// Returns the other tasks that may write to the same topics as `spec`, or form a loop with it.
-fn neighbours(state: &ClusterState, id: Option<&TaskId>, spec: &TaskSpec) -> Vec<Neighbour> {
-    let ours = TopicSet::new(target_topics(spec));
+pub(super) fn neighbours(
+    state: &ClusterState,
+    id: Option<&TaskId>,
+    spec: &Arc<TaskSpec>,
+) -> Vec<Neighbour> {
+    let Ok(spec) = state.resolve(spec) else { return Vec::new() };
+    let ours = TopicSet::new(target_topics(&spec));
     let mut neighbours = Vec::new();
     for task in others(state, id, spec.name()) {
         if matches!(task.desired(), Desired::Terminated | Desired::Deleted) {
@@ -113,15 +74,17 @@ fn others<'s>(
     })
 }
 
-/// Returns the other tasks that hold `slot`. A terminated task's slot is free for reuse. A deleted
-/// task's managed slot is not: it is dropped as soon as its server is reachable.
-fn slot_owners(
+/// Returns the other tasks that hold the existing slot of `spec`. A terminated task's slot is free
+/// for reuse. A deleted task's managed slot is not: it is dropped as soon as its server is reachable.
+pub(super) fn slot_owners(
     state: &ClusterState,
     id: Option<&TaskId>,
-    name: &TaskName,
-    slot: &str,
+    spec: &TaskSpec,
 ) -> Vec<SlotOwner> {
-    let held = others(state, id, name).filter_map(|task| {
+    let Some(Managed::Existing(slot)) = spec.as_postgres().map(|task| &task.source.slot) else {
+        return Vec::new();
+    };
+    let held = others(state, id, spec.name()).filter_map(|task| {
         let deleted = task.desired() == Desired::Deleted;
         let spec = task.spec().as_postgres()?;
         let holds = match task.desired() {
@@ -138,11 +101,11 @@ fn slot_owners(
         let managed = spec.source.slot == Managed::Managed;
         managed.then(|| SlotOwner { slot: managed_slot_name(id), task, deleted: true })
     });
-    held.chain(left).filter(|owner| owner.slot == slot).collect()
+    held.chain(left).filter(|owner| owner.slot == *slot).collect()
 }
 
 /// Maps each existing slot and publication that another task references to that task's name.
-fn in_use(state: &ClusterState, id: &TaskId) -> HashMap<String, String> {
+pub(super) fn in_use(state: &ClusterState, id: &TaskId) -> HashMap<String, String> {
     let users = state.tasks().filter(|task| task.id() != id && task.desired() != Desired::Deleted);
     let used = users.filter_map(|task| {
         let source = &task.spec().as_postgres()?.source;
@@ -276,10 +239,10 @@ mod tests {
         for (tables, expected) in
             [("public.z", &["c"][..]), ("public.a", &["a", "c"]), ("sales.*", &["b", "c"])]
         {
-            let context =
-                WorkContext::for_precheck(&state, None, &spec("new", tables, "{schema}.{table}"));
-            assert!(context.neighbours.iter().map(|it| &it.task).eq(expected), "{context:?}");
-            assert_eq!(context.slot_owners, []);
+            let new = spec("new", tables, "{schema}.{table}");
+            let others = neighbours(&state, None, &new);
+            assert!(others.iter().map(|it| &it.task).eq(expected), "{others:?}");
+            assert_eq!(slot_owners(&state, None, &new), []);
         }
     }
 

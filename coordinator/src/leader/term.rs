@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::activity::Activity;
 use tidewire_coordinator_core::alert::AlertEvaluator;
-use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timing};
+use tidewire_coordinator_core::observed::routes::RoundId;
+use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timing, WorkKind};
+use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::{Fault, NodeName, ShardId, TaskId};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::observation::lag;
-use super::work::PendingOrder;
 
 /// Sessions, reports and pending work orders. Except for `activity`, it starts empty in each term
 /// and is not replicated.
@@ -57,6 +58,26 @@ pub(super) struct Outbox<T> {
     pub(super) instance: u64,
     /// Bounded, so sends fail if the node stops reading.
     pub(super) sender: mpsc::Sender<Result<T, tonic::Status>>,
+}
+
+/// A work order awaiting its result.
+#[derive(Debug)]
+pub(super) struct PendingOrder {
+    pub(super) node: NodeName,
+    pub(super) purpose: Purpose,
+}
+
+/// Determines how a work order's result is used.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// A task lifecycle step requested by the reconciler.
+    Step(TaskId, WorkKind),
+    /// A precheck of the given revision, current or draft, requested by the reconciler.
+    Precheck(TaskId, WorkKind, u64),
+    /// One node's part in a round of probes.
+    Probe(RoundId, NodeName),
+    /// A caller that is waiting for the result.
+    Call(oneshot::Sender<Result<Outcome, Fault>>),
 }
 
 impl Term {

@@ -4,14 +4,12 @@
 use std::time::Duration;
 
 use tidewire_coordinator_core::{ClusterState, Task, phase_of};
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Neighbour, Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId, TopicHold};
 
-use super::neighbours::WorkContext;
+use super::neighbours::neighbours;
 use super::work::copy_shards;
 use super::{Leader, WorkError};
 use crate::clock;
@@ -72,7 +70,7 @@ impl Verification {
         };
         let id = rand::random();
         let order = Verify { id, start: Some(start), ..Verify::default() };
-        let started = response(leader.run_work(Work::Verify(order))).await?;
+        let started = in_time(leader.run_order(order)).await?;
         let node = started.node.parse().map_err(|_| WorkError::ResponseLost)?;
         Ok(Self { leader, id, node, task: task.id().clone(), revision: task.revision() })
     }
@@ -101,22 +99,16 @@ impl Verification {
     }
 
     async fn send(&self, order: Verify) -> Result<VerifyTaskResponse, WorkError> {
-        let work = Work::Verify(Verify { id: self.id, ..order });
-        match response(self.leader.run_work_on(&self.node, work)).await {
+        let order = Verify { id: self.id, ..order };
+        match in_time(self.leader.run_order_on(&self.node, order)).await {
             Err(WorkError::NoNode) => Err(WorkError::ResponseLost),
             response => response,
         }
     }
 }
 
-async fn response(
-    work: impl Future<Output = Result<Outcome, WorkError>>,
-) -> Result<VerifyTaskResponse, WorkError> {
-    match tokio::time::timeout(RESPONSE_TIMEOUT, work).await {
-        Ok(Ok(Outcome::Verify(response))) => Ok(response),
-        Ok(Err(error)) => Err(error),
-        Ok(Ok(_)) | Err(_) => Err(WorkError::ResponseLost),
-    }
+async fn in_time<T>(order: impl Future<Output = Result<T, WorkError>>) -> Result<T, WorkError> {
+    tokio::time::timeout(RESPONSE_TIMEOUT, order).await.map_err(|_| WorkError::ResponseLost)?
 }
 
 /// Returns the task's phase and the latest report of its shard's owner.
@@ -142,11 +134,10 @@ fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
         let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
         own.zip(other).is_none_or(|(own, other)| own == other)
     };
-    let others = WorkContext::for_precheck(state, Some(task.id()), task.spec()).neighbours;
+    let others = neighbours(state, Some(task.id()), task.spec());
     others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
 }
 
 fn refusal(message: &str, remedy: impl Into<String>) -> WorkError {
-    let fault = Fault::new(FaultKind::Configuration, "verification", message).remedy(remedy);
-    WorkError::Failed(Box::new(fault))
+    Fault::new(FaultKind::Configuration, "verification", message).remedy(remedy).into()
 }

@@ -6,8 +6,6 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Registered};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::ConnectionWork;
-use tidewire_proto::node::v1::work_done::Outcome as Answer;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::connection::Endpoint;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
@@ -17,6 +15,7 @@ use crate::api::context::{propose, request_id, work_failed};
 use crate::api::validate;
 use crate::api::view::apply_outcome;
 use crate::error;
+use crate::leader::order::{Discover, DiscoverColumns, Order, TestConnection};
 use crate::leader::{Leader, WorkError};
 
 pub(crate) async fn apply(
@@ -83,11 +82,8 @@ pub(crate) async fn test(
         }
         Subject::Name(name) => find_connection(&leader, &name)?,
     };
-    let object = format!("connection {}", connection.name);
-    match run_on_node(&leader, connection, Work::Test).await? {
-        Answer::Tested(test) => Ok(pb::TestConnectionResponse { test: Some(test) }),
-        _ => Err(unexpected_response(&object)),
-    }
+    let test = run_on_node(&leader, connection, TestConnection).await?;
+    Ok(pb::TestConnectionResponse { test: Some(test) })
 }
 
 pub(crate) async fn discover(
@@ -95,11 +91,8 @@ pub(crate) async fn discover(
     request: pb::DiscoverConnectionRequest,
 ) -> Result<pb::DiscoverConnectionResponse, Status> {
     let connection = with_database(&leader, &request.name, request.database)?;
-    let object = format!("connection {}", connection.name);
-    match run_on_node(&leader, connection, Work::Discover).await? {
-        Answer::Discovered(found) => Ok(pb::DiscoverConnectionResponse { discovery: Some(found) }),
-        _ => Err(unexpected_response(&object)),
-    }
+    let discovery = run_on_node(&leader, connection, Discover).await?;
+    Ok(pb::DiscoverConnectionResponse { discovery: Some(discovery) })
 }
 
 pub(crate) async fn discover_columns(
@@ -116,11 +109,9 @@ pub(crate) async fn discover_columns(
         let remedy = "name a PostgreSQL connection";
         return Err(error::invalid(&object, "a Kafka connection has no tables", remedy));
     }
-    let work = |work| Work::Discover(ConnectionWork { table: Some(table), ..work });
-    match run_on_node(&leader, connection, work).await? {
-        Answer::Columns(found) => Ok(pb::DiscoverColumnsResponse { columns: found.columns }),
-        _ => Err(unexpected_response(&object)),
-    }
+    let order = |work| DiscoverColumns(ConnectionWork { table: Some(table), ..work });
+    let columns = run_on_node(&leader, connection, order).await?.columns;
+    Ok(pb::DiscoverColumnsResponse { columns })
 }
 
 /// Returns a registered connection, with `database` in place of its own unless that is empty.
@@ -145,18 +136,18 @@ fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
     Ok(registered.document().as_ref().clone())
 }
 
-async fn run_on_node(
+async fn run_on_node<O: Order>(
     leader: &Leader,
     mut connection: Connection,
-    work: impl FnOnce(ConnectionWork) -> Work,
-) -> Result<Answer, Status> {
+    order: impl FnOnce(ConnectionWork) -> O,
+) -> Result<O::Response, Status> {
     let object = format!("connection {}", connection.name);
     let state = leader.handle().state();
     state.check_secrets_exist(connection.stored_secrets()).map_err(|it| error::rejected(&it))?;
     let filled = leader.vault().fill(&state, connection.secrets_mut());
-    filled.map_err(|fault| work_failed(&object, WorkError::Failed(Box::new(fault))))?;
-    let order = work(ConnectionWork { connection: Some(connection.into()), table: None });
-    leader.run_work(order).await.map_err(|error| match error {
+    filled.map_err(|fault| work_failed(&object, fault.into()))?;
+    let order = order(ConnectionWork { connection: Some(connection.into()), table: None });
+    leader.run_order(order).await.map_err(|error| match error {
         // Use a status that clients do not retry, so that the operator sees the connection error
         // immediately.
         WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
@@ -164,14 +155,6 @@ async fn run_on_node(
         }
         error => work_failed(&object, error),
     })
-}
-
-fn unexpected_response(object: &str) -> Status {
-    error::unavailable(
-        object,
-        "the node returned an unexpected response",
-        "run the same release on coordinators and nodes",
-    )
 }
 
 fn connection_not_found(name: &ConnectionName) -> Status {

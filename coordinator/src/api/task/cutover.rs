@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::{CommandKind, Task, TaskAction, allowed_actions, settled_phase};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{TaskId, TopicHold};
 use tokio::time::{Instant, sleep, timeout};
@@ -116,9 +114,7 @@ async fn inspect(
         watch,
         translate,
     };
-    match timeout(INSPECTION_TIMEOUT, leader.run_work(Work::Cutover(order))).await {
-        Ok(Ok(Outcome::Cutover(facts))) => Ok(facts),
-        Ok(Err(error)) => Err(error),
-        Ok(Ok(_)) | Err(_) => Err(WorkError::ResponseLost),
-    }
+    timeout(INSPECTION_TIMEOUT, leader.run_order(order))
+        .await
+        .map_err(|_| WorkError::ResponseLost)?
 }

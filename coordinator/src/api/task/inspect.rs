@@ -6,8 +6,6 @@ use tidewire_coordinator_core::{Command, CommandKind};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1::ReadSourceEnd;
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::position::v1::SourceEnd;
 use tonic::Status;
 
@@ -33,8 +31,7 @@ pub(crate) async fn precheck(
             let spec = state.dry_run_apply(&Arc::new(spec));
             let spec = spec.map_err(|rejection| error::rejected(&rejection))?;
             let existing = state.task_named(spec.name());
-            let facts = existing.map(|task| (task.id(), task.started_before()));
-            let report = leader.run_precheck(&spec, facts).await;
+            let report = leader.run_precheck(&spec, existing).await;
             let (mut report, clusters) = report.map_err(|error| work_failed(&object, error))?;
             if let Some(task) = existing {
                 leader.check_cluster_ids(task.id(), &spec, &mut report, clusters.as_ref());
@@ -47,8 +44,7 @@ pub(crate) async fn precheck(
             decisions.store_for_precheck(&leader, &id, &object).await?;
             let state = leader.handle().state();
             let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-            let facts = Some((&id, task.started_before()));
-            let report = leader.run_precheck(task.spec(), facts).await;
+            let report = leader.run_precheck(task.spec(), Some(task)).await;
             let (report, clusters) = report.map_err(|error| work_failed(&object, error))?;
             let (report, cluster_update) = leader.finalize_report(&id, report, clusters);
             let (revision, stored_report) = (task.revision(), report.clone());
@@ -73,11 +69,6 @@ pub(crate) async fn source_end(
     let (task, object) = find_task(&state, &request.name)?;
     let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
     let order = ReadSourceEnd { spec: Some(spec), task_id: task.id().to_string() };
-    match leader.run_work(Work::ReadSourceEnd(order)).await {
-        Ok(Outcome::SourceEnd(end)) => {
-            with_term(&leader, |term| view::awaited_end(&state, task, term, end))
-        }
-        Ok(_) => Err(Status::internal("the node answered a different work order")),
-        Err(error) => Err(work_failed(&object, error)),
-    }
+    let end = leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
+    with_term(&leader, |term| view::awaited_end(&state, task, term, end))
 }

@@ -9,9 +9,7 @@ use tidewire_coordinator_core::{
     TaskAction,
 };
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, each, required};
-use tidewire_proto::node::v1::work_done::Outcome as Done;
-use tidewire_proto::node::v1::work_order::Work;
+use tidewire_proto::convert::{each, required};
 use tidewire_proto::node::v1::{RewindCopy, RewindDone, RewindLog, Rewound, ShardAtRest};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
@@ -125,7 +123,7 @@ async fn rewind_stopped(
 async fn record_partial(leader: &Leader, kind: CommandKind, fault: Fault, object: &str) -> Status {
     let command = Command::internal(clock::wall_ms(), kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
-        Ok(_) => rewind_failed(WorkError::Failed(Box::new(fault)), object),
+        Ok(_) => rewind_failed(fault.into(), object),
         Err(error) => record_failed(error, object),
     }
 }
@@ -146,7 +144,7 @@ fn unknown_outcome(object: &str) -> Status {
 /// unknown, so clients must not retry automatically.
 fn rewind_failed(error: WorkError, object: &str) -> Status {
     match error {
-        WorkError::ResponseLost => unknown_outcome(object),
+        WorkError::ResponseLost | WorkError::UnexpectedResponse => unknown_outcome(object),
         WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
             error::rewind_outcome_unknown(object, &fault.to_string())
         }
@@ -169,20 +167,6 @@ async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
 
 /// How long to wait for stopping shards.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Interprets a node's response to a rewind or its dry run.
-fn rewind_result(
-    response: Result<Done, WorkError>,
-    dry_run: bool,
-    object: &str,
-) -> Result<RewindDone, Status> {
-    match response {
-        Ok(Done::Rewind(done)) => Ok(done),
-        Ok(_) => Err(ConvertError::new("outcome", "does not match the work order").into()),
-        Err(error) if dry_run => Err(work_failed(object, error)),
-        Err(error) => Err(rewind_failed(error, object)),
-    }
-}
 
 /// A task with no running shards.
 struct StoppedTask<'a> {
@@ -220,8 +204,13 @@ impl StoppedTask<'_> {
             at: Some(at.into()),
             look_only: request.look_only,
         };
-        let response = self.leader.run_work(Work::RewindLog(order)).await;
-        rewind_result(response, request.look_only, object)
+        self.leader.run_order(order).await.map_err(|error| {
+            if request.look_only {
+                work_failed(object, error)
+            } else {
+                rewind_failed(error, object)
+            }
+        })
     }
 
     /// Rewinds partitions of a copy task.
@@ -250,7 +239,7 @@ impl StoppedTask<'_> {
             places: request.places.clone(),
             before: self.task.predecessors().iter().map(wire_generation).collect(),
         };
-        rewind_result(self.leader.run_work(Work::RewindCopy(order)).await, false, object)
+        self.leader.run_order(order).await.map_err(|error| rewind_failed(error, object))
     }
 
     fn stopped_shard(&self, id: &ShardId) -> Option<ShardAtRest> {
@@ -294,7 +283,7 @@ impl StoppedTask<'_> {
                     "the task restarted during the rewind, so some positions were not moved",
                 )
                 .remedy("pause the task, wait until it is Paused, then rewind it again");
-                Err(work_failed(object, WorkError::Failed(Box::new(fault))))
+                Err(work_failed(object, fault.into()))
             }
             Err(ProposeError::Unknown) => Err(unknown_outcome(object)),
             Err(error) => Err(error::propose_failed(self.leader.handle(), object, error).await),

@@ -2,8 +2,6 @@
 //! logged or stored.
 
 use tidewire_proto::node::v1::Tail;
-use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tonic::Status;
 
@@ -29,9 +27,5 @@ pub(crate) async fn read(
         topics: target_topic_rules(&resolved).into_iter().map(Into::into).collect(),
         request: Some(request),
     };
-    match leader.run_work(Work::Tail(order)).await {
-        Ok(Outcome::Tail(response)) => Ok(response),
-        Ok(_) => Err(Status::internal("the node answered a different work order")),
-        Err(error) => Err(work_failed(&object, error)),
-    }
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
 }

@@ -1,0 +1,55 @@
+//! Describes tasks and their shards to the nodes that run work orders.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::{Checkpoint, Task};
+use tidewire_proto::node::v1::{CopyTask, ShardAtRest};
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::TaskSpec;
+
+use super::call::WorkError;
+use crate::leader::Leader;
+use crate::leader::observation::wire_hint;
+
+impl Leader {
+    /// Returns the spec as sent to nodes, with connections and secrets resolved.
+    ///
+    /// # Errors
+    /// Fails if a connection or secret is missing or incompatible, or cannot be decrypted.
+    pub(crate) fn resolve_spec(&self, spec: &Arc<TaskSpec>) -> Result<wire::TaskSpec, WorkError> {
+        let state = self.handle.state();
+        let spec = state.resolve(spec).map_err(|it| WorkError::Unresolved(Box::new(it)))?;
+        Ok(self.vault.for_node(&state, &spec)?)
+    }
+
+    /// Describes a copy task to a node that inspects it. Topics that are cut over stay selected.
+    ///
+    /// # Errors
+    /// See [`Self::resolve_spec`].
+    pub(crate) fn copy_task(&self, task: &Task) -> Result<CopyTask, WorkError> {
+        let spec = Some(self.resolve_spec(task.spec())?);
+        Ok(CopyTask { spec, task_id: task.id().to_string(), shards: copy_shards(task) })
+    }
+}
+
+/// Returns the current and retired shards of a copy task, whose positions show what it has copied.
+pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
+    if task.spec().as_copy().is_none() {
+        return Vec::new();
+    }
+    let to_wire = |number: u32, ordinal, checkpoint: Option<&Checkpoint>| ShardAtRest {
+        shard: number,
+        ordinal,
+        epoch: 0,
+        hint: checkpoint.map(|checkpoint| wire_hint(checkpoint.hint)),
+        record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
+    };
+    let before = task.predecessors().iter().flat_map(|generation| {
+        (generation.first()..)
+            .zip(generation.shards())
+            .map(|(number, shard)| to_wire(number, shard.ordinal, shard.checkpoint.as_ref()))
+    });
+    let shards =
+        task.shards().map(|(id, shard)| to_wire(id.index, shard.ordinal(), shard.checkpoint()));
+    shards.chain(before).collect()
+}

@@ -1,0 +1,108 @@
+//! Builds precheck orders, and completes their reports with what only the coordinators know.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::{ClusterState, CommandKind, Task};
+use tidewire_proto::convert::{ConvertError, required};
+use tidewire_proto::node::v1::Precheck;
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
+use tidewire_shared::{Fault, FaultKind, TaskId, TaskSpec};
+
+use super::call::WorkError;
+use super::input::copy_shards;
+use crate::leader::neighbours::{neighbours, slot_owners};
+use crate::leader::observation::wire_hint;
+use crate::leader::{Leader, cluster_id_check};
+
+/// Builds the order that checks `spec`, which nodes receive as `for_node`, as the next revision of
+/// `task`. Without a task, the spec is identified by its name.
+pub(super) fn precheck_order(
+    state: &ClusterState,
+    task: Option<&Task>,
+    spec: &Arc<TaskSpec>,
+    for_node: wire::TaskSpec,
+) -> Precheck {
+    let (id, started) = (task.map(Task::id), task.filter(|task| task.started_before()));
+    let shards = task.into_iter().flat_map(Task::shards);
+    let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
+    // Its stored secrets stay encrypted.
+    let running_spec = started.and_then(|task| state.resolve(task.spec()).ok());
+    Precheck {
+        spec: Some(for_node),
+        task_id: id.map(TaskId::to_string).unwrap_or_default(),
+        started_before: started.is_some(),
+        neighbours: neighbours(state, id, spec),
+        slot_owners: slot_owners(state, id, spec),
+        shards: started.map(copy_shards).unwrap_or_default(),
+        before: running_spec.map(|spec| spec.as_ref().clone().into()),
+        position: newest.map(|checkpoint| wire_hint(checkpoint.hint)),
+        restored_at_ms: state.restored().unwrap_or_default().at_ms,
+    }
+}
+
+/// Splits a node's response into the report and the IDs of the task's Kafka clusters.
+pub(super) fn decode_report(
+    mut reported: wire::PrecheckReport,
+) -> Result<(PrecheckReport, Option<ClusterIds>), ConvertError> {
+    let clusters = reported.clusters.take().map(ClusterIds::from);
+    Ok((required("precheck", Some(reported))?, clusters))
+}
+
+impl Leader {
+    /// Runs a precheck on a connected node. Returns the report and the IDs of the task's Kafka
+    /// clusters.
+    ///
+    /// # Errors
+    /// Fails if this coordinator is not the leader, no node is connected, or the node could not run
+    /// the precheck.
+    pub(crate) async fn run_precheck(
+        &self,
+        spec: &Arc<TaskSpec>,
+        task: Option<&Task>,
+    ) -> Result<(PrecheckReport, Option<ClusterIds>), WorkError> {
+        let order = precheck_order(&self.handle.state(), task, spec, self.resolve_spec(spec)?);
+        let decoded = decode_report(self.run_order(order).await?);
+        decoded.map_err(|error| Fault::new(FaultKind::Internal, "precheck", error).into())
+    }
+
+    /// Fails the report if the spec points a task that has already run to a different Kafka
+    /// cluster.
+    pub(crate) fn check_cluster_ids(
+        &self,
+        id: &TaskId,
+        spec: &TaskSpec,
+        report: &mut PrecheckReport,
+        clusters: Option<&ClusterIds>,
+    ) {
+        let state = self.handle.state();
+        let recorded = state.task(id).zip(state.clusters_of(id)).zip(clusters);
+        if let Some(((task, recorded), reported)) = recorded {
+            cluster_id_check::check(report, (task, spec), recorded, reported);
+        }
+    }
+
+    /// Applies the cluster ID check and the task's waivers to a report. If the report passes and
+    /// the cluster IDs are new, also returns the command that records them.
+    pub(crate) fn finalize_report(
+        &self,
+        id: &TaskId,
+        mut report: PrecheckReport,
+        clusters: Option<ClusterIds>,
+    ) -> (PrecheckReport, Option<CommandKind>) {
+        let state = self.handle.state();
+        let report = match state.task(id) {
+            Some(task) => {
+                let draft = task.draft().filter(|draft| draft.refused.is_none());
+                let spec = draft.map_or_else(|| task.spec(), |draft| &draft.document.spec);
+                self.check_cluster_ids(id, spec, &mut report, clusters.as_ref());
+                report.waived(task.waivers())
+            }
+            None => report,
+        };
+        let update =
+            clusters.filter(|reported| report.passed() && state.clusters_of(id) != Some(reported));
+        let record = |clusters| CommandKind::RecordClusters { task: id.clone(), clusters };
+        (report, update.map(record))
+    }
+}
