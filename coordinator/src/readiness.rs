@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::raft::handle::MemberRole;
 use crate::startup::StartupState;
 
 /// Readiness expires with time, so it is polled.
@@ -29,15 +30,17 @@ pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
     let group = member.handle().status();
     let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
     match (this.map(|it| it.role), group.leader) {
-        (Some("leader"), _) if member.is_leader() => Ok("leader".to_owned()),
-        (Some("follower"), Some(leader)) if member.handle().is_replicated_to() => {
+        (Some(MemberRole::Leader), _) if member.is_leader() => Ok("leader".to_owned()),
+        (Some(MemberRole::Follower), Some(leader)) if member.handle().is_replicated_to() => {
             Ok(format!("follower of {leader}"))
         }
-        (Some("follower"), Some(leader)) => {
+        (Some(MemberRole::Follower), Some(leader)) => {
             Err(format!("no leader: {leader} has not contacted this follower recently"))
         }
-        (Some("leader"), _) => Err("no quorum has acknowledged this leader recently".to_owned()),
-        (Some("follower"), None) => {
+        (Some(MemberRole::Leader), _) => {
+            Err("no quorum has acknowledged this leader recently".to_owned())
+        }
+        (Some(MemberRole::Follower), None) => {
             Err("no leader: an election is running, or there is no quorum".to_owned())
         }
         _ => Err("not a voting member of the cluster".to_owned()),

@@ -4,7 +4,6 @@
 //! Every member reports every few seconds, so a new leader soon knows all that are running.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -49,23 +48,14 @@ impl AuthorityFiles {
 }
 
 /// Who renews a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Renewal {
     Automatic,
     /// The leader lacks the key of the certificate's CA, or that CA expires no later.
     Manual,
     /// The member runs with a renewed certificate, but its configured file is still needed.
     NotStored,
-}
-
-impl fmt::Display for Renewal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Automatic => "automatic",
-            Self::Manual => "manual",
-            Self::NotStored => "not_stored",
-        })
-    }
 }
 
 /// A member's latest report.

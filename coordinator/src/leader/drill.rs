@@ -81,7 +81,7 @@ impl Leader {
     /// Probes the voters.
     pub(crate) async fn count_coordinators(&self) -> Coordinators {
         let mut voters = self.handle.probed_status().await.members;
-        voters.retain(|member| member.role != "learner");
+        voters.retain(|member| member.role.is_voter());
         let healthy = voters.iter().filter(|member| member.healthy).count();
         Coordinators { voters: voters.len(), healthy }
     }

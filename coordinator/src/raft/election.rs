@@ -17,7 +17,6 @@ use tonic::{Code, Status};
 
 use super::handle::Handle;
 use super::types::{Member, MemberId};
-use crate::clock;
 
 impl Handle {
     /// Enables and disables elections until Raft stops. `interval` is the time between checks.
@@ -37,13 +36,6 @@ impl Handle {
             last_leader = leader;
             tokio::time::sleep(interval).await;
         }
-    }
-
-    /// Whether this coordinator has recently heard from a leader, or leads a quorum itself.
-    pub(crate) fn has_live_leader(&self) -> bool {
-        let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
-        self.is_replicated_to()
-            || self.quorum_acked_ms().is_some_and(|at_ms| age(at_ms) < self.health_timeout)
     }
 
     /// Whether a majority agrees to an election within one election timeout.

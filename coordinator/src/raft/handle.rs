@@ -49,14 +49,29 @@ pub(crate) enum ReadError {
     NoQuorum,
 }
 
+/// A member's part in the Raft group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum MemberRole {
+    Leader,
+    Follower,
+    /// Receives the log, but does not vote yet.
+    Learner,
+}
+
+impl MemberRole {
+    pub(crate) fn is_voter(self) -> bool {
+        self != Self::Learner
+    }
+}
+
 /// The status of one Raft member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberStatus {
     pub(crate) id: MemberId,
     pub(crate) name: String,
     pub(crate) address: String,
-    /// `leader`, `follower` or `learner`.
-    pub(crate) role: &'static str,
+    pub(crate) role: MemberRole,
     pub(crate) healthy: bool,
     /// Entries behind the leader. If the member has acknowledged none to this leader, only the
     /// entries of the current term are known to be missing.
@@ -266,9 +281,9 @@ impl Handle {
             name: member.name.clone(),
             address: member.address.clone(),
             role: match () {
-                () if leader_id == Some(*id) => "leader",
-                () if votes(id) => "follower",
-                () => "learner",
+                () if leader_id == Some(*id) => MemberRole::Leader,
+                () if votes(id) => MemberRole::Follower,
+                () => MemberRole::Learner,
             },
             healthy: *id == metrics.id
                 || self.contacts.age(*id).is_some_and(|age| age < self.health_timeout),
@@ -300,8 +315,17 @@ impl Handle {
     /// Whether a leader has replicated to this process recently. After a restart, Raft names the
     /// leader from the stored vote even if that leader is gone.
     pub(crate) fn is_replicated_to(&self) -> bool {
+        self.is_recent(*self.followed_ms.borrow())
+    }
+
+    /// Whether this coordinator has recently heard from a leader, or leads a quorum itself.
+    pub(crate) fn has_live_leader(&self) -> bool {
+        self.is_replicated_to() || self.is_recent(self.quorum_acked_ms())
+    }
+
+    fn is_recent(&self, at_ms: Option<u64>) -> bool {
         let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
-        self.followed_ms.borrow().is_some_and(|at_ms| age(at_ms) < self.health_timeout)
+        at_ms.is_some_and(|at_ms| age(at_ms) < self.health_timeout)
     }
 
     /// Handles a vote request from a candidate.

@@ -65,7 +65,7 @@ async fn remove(
     let removed = change.remove(name.as_str(), request_id).await;
     finish(&change, name.as_str(), "remove", removed).await?;
     let members = leader.handle().status().members.into_iter();
-    let mut voters: Vec<_> = members.filter(|it| it.role != "learner").map(|it| it.name).collect();
+    let mut voters: Vec<_> = members.filter(|it| it.role.is_voter()).map(|it| it.name).collect();
     voters.sort();
     Ok(pb::RemoveMemberResponse { voters })
 }

@@ -29,7 +29,7 @@ pub(crate) async fn status(
     let members = group.members.into_iter().map(|member| pb::Member {
         id: member.name,
         address: member.address,
-        role: member.role.to_owned(),
+        role: member.role.to_string(),
         healthy: member.healthy,
         lag: member.lag,
         supported_version: member.supported_version,

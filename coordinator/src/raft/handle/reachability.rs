@@ -54,7 +54,7 @@ impl Handle {
     /// Probes all voters concurrently.
     pub(crate) async fn reachability(&self) -> Reachability {
         let mut voters = self.status().members;
-        voters.retain(|member| member.role != "learner");
+        voters.retain(|member| member.role.is_voter());
         voters.sort_by(|a, b| a.name.cmp(&b.name));
         let probes = voters.iter().map(|member| async move {
             let cause = self.probe(member).await.err()?;

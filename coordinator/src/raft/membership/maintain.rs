@@ -63,7 +63,7 @@ impl Handle {
             }
             result => result?,
         }
-        for learner in self.status().members.iter().filter(|it| it.role == "learner") {
+        for learner in self.status().members.iter().filter(|it| !it.role.is_voter()) {
             let ids = change.ids_of(&learner.name)?;
             if ids.last() != Some(&learner.id) {
                 change.commit(ChangeMembers::RemoveNodes([learner.id].into())).await?;

@@ -55,7 +55,7 @@ impl Participants {
             let remedy = "choose a healthy follower from `tidewire cluster members`";
             return Err(refusal(&format!("it cannot become the leader: it {cause}"), remedy));
         }
-        others.retain(|it| it.role != "learner");
+        others.retain(|it| it.role.is_voter());
         let votes_needed = others.len().div_ceil(2).max(1);
         let causes =
             others.iter().filter_map(|it| Some(format!("; {} {}", it.name, obstacle(it)?)));
@@ -73,7 +73,7 @@ impl Participants {
 /// Returns why a probed member cannot take part in a transfer.
 fn obstacle(member: &MemberStatus) -> Option<&'static str> {
     match member.supported_version {
-        _ if member.role == "learner" => Some("is not a voter yet"),
+        _ if !member.role.is_voter() => Some("is not a voter yet"),
         None => Some("is unreachable"),
         Some(version::OLDEST) => Some("runs release 0.1.0"),
         Some(_) => None,
