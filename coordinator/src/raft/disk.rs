@@ -8,7 +8,7 @@ use std::fs::{File, Permissions};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redb::{
@@ -33,9 +33,10 @@ type Job = Box<dyn FnOnce(&Database) + Send>;
 /// An error from a database operation.
 pub(crate) type DiskError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A shared handle to an open file. The file closes when the last clone is dropped.
+/// A shared handle to an open file. The writer thread closes it after the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Disk {
+    /// Declared before `jobs`, so that the writer thread holds the last reference.
     database: Arc<Database>,
     jobs: mpsc::Sender<Job>,
     health: DiskHealth,
@@ -57,15 +58,20 @@ impl Disk {
         let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
         let name = path.file_stem().map_or_else(String::new, |s| s.to_string_lossy().into_owned());
         let owned = Arc::clone(&database);
+        let health = DiskHealth::new(path);
+        let closed = health.closed.clone().drop_guard();
         std::thread::Builder::new()
             .name(format!("disk-{name}"))
             .spawn(move || {
                 while let Some(job) = queue.blocking_recv() {
                     job(&owned);
                 }
+                // Closing commits once more, so the file is still written until this returns.
+                drop(owned);
+                drop(closed);
             })
             .map_err(|error| Fault::new(FaultKind::Internal, object(path), error))?;
-        Ok(Self { database, jobs, health: DiskHealth::new(path) })
+        Ok(Self { database, jobs, health })
     }
 
     /// Runs `change` in one transaction on the writer thread. Returns once the commit is durable.
@@ -107,8 +113,9 @@ impl Disk {
         self.health.clone()
     }
 
-    /// Returns a weak reference that shows when the file has been closed.
-    pub(crate) fn downgrade(&self) -> Weak<Database> {
+    /// Lets a test block the writer thread with a transaction of its own.
+    #[cfg(test)]
+    pub(super) fn downgrade(&self) -> std::sync::Weak<Database> {
         Arc::downgrade(&self.database)
     }
 
@@ -139,14 +146,14 @@ fn transact<T>(
 /// Opens the database and checks its integrity. redb panics on some corrupt files, so a panic
 /// counts as corruption.
 fn open_verified(path: &Path) -> Result<Database, Fault> {
-    let attempt = catch_unwind(AssertUnwindSafe(|| -> Result<(Database, bool), DatabaseError> {
+    let attempt = catch_unwind(AssertUnwindSafe(|| -> Result<Option<Database>, DatabaseError> {
         let mut database = open_when_free(path)?;
-        let intact = database.check_integrity()?;
-        Ok((database, intact))
+        // A damaged database is closed here, because closing it can panic too.
+        Ok(database.check_integrity()?.then_some(database))
     }));
     match attempt {
-        Ok(Ok((database, true))) => Ok(database),
-        Ok(Ok((_, false))) => Err(damaged(path, "the integrity check failed")),
+        Ok(Ok(Some(database))) => Ok(database),
+        Ok(Ok(None)) => Err(damaged(path, "the integrity check failed")),
         Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => {
             Err(Fault::new(FaultKind::Configuration, object(path), "in use by another process")
                 .remedy(

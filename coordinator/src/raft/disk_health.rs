@@ -10,6 +10,7 @@ use std::time::Duration;
 use tidewire_metrics::Latency;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::disk::DiskError;
 
@@ -32,12 +33,19 @@ pub(super) struct DiskHealth {
     condition: watch::Sender<Condition>,
     /// Durations of durable commits.
     pub(super) fsyncs: Latency,
+    /// Cancelled once the file is closed and nothing writes to it any more.
+    pub(super) closed: CancellationToken,
 }
 
 impl DiskHealth {
     pub(super) fn new(path: &Path) -> Self {
         let condition = watch::Sender::new(Condition::Working);
-        Self { path: path.into(), condition, fsyncs: Latency::default() }
+        Self {
+            path: path.into(),
+            condition,
+            fsyncs: Latency::default(),
+            closed: CancellationToken::new(),
+        }
     }
 
     /// Waits for a write and records how it ends.

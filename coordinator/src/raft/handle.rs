@@ -3,8 +3,8 @@
 mod reachability;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -110,8 +110,9 @@ pub(crate) struct Handle {
     pub(super) proposals: Arc<RwLock<()>>,
     pub(super) log_health: DiskHealth,
     pub(super) snapshot_health: DiskHealth,
-    /// Weak references to the database files, used to wait until they are closed.
-    pub(super) files: Vec<Weak<redb::Database>>,
+    /// The databases of the log and of the snapshots.
+    #[cfg(test)]
+    pub(super) files: [std::sync::Weak<redb::Database>; 2],
     /// How long to wait for a proposal before reporting an unknown outcome.
     pub(super) propose_timeout: Duration,
     /// A member is unhealthy if it has not responded for this long.
@@ -372,9 +373,8 @@ impl Handle {
             if let Err(error) = self.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not shut down cleanly");
             }
-            while self.files.iter().any(|file| file.strong_count() > 0) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            self.log_health.closed.cancelled().await;
+            self.snapshot_health.closed.cancelled().await;
         };
         if tokio::time::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
             tracing::warn!("timed out closing the Raft files; no data is lost");

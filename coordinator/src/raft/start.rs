@@ -105,7 +105,8 @@ impl Stores {
         let network = Network::new(identity.cluster.clone(), contacts.clone(), dialer.clone());
         let (log_health, snapshot_health) =
             (self.log.disk().health(), self.snapshots.disk().health());
-        let files = vec![self.log.disk().downgrade(), self.snapshots.disk().downgrade()];
+        #[cfg(test)]
+        let files = [self.log.disk().downgrade(), self.snapshots.disk().downgrade()];
         let mut log = self.log.backed_by(&self.snapshots).await?;
         let (mut machine, state) = StateMachine::new(self.snapshots, self.newest);
         // Check before Raft starts: a sole voter elects itself immediately.
@@ -137,6 +138,7 @@ impl Stores {
             proposals: Arc::default(),
             log_health,
             snapshot_health,
+            #[cfg(test)]
             files,
             propose_timeout: timing.propose_timeout.duration(),
             health_timeout: timing.election_max.duration(),

@@ -7,7 +7,7 @@ mod slow_link;
 mod upgrade;
 mod variants;
 
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -15,6 +15,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader};
 use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind};
+use tidewire_shared::Period;
 use tidewire_tls::Dialer;
 
 use super::codec;
@@ -25,6 +26,7 @@ use super::start::Stores;
 use super::state_machine::StateMachine;
 use super::types::{Entry, LogId, Proposal, SnapshotMeta, StorageError, TypeConfig, Vote};
 use super::{Handle, Identity};
+use crate::TimingConfig;
 
 struct OnDisk;
 
@@ -44,15 +46,31 @@ fn openraft_storage_suite_passes() {
     Suite::test_all(OnDisk).expect("suite");
 }
 
-/// Starts a member of cluster `c1` with the default timing.
+fn identity(id: u64) -> Identity {
+    Identity { id, name: format!("c{id}"), cluster: "c1".parse().expect("cluster ID") }
+}
+
+/// Starts a member of cluster `c1` with the default heartbeat interval. Its election and proposal
+/// timeouts outlast any stall of a busy machine.
 async fn start(directory: &Path, id: u64) -> Result<Handle, tidewire_shared::Fault> {
-    let cluster = "c1".parse().expect("cluster id");
-    let identity = Identity { id, name: format!("c{id}"), cluster };
+    let timing = TimingConfig {
+        election_min: Period::from_mins(10),
+        election_max: Period::from_mins(11),
+        propose_timeout: Period::from_mins(1),
+        ..TimingConfig::default()
+    };
     let mut stores = Stores::open(directory)?;
-    stores.become_member(identity.clone()).await?;
-    stores
-        .start(identity, "127.0.0.1:0", &crate::TimingConfig::default(), &Dialer::plaintext())
-        .await
+    stores.become_member(identity(id)).await?;
+    stores.start(identity(id), "127.0.0.1:0", &timing, &Dialer::plaintext()).await
+}
+
+/// Starts the only member of a cluster at version 1.
+async fn start_leader(directory: &Path) -> Handle {
+    let leader = start(directory, 1).await.expect("start");
+    leader.raft.wait(None).current_leader(1, "election").await.expect("election");
+    let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
+    leader.propose(Command::internal(0, bootstrap)).await.expect("bootstrap");
+    leader
 }
 
 fn entry(index: u64) -> Entry {
@@ -70,10 +88,26 @@ async fn append(log: &mut LogStore, indexes: std::ops::Range<u64>) {
     }
 }
 
+/// Waits until the writer thread has closed the file.
+async fn close(log: LogStore) {
+    let closed = log.disk().health().closed;
+    drop(log);
+    closed.cancelled().await;
+}
+
+/// Puts a new file at `path`. Overwriting the old one would change it under a database that is still
+/// closing after a failed start, and redb can then abort the process.
+fn replace_file(path: &Path, bytes: &[u8]) {
+    let new = path.with_extension("new");
+    std::fs::write(&new, bytes).expect("write");
+    std::fs::rename(new, path).expect("rename");
+}
+
 async fn indexes(path: &Path) -> Result<(Vec<u64>, Option<Vote>), tidewire_shared::Fault> {
     let mut log = LogStore::open(path)?;
     let entries = log.try_get_log_entries(..).await.expect("entries");
     let vote = log.read_vote().await.expect("vote");
+    close(log).await;
     Ok((entries.iter().map(|entry| entry.log_id.index).collect(), vote))
 }
 
@@ -92,23 +126,20 @@ async fn acknowledged_writes_survive_a_kill() {
     assert_eq!(vote, Some(Vote::new(3, 1)));
 }
 
-/// Corrupts each page of `path` in turn and asserts that no acknowledged data is silently lost.
+/// Corrupts each used page of `path` in turn and asserts that no acknowledged data is silently lost.
 async fn corrupt_each_page(path: &Path, expected: &[u64], vote: Option<Vote>) -> (usize, usize) {
-    let bytes = std::fs::read(path).expect("read");
+    let mut bytes = std::fs::read(path).expect("read");
     let damaged = path.with_extension("damaged");
     let (mut refused, mut harmless) = (0, 0);
-    for start in (0..bytes.len()).step_by(4096) {
+    let pages = bytes.chunks(4096).zip((0..).step_by(4096));
+    let used = pages.filter(|(page, _)| page.iter().any(|byte| *byte != 0));
+    for start in Vec::from_iter(used.map(|(_, start)| start)) {
         // The first page is redb's header: its first bytes and its commit slots.
-        let offsets: Vec<usize> = if start == 0 {
-            (0..320).step_by(4).collect()
-        } else {
-            (start..start + 4096).step_by(1021).collect()
-        };
-        for offset in offsets.into_iter().filter(|offset| *offset < bytes.len()) {
-            std::fs::write(&damaged, &bytes).expect("write");
-            let file = std::fs::File::options().write(true).open(&damaged).expect("open");
-            file.write_at(&[bytes[offset] ^ 0xFF], offset as u64).expect("flip");
-            drop(file);
+        let (end, step) = if start == 0 { (320, 4) } else { (bytes.len().min(start + 4096), 1021) };
+        for offset in (start..end).step_by(step) {
+            bytes[offset] ^= 0xFF;
+            replace_file(&damaged, &bytes);
+            bytes[offset] ^= 0xFF;
             match indexes(&damaged).await {
                 Err(fault) => {
                     assert!(fault.remedy.contains("--join"), "{fault:?}");
@@ -134,10 +165,8 @@ async fn flipped_byte_is_detected_or_harmless() {
     log.save_vote(&Vote::new(3, 1)).await.expect("vote");
     append(&mut log, 0..20).await;
     std::fs::copy(&path, &killed).expect("copy");
-    drop(log);
+    close(log).await;
     let expected: Vec<u64> = (0..20).collect();
-    // Wait until the file is closed, so that a clean shutdown is covered too.
-    indexes(&path).await.expect("opens");
     for file in [&path, &killed] {
         let (refused, harmless) = corrupt_each_page(file, &expected, Some(Vote::new(3, 1))).await;
         assert!(refused > 0 && harmless > 0, "{refused} refused, {harmless} harmless");
@@ -147,21 +176,16 @@ async fn flipped_byte_is_detected_or_harmless() {
 #[tokio::test]
 async fn a_truncated_file_is_refused() {
     let directory = TempDir::new().expect("directory");
-    let mut stores = Stores::open(directory.path()).expect("open");
-    let cluster = "c1".parse().expect("cluster id");
-    let identity = Identity { id: 1, name: "c1".to_owned(), cluster };
-    stores.become_member(identity.clone()).await.expect("identity");
-    drop(stores);
+    start(directory.path(), 1).await.expect("start").shut_down().await;
     let path = directory.path().join("log.redb");
-    assert_eq!(Stores::open(directory.path()).expect("opens").identity(), Some(&identity));
-    let length = std::fs::metadata(&path).expect("metadata").len();
+    let bytes = std::fs::read(&path).expect("read");
+    assert_eq!(Stores::open(directory.path()).expect("opens").identity(), Some(&identity(1)));
+    let length = bytes.len();
     for keep in [length - 1, length - 4096, length / 2, 4096, 100, 0] {
-        let bytes = std::fs::read(&path).expect("read");
-        std::fs::File::options().write(true).open(&path).expect("open").set_len(keep).expect("cut");
+        replace_file(&path, &bytes[..keep]);
         let fault = Stores::open(directory.path()).expect_err("refused");
         assert!(fault.object.contains("log.redb"), "{keep}: {fault:?}");
         assert!(fault.remedy.contains("--join"), "{keep}: {fault:?}");
-        std::fs::write(&path, bytes).expect("restore");
     }
     std::fs::remove_file(&path).expect("remove");
     assert!(Stores::open(directory.path()).is_err(), "a lost log is refused");

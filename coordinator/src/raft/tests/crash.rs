@@ -5,6 +5,7 @@
 use std::io::Cursor;
 use std::time::Duration;
 
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EntryPayload};
 use tempfile::TempDir;
@@ -110,6 +111,26 @@ async fn crash_between_snapshot_and_purge_completes_the_purge() {
         let log = open_log(&directory).get_log_state().await.expect("log state");
         assert_eq!(log.last_purged_log_id, Some(entry(20).log_id), "term {term}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_log_is_replaced_by_a_snapshot_that_survives_a_crash() {
+    let directory = TempDir::new().expect("directory");
+    let follower = start(directory.path(), FOLLOWER).await.expect("start");
+    let blank = |index| Entry { payload: EntryPayload::Blank, ..entry(index) };
+    let append = AppendEntriesRequest {
+        vote: leader_vote(),
+        prev_log_id: None,
+        entries: [entry(0)].into_iter().chain((1..3_300).map(blank)).collect(),
+        leader_commit: Some(entry(3_299).log_id),
+    };
+    assert!(follower.append_entries(append).await.expect("append").is_success());
+    let wait = follower.raft.wait(Some(TIMEOUT));
+    wait.metrics(|it| it.purged.is_some(), "purge").await.expect("purge");
+    let crashed = crash(&directory);
+    assert!(!log_indexes(&crashed).await.contains(&0));
+    let restarted = start(crashed.path(), FOLLOWER).await.expect("restart");
+    assert!(restarted.state().cluster_id().is_some() && restarted.state() == follower.state());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,11 +14,11 @@ use tidewire_proto::transport::admin_client;
 use tidewire_testbed::servers::free_port;
 use tidewire_tls::Dialer;
 
-use super::{entry, start};
+use super::{entry, identity, start, start_leader};
+use crate::raft::Member;
 use crate::raft::log_store::LogStore;
 use crate::raft::start::Stores;
 use crate::raft::types::{Entry, Membership, Proposal, Vote};
-use crate::raft::{Identity, Member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_completes_the_joint_configuration_of_a_dead_one() {
@@ -32,8 +32,7 @@ async fn new_leader_completes_the_joint_configuration_of_a_dead_one() {
     let survivors = [2, 3].map(|id| (id, TempDir::new().expect("directory")));
     for (id, directory) in &survivors {
         let (Member { name, address }, path) = (&members[id], directory.path());
-        let identity = Identity { id: *id, name: name.clone(), cluster: "c1".parse().expect("ID") };
-        Stores::open(path).expect("open").become_member(identity).await.expect("identity");
+        Stores::open(path).expect("open").become_member(identity(*id)).await.expect("identity");
         let mut log = LogStore::open(&path.join("log.redb")).expect("open");
         log.save_vote(&Vote::new(1, 1)).await.expect("vote");
         let payload = EntryPayload::Membership(joint.clone());
@@ -83,7 +82,7 @@ async fn ending_a_term_frees_the_vote_only_for_a_candidate_with_the_whole_log() 
 #[tokio::test]
 async fn leader_with_a_hung_log_steps_down_and_names_the_file() {
     let directory = TempDir::new().expect("directory");
-    let leader = super::upgrade::leader(&directory).await;
+    let leader = start_leader(directory.path()).await;
     while leader.leader_term().is_none() {
         tokio::task::yield_now().await;
     }

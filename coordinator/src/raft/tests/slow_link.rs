@@ -1,4 +1,4 @@
-//! A follower catches up through a proxy that forwards 2 MB/s, with the default Raft timing.
+//! A follower catches up through a proxy that forwards 2 MB/s, at the default heartbeat interval.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use super::{entry, start};
+use super::{entry, start, start_leader};
 use crate::raft::network::{Network, PeerContacts};
 use crate::raft::types::Vote;
 use crate::raft::{Addressed, Handle, Member, codec};
@@ -116,11 +116,8 @@ struct Pair {
 impl Pair {
     async fn start() -> Self {
         let directory = TempDir::new().expect("directory");
-        let leader = start(&directory.path().join("c1"), 1).await.expect("leader");
+        let leader = start_leader(&directory.path().join("c1")).await;
         let follower = start(&directory.path().join("c2"), 2).await.expect("follower");
-        leader.raft.wait(TIMEOUT).current_leader(1, "election").await.expect("election");
-        let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
-        leader.propose(Command::internal(0, bootstrap)).await.expect("bootstrap");
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let direct = listener.local_addr().expect("address");

@@ -7,30 +7,21 @@ use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_shared::version::{NEWEST, OLDEST};
 use tokio::net::TcpListener;
 
-use super::{entry, start};
+use super::{entry, start_leader};
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot::{SnapshotStore, StoredSnapshot};
 use crate::raft::start::Stores;
 use crate::raft::types::{Entry, Proposal, SnapshotMeta};
-use crate::raft::{Handle, Member, codec};
+use crate::raft::{Member, codec};
 
 fn raise(version: u32) -> Command {
     Command::internal(0, CommandKind::RaiseClusterVersion { version })
 }
 
-/// Starts the only member of a cluster at version 1.
-pub(super) async fn leader(directory: &TempDir) -> Handle {
-    let leader = start(directory.path(), 1).await.expect("start");
-    leader.raft.wait(None).current_leader(1, "election").await.expect("election");
-    let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
-    leader.propose(Command::internal(0, bootstrap)).await.expect("bootstrap");
-    leader
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn gated_command_is_proposed_only_after_the_version_rises() {
     let directory = TempDir::new().expect("directory");
-    let leader = leader(&directory).await;
+    let leader = start_leader(directory.path()).await;
     let json = r#"{"name": "bus", "endpoint": {"kafka": {"brokers": ["k:1"],
         "security": {"protocol": "ssl", "skipHostnameVerification": true}}}}"#;
     let connection = serde_json::from_str(json).expect("a connection");
@@ -44,7 +35,7 @@ async fn gated_command_is_proposed_only_after_the_version_rises() {
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_learner_prevents_finalization_until_it_is_removed() {
     let directory = TempDir::new().expect("directory");
-    let leader = leader(&directory).await;
+    let leader = start_leader(directory.path()).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = silent.local_addr().expect("address").to_string();
     let id = leader.admit(Member { name: "c2".to_owned(), address }, OLDEST).await.expect("admit");
