@@ -111,7 +111,7 @@ fn member_channel(cluster: &SecureGroup, at: &str, role: Role, name: &str) -> Ch
 
 async fn join_token(cluster: &SecureGroup, role: &str, ttl_ms: u64) -> CreateJoinTokenResponse {
     let request = with_token(&cluster.admin, CreateJoinTokenRequest { role: role.into(), ttl_ms });
-    let mut client = EnrollmentServiceClient::new(cluster.group.channel(&cluster.leader));
+    let mut client = EnrollmentServiceClient::new(cluster.group.channel("c1"));
     client.create_join_token(request).await.expect(role).into_inner()
 }
 
@@ -134,7 +134,7 @@ async fn credentials(cluster: &SecureGroup, at: &str) -> Vec<Credential> {
     // Once it accepts the newest token, the coordinator has applied all of the above.
     assert_eq!(cluster.login(at, &tokens.last().expect("a token").1).await, "ok");
     let channel = cluster.group.channel(at);
-    let relay = member_channel(cluster, at, Role::Coordinator, &cluster.follower());
+    let relay = member_channel(cluster, at, Role::Coordinator, "c2");
     let others = [
         ("none", channel.clone(), None),
         (NODE, member_channel(cluster, at, Role::Node, "n1"), None),
@@ -148,7 +148,7 @@ async fn credentials(cluster: &SecureGroup, at: &str) -> Vec<Credential> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_rpc_admits_exactly_the_credentials_that_it_should() {
     let cluster = SecureGroup::start(2, TlsMode::Require).await;
-    for at in [&cluster.leader, &cluster.follower()] {
+    for at in ["c1", "c2"] {
         let credentials = credentials(&cluster, at).await;
         for path in all_paths() {
             let permitted = permitted(&path);
@@ -196,7 +196,7 @@ async fn node_can_act_only_under_the_name_in_its_certificate() {
 async fn revoke_member(cluster: &SecureGroup, role: Role, name: &str) {
     let request =
         RevokeMemberRequest { role: role.to_string(), name: name.into(), ..Default::default() };
-    let mut client = MembershipServiceClient::new(cluster.group.channel(&cluster.leader));
+    let mut client = MembershipServiceClient::new(cluster.group.channel("c1"));
     client.revoke_member(with_token(&cluster.admin, request)).await.expect(name);
 }
 
@@ -204,7 +204,7 @@ async fn revoke_member(cluster: &SecureGroup, role: Role, name: &str) {
 async fn every_coordinator_refuses_raft_calls_with_a_revoked_certificate() {
     let cluster = SecureGroup::start(2, TlsMode::Require).await;
     let client = |at: &str| raft_client(member_channel(&cluster, at, Role::Coordinator, "c9"));
-    let mut clients = [client(&cluster.leader), client(&cluster.follower())];
+    let mut clients = [client("c1"), client("c2")];
     for client in &mut clients {
         let admitted = client.vote(Envelope::default()).await.expect_err("an empty vote");
         assert_eq!(admitted.code(), Code::InvalidArgument);

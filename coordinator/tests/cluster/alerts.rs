@@ -1,7 +1,5 @@
 //! Tests alert delivery, including retries, merging and leader changes.
 
-use std::time::Duration;
-
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use tidewire_proto::admin::v1::{
@@ -14,8 +12,8 @@ use tidewire_proto::task::v1 as task_pb;
 use tonic::{Code, Status};
 
 use crate::channels::webhook;
-use crate::group::{Group, eventually, into_spec, postgres_task};
-use crate::node_client::NodeClient;
+use crate::group::{ALERT_CLEAR, Group, definite, eventually, into_spec, postgres_task};
+use crate::membership::transfer;
 use crate::receiver::{ReceivedRequest, Receiver};
 
 const KEY: &str = "a key of the receiver";
@@ -38,6 +36,16 @@ fn failing() -> task_pb::TaskSpec {
         ],
         ..postgres_task("orders")
     })
+}
+
+/// Returns a rule whose condition holds for a new task.
+fn not_started(number: usize) -> task_pb::AlertRule {
+    task_pb::AlertRule {
+        name: format!("r{number}"),
+        phases: vec!["NotStarted".to_owned()],
+        to: vec!["ops".to_owned()],
+        ..task_pb::AlertRule::default()
+    }
 }
 
 fn slot_error() -> task_pb::Fault {
@@ -66,15 +74,37 @@ impl Group {
         self.client(at).apply_task(request).await.map(drop)
     }
 
-    async fn alert_history(&self, at: &str) -> Vec<pb::Message> {
-        let request = AlertHistoryRequest { task: "orders".to_owned() };
-        let response = self.client(at).alert_history(request).await.expect("history");
-        response.into_inner().messages
+    async fn alert_history(&self, task: &str) -> Vec<pb::Message> {
+        let request = AlertHistoryRequest { task: task.to_owned() };
+        let read = async || self.client("c2").alert_history(request.clone()).await;
+        definite(read).await.expect("history").into_inner().messages
     }
 
-    async fn alert_states(&self, at: &str) -> Option<Vec<String>> {
-        let response = self.client(at).list_alerts(ListAlertsRequest {}).await.ok()?;
-        Some(response.into_inner().alerts.into_iter().map(|alert| alert.state).collect())
+    /// Waits until a task's message of the given kind is delivered.
+    async fn delivered(&self, task: &str, kind: &str) -> pb::Message {
+        let is_it = |it: &pb::Message| it.kind == kind && it.pushes[0].result == "delivered";
+        eventually(kind, async || self.alert_history(task).await.into_iter().find(is_it)).await
+    }
+
+    /// Returns the states of the alerts of the task `orders`.
+    async fn alert_states(&self, at: &str) -> Vec<String> {
+        let listed = self.client(at).list_alerts(ListAlertsRequest {}).await.expect("alerts");
+        let alerts = listed.into_inner().alerts.into_iter();
+        alerts.filter(|alert| alert.task == "orders").map(|alert| alert.state).collect()
+    }
+
+    /// Waits until the leader has evaluated all alerts for longer than one takes to resolve. The
+    /// evidence is the alert of a new task, which takes longer than that to fire.
+    async fn outlast_alert_clear(&self, name: &str) {
+        let rule = task_pb::AlertRule { for_ms: 2 * ALERT_CLEAR.0, ..not_started(0) };
+        self.apply_alerts("c2", name, vec![rule]).await;
+        self.delivered(name, "fired").await;
+    }
+
+    async fn apply_alerts(&self, at: &str, name: &str, alerts: Vec<task_pb::AlertRule>) {
+        let spec = Some(into_spec(task_pb::PostgresTask { alerts, ..postgres_task(name) }));
+        let request = ApplyTaskRequest { request_id: name.to_owned(), spec, waive: None };
+        self.client(at).apply_task(request).await.expect("applied");
     }
 }
 
@@ -101,8 +131,7 @@ fn assert_is_signed(posted: &ReceivedRequest) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn channel_is_redacted_testable_and_protected_while_in_use() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let receiver = Receiver::http().await;
     let refused = group.apply_failing("c1", "request-1").await.expect_err("no channel yet");
     assert_eq!(
@@ -135,87 +164,55 @@ async fn channel_is_redacted_testable_and_protected_while_in_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alert_fires_and_resolves_once_across_leader_change() {
-    let mut group = Group::start(3);
-    let leader = group.settled(3).await;
+    let mut group = Group::ready(3).await;
     let receiver = Receiver::http().await;
     group.apply_channel("c1", "request-1", ops(&receiver)).await;
     group.apply_failing("c2", "request-2").await.expect("applied");
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
+    let node = group.connect_node("node-1", 7).await;
     group.start_task("c1", "orders").await.expect("started");
-    eventually("the task runs", async || {
-        let states = group.alert_states("c1").await?;
-        let task = group.task("c1", "orders").await.ok()?;
-        (task.phase == "Synchronizing" && states == ["quiet", "quiet"]).then_some(())
-    })
-    .await;
-    // The receiver rejects the first two attempts.
-    receiver.respond_with(&[(503, ""), (503, "")], "");
+    group.running(1).await;
+    assert_eq!(group.alert_states("c1").await, ["quiet", "quiet"]);
+    // The receiver rejects the first attempt.
+    receiver.respond_with(&[(503, "")], "");
     *node.fault.lock().expect("lock") = Some(slot_error());
-    let fired = eventually("the alert is delivered", async || {
-        let history = group.alert_history("c2").await;
-        history.into_iter().find(|message| message.pushes[0].result == "delivered")
-    })
-    .await;
-    assert_eq!((fired.kind.as_str(), fired.pushes[0].attempts), ("fired", 3));
+    let fired = group.delivered("orders", "fired").await;
+    assert_eq!((fired.kind.as_str(), fired.pushes[0].attempts), ("fired", 2));
     assert_eq!(fired.error.as_ref().map(|error| error.message.as_str()), Some("it is lost"));
     assert_is_signed(&receiver.last());
     let remedy = "drop it; then `tidewire task resume orders`";
     assert_eq!(receiver.last().json()["error"]["remedy"], remedy);
 
-    group.kill(&leader);
-    let survivor = group.names().into_iter().find(|name| *name != leader).expect("one");
-    eventually("a new leader is elected", async || {
-        let states = group.alert_states(&survivor).await?;
-        (states == ["firing", "quiet"]).then_some(())
-    })
-    .await;
+    eventually("c2 leads", async || transfer(&group, "c2").await.ok()).await;
+    group.kill("c1");
     node.kill();
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 8).await;
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    let _node = group.connect_node("node-1", 8).await;
+    group.outlast_alert_clear("first-timer").await;
+    assert_eq!(group.alert_states("c2").await, ["firing", "quiet"]);
+
     let request = TaskRequest { request_id: "resume-1".into(), name: "orders".into(), waive: None };
-    group.client(&survivor).resume_task(request).await.expect("resumed");
-    eventually("the resolution is delivered", async || {
-        let history = group.alert_history(&survivor).await;
-        let resolved = |message: &pb::Message| {
-            message.kind == "resolved" && message.pushes[0].result == "delivered"
-        };
-        history.iter().any(resolved).then_some(())
-    })
-    .await;
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(group.alert_states(&survivor).await.expect("alert states"), ["quiet", "quiet"]);
-    let history = group.alert_history(&survivor).await;
-    let actual: Vec<&str> = history.iter().map(|message| message.kind.as_str()).collect();
-    assert_eq!(actual, ["fired", "resolved"]);
+    group.client("c2").resume_task(request).await.expect("resumed");
+    let resolved = group.delivered("orders", "resolved").await;
+    group.outlast_alert_clear("second-timer").await;
+    assert_eq!(group.alert_states("c2").await, ["quiet", "quiet"]);
+    let history = group.alert_history("orders").await;
+    assert!(history.iter().map(|message| &message.kind).eq(["fired", "resolved"]), "{history:?}");
     assert!(!format!("{history:?}").contains("secret-token"));
-    let (fired, resolved) = (history[0].id, history[1].id);
-    let numbers: Vec<(String, String)> = kinds(&receiver.posted());
-    let cluster = numbers[0].0.rsplit_once('-').expect("a number").0.to_owned();
-    let expected = [(fired, "fired"), (fired, "fired"), (fired, "fired"), (resolved, "resolved")]
-        .map(|(id, kind)| (format!("{cluster}-{id}"), kind.to_owned()));
-    assert_eq!(numbers, expected, "two attempts were refused");
-    drop(node);
+    let cluster = group.status("c2").await.expect("status").cluster_id;
+    let expected = [&fired, &fired, &resolved]
+        .map(|message| (format!("{cluster}-{}", message.id), message.kind.clone()));
+    let mut posted = receiver.posted();
+    posted.retain(|post| !post.body.contains("-timer"));
+    assert_eq!(kinds(&posted), expected, "one attempt was refused");
 }
 
 /// Fires `count` alerts at once and returns the delivery result of each.
 async fn fire(receiver: &Receiver, shape: pb::Shape, count: usize) -> Vec<String> {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let url = format!("http://{}/robot/send", receiver.address);
     group.apply_channel("c1", "channel", webhook(&url, shape, None)).await;
-    let alerts = (0..count).map(|number| task_pb::AlertRule {
-        name: format!("r{number}"),
-        phases: vec!["NotStarted".to_owned()],
-        to: vec!["ops".to_owned()],
-        ..task_pb::AlertRule::default()
-    });
     // A task can have at most 20 alerts.
-    for (number, alerts) in alerts.collect::<Vec<_>>().chunks(20).enumerate() {
-        let name = format!("t{number}");
-        let spec =
-            into_spec(task_pb::PostgresTask { alerts: alerts.to_vec(), ..postgres_task(&name) });
-        let request = ApplyTaskRequest { request_id: name, spec: Some(spec), waive: None };
-        group.client("c1").apply_task(request).await.expect("applied");
+    for (number, alerts) in Vec::from_iter((0..count).map(not_started)).chunks(20).enumerate() {
+        group.apply_alerts("c1", &format!("t{number}"), alerts.to_vec()).await;
     }
     eventually("every alert has a result", async || {
         let history =

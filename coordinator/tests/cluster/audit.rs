@@ -10,8 +10,7 @@ use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tonic::Request;
 
 use crate::channels::webhook;
-use crate::group::{Group, eventually, into_spec, postgres_task};
-use crate::node_client::NodeClient;
+use crate::group::{Group, into_spec, postgres_task};
 use crate::receiver::Receiver;
 use crate::secrets::named;
 
@@ -30,9 +29,8 @@ fn task_request(request_id: &str, ignore: &[&str]) -> Request<TaskRequest> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_log_survives_task_deletion() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let _node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
+    let group = Group::ready(1).await;
+    let _node = group.connect_node("node-1", 1).await;
     group.apply("c1", "r1", "orders").await.expect("created");
     group.apply("c1", "r2", "orders-eu").await.expect("created");
     let mut client = group.client("c1");
@@ -59,8 +57,7 @@ async fn audit_log_survives_task_deletion() {
 
 /// Starts one coordinator that stores `value` as the secret `shop`.
 async fn group_with_secret(value: &str) -> Group {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     group.set_secret("c1", "set", value).await.expect("set");
     group
 }
@@ -124,12 +121,10 @@ async fn uses_of_a_connection_are_audited_first_and_repeats_are_coalesced() {
 async fn reads_of_a_task_are_audited_and_the_work_of_the_cluster_is_not() {
     let group = group_with_secret("hunter2").await;
     // It is too old for most of these calls, which are audited all the same.
-    let _node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
+    let _node = group.connect_node("node-1", 1).await;
     group.apply_with_secret("c1", "orders").await.expect("created");
     group.start_task("c1", "orders").await.expect("started");
-    let runs =
-        async || group.task("c1", "orders").await.ok().filter(|it| it.phase == "Synchronizing");
-    eventually("the task runs", runs).await;
+    group.running(1).await;
 
     let (mut client, name) = (group.client("c1"), || "orders".to_owned());
     let mut dry_run = postgres_task("orders");

@@ -68,8 +68,7 @@ impl Group {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_webhook_formats_deliver_and_errors_redact_secrets() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let receiver = Receiver::http().await;
     let url = |path: &str| format!("http://{}/{path}", receiver.address);
     let plain = |path: &str| webhook(&url(path), pb::Shape::Plain, Some("a-key"));
@@ -134,8 +133,7 @@ async fn all_webhook_formats_deliver_and_errors_redact_secrets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_webhook_requires_matching_ca() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let authority = Authority::new("alerts").expect("an authority");
     let receiver = Receiver::https(&authority.server(&["127.0.0.1"]).expect("a server")).await;
     let url = format!("https://{}/hook", receiver.address);
@@ -151,8 +149,7 @@ async fn https_webhook_requires_matching_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn email_is_delivered_in_every_security_mode() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let authority = Authority::new("alerts").expect("an authority");
     let identity = authority.server(&["127.0.0.1"]).expect("a server");
     for (encryption, security) in [

@@ -11,12 +11,8 @@ use tidewire_proto::convert::detail_of;
 use tidewire_proto::task::v1 as task_pb;
 use tonic::{Code, Status};
 
+use crate::channels::value;
 use crate::group::{Group, eventually, into_spec, postgres_task};
-use crate::node_client::NodeClient;
-
-fn secret(text: &str) -> Option<task_pb::SecretRef> {
-    Some(task_pb::SecretRef { place: Some(task_pb::secret_ref::Place::Value(text.to_owned())) })
-}
 
 fn shop_db(password: &str) -> pb::Connection {
     let account = postgres_task("any").source.expect("a source");
@@ -27,7 +23,7 @@ fn shop_db(password: &str) -> pb::Connection {
             hosts: account.hosts,
             database: account.database,
             user: account.user,
-            password: secret(password),
+            password: value(password),
             tls: account.tls,
             flavor: account.flavor,
         })),
@@ -79,8 +75,7 @@ impl Group {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_is_applied_once_redacted_and_protected_while_in_use() {
-    let group = Group::start(3);
-    group.settled(3).await;
+    let group = Group::ready(3).await;
     let refused = group.apply_named("c1", "orders").await.expect_err("no connection yet");
     assert_eq!(
         (refused.code(), detail_of(&refused).expect("detail").object.as_str()),
@@ -119,19 +114,15 @@ async fn connection_is_applied_once_redacted_and_protected_while_in_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_test_and_discovery_run_on_a_node() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     group.register("c1", "request-1", shop_db("old")).await.expect("applied");
     let test = |subject| TestConnectionRequest { subject: Some(subject) };
     let by_name = || test(test_connection_request::Subject::Name("shop-db".to_owned()));
     let alone = group.client("c1").test_connection(by_name()).await.expect_err("no node");
     assert_eq!(detail_of(&alone).expect("detail").code, "unavailable");
 
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
-    let tested = eventually("a node takes the order", async || {
-        group.client("c1").test_connection(by_name()).await.ok()
-    })
-    .await;
+    let node = group.connect_node("node-1", 7).await;
+    let tested = group.client("c1").test_connection(by_name()).await.expect("tested");
     let tested = tested.into_inner().test.expect("a test");
     assert_eq!((tested.node.as_str(), tested.hosts.len()), (node.name.as_str(), 1));
     let inline = test(test_connection_request::Subject::Connection(shop_db("x")));
@@ -145,10 +136,9 @@ async fn connection_test_and_discovery_run_on_a_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_change_restarts_shard_in_next_epoch() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     group.register("c1", "request-1", shop_db("old")).await.expect("applied");
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
+    let node = group.connect_node("node-1", 7).await;
     group.apply_named("c1", "orders").await.expect("created");
     group.start_task("c1", "orders").await.expect("started");
     let epoch = || node.shards.lock().expect("lock").values().copied().max();

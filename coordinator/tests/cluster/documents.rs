@@ -74,12 +74,6 @@ fn webhook(name: &str, url: task::secret_ref::Place) -> alert::Channel {
     alert::Channel { name: name.into(), way, ..Default::default() }
 }
 
-async fn single_coordinator() -> Group {
-    let group = Group::start(1);
-    group.settled(1).await;
-    group
-}
-
 /// Applies a spec without a request ID, and returns the stored spec.
 async fn apply_spec(group: &Group, spec: task::TaskSpec) -> Result<task::TaskSpec, Status> {
     let request = pb::ApplyTaskRequest { spec: Some(spec), ..Default::default() };
@@ -120,7 +114,7 @@ fn rejected_paths<T: std::fmt::Debug>(result: Result<T, Status>) -> Vec<String> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn omitted_fields_get_the_document_defaults() {
-    let group = single_coordinator().await;
+    let group = Group::ready(1).await;
     let mut empty_sections = minimal_task();
     empty_sections.retry.get_or_insert_default();
     empty_sections.limits.get_or_insert_default();
@@ -219,7 +213,7 @@ fn edited<T>(mut task: T, edit: fn(&mut T)) -> T {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn document_rules_apply_to_typed_specs() {
-    let group = single_coordinator().await;
+    let group = Group::ready(1).await;
     let cdc = CDC_MISTAKES.iter().map(|&(at, edit)| (at, into_spec(edited(minimal_task(), edit))));
     let copy =
         COPY_MISTAKES.iter().map(|&(at, edit)| (at, copy_spec(edited(minimal_copy(), edit))));
@@ -237,7 +231,7 @@ async fn document_rules_apply_to_typed_specs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_call_that_takes_a_spec_reports_all_its_problems() {
-    let group = single_coordinator().await;
+    let group = Group::ready(1).await;
     let mut client = group.client("c1");
     let spec = into_spec(edited(minimal_task(), |it| {
         it.name = "Orders".into();
@@ -275,9 +269,7 @@ async fn every_call_that_takes_a_spec_reports_all_its_problems() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn text_is_applied_once_in_dependency_order_through_a_follower() {
-    let group = Group::start(3);
-    let leader = group.settled(3).await;
-    let follower = &group.names().into_iter().find(|name| *name != leader).expect("a follower");
+    let group = Group::ready(3).await;
     let task = TASK.replace("brokers: [k1]", "connection: main")
         + "alerts: [{name: failed, when: {phase: Failed}, to: [ops]}]";
     let channel = channel_json(&json!("https://hooks.invalid/hunter2"));
@@ -286,28 +278,27 @@ async fn text_is_applied_once_in_dependency_order_through_a_follower() {
     };
 
     let text = [&task, &channel, CONNECTION];
-    let applied = apply_text(&group, follower, "r1", &text).await.expect("applied");
+    let applied = apply_text(&group, "c2", "r1", &text).await.expect("applied");
     assert_eq!(outcomes(&applied), ["main created 1", "ops created 1", "orders created 1"]);
     assert!(applied[1].warnings[0].contains("plain text"), "{applied:?}");
-    assert_eq!(apply_text(&group, follower, "r1", &text).await.expect("retried"), applied);
+    assert_eq!(apply_text(&group, "c2", "r1", &text).await.expect("retried"), applied);
     assert_eq!(audited(&group).await, ["connection main", "channel ops", "task orders"]);
-    let listed =
-        group.client(follower).list_alerts(pb::ListAlertsRequest {}).await.expect("listed");
+    let listed = group.client("c2").list_alerts(pb::ListAlertsRequest {}).await.expect("listed");
     assert!(!format!("{applied:?} {listed:?}").contains("hunter2"));
 
     let text = [&task.replace("db1", "db2"), CONNECTION];
-    let applied = apply_text(&group, follower, "", &text).await.expect("applied");
+    let applied = apply_text(&group, "c2", "", &text).await.expect("applied");
     assert_eq!(outcomes(&applied), ["main unchanged 1", "orders changed 2"]);
 
     let unknown_keys: String = (0..60).map(|number| format!("key{number}: 1\n")).collect();
-    let rejected = apply_text(&group, follower, "", &[&(unknown_keys + TASK)]).await;
+    let rejected = apply_text(&group, "c2", "", &[&(unknown_keys + TASK)]).await;
     let detail = detail_of(&rejected.expect_err("invalid")).expect("the detail survives the relay");
     assert!(detail.problems.len() > 5 && detail.omitted_problems > 0, "{detail:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_rejected_document_applies_nothing() {
-    let group = single_coordinator().await;
+    let group = Group::ready(1).await;
     let rejected =
         async |text: &[&str]| apply_text(&group, "c1", "", text).await.expect_err("rejected");
 

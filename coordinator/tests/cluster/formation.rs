@@ -2,24 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use futures::StreamExt;
 use tidewire_coordinator::Config;
-use tidewire_proto::admin::v1::{ListTasksRequest, NodeRequest};
+use tidewire_proto::admin::v1::ListTasksRequest;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::raft::v1::JoinRequest;
 use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
 use tidewire_shared::version;
 
-use crate::group::{Group, eventually, free_address};
+use crate::group::{Group, electing, eventually, free_address};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_peers_form_one_cluster() {
-    let group = Group::start(3);
-    let leader = group.settled(3).await;
+    let group = Group::ready(3).await;
     let mut clusters = BTreeSet::new();
     for name in group.names() {
         let status = group.status(&name).await.expect("status");
-        assert_eq!(status.leader, leader);
+        assert_eq!(status.leader, "c1");
         assert_eq!(status.members.len(), 3);
         assert_eq!(status.cluster_version, Some(version::NEWEST));
         clusters.insert(status.cluster_id);
@@ -29,8 +27,7 @@ async fn concurrent_peers_form_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_and_wiped_coordinators_can_join() {
-    let mut group = Group::start(3);
-    group.settled(3).await;
+    let mut group = Group::ready(3).await;
     group.apply("c1", "r1", "orders").await.expect("applied");
     let newcomer = group.join_config("c4", "c2");
     group.run(newcomer);
@@ -53,8 +50,7 @@ async fn new_and_wiped_coordinators_can_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_coordinator_name_is_rejected() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     let directory = tempfile::TempDir::new().expect("directory");
     let second =
         Config { data_dir: directory.path().to_path_buf(), ..group.join_config("c1", "c1") };
@@ -66,8 +62,7 @@ async fn duplicate_coordinator_name_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_that_reports_no_version_cannot_join_a_new_cluster() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let url = format!("http://{}", group.address("c1"));
     let mut client = RaftServiceClient::connect(url).await.expect("connect");
     let join = JoinRequest { name: "c2".to_owned(), address: free_address() };
@@ -78,8 +73,7 @@ async fn coordinator_that_reports_no_version_cannot_join_a_new_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn port_in_use_is_reported_with_remedy() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     let mut config = group.join_config("c2", "c1");
     config.listen = group.address("c1");
     let fault = tidewire_coordinator::run(config, std::future::pending()).await.expect_err("fault");
@@ -91,7 +85,7 @@ async fn port_in_use_is_reported_with_remedy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_directory_requires_bootstrap_or_join() {
-    let group = Group::start(1);
+    let group = Group::ready(1).await;
     let mut config = group.join_config("c9", "c1");
     config.join.clear();
     config.listen = free_address();
@@ -101,8 +95,7 @@ async fn empty_directory_requires_bootstrap_or_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_log_prevents_startup_with_rejoin_remedy() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     group.stop("c1").await;
     let log = group.directory("c1").join("log.redb");
     let length = std::fs::metadata(&log).expect("metadata").len();
@@ -118,39 +111,8 @@ async fn corrupt_log_prevents_startup_with_rejoin_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_and_restart_recover_from_snapshot() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
-    group.apply("c1", "r1", "orders").await.expect("applied");
-    // Rejected requests are also log entries. Send enough to trigger a snapshot and a purge.
-    let requests = (0..3_300).map(|number| {
-        let mut client = group.client("c1");
-        async move {
-            let request_id = format!("w{number}");
-            let request = NodeRequest { request_id, name: "nobody".to_owned() };
-            client.drain_node(request).await.expect_err("there is no such node");
-        }
-    });
-    futures::stream::iter(requests).buffer_unordered(64).count().await;
-    let newcomer = group.join_config("c2", "c1");
-    group.run(newcomer);
-    group.settled(2).await;
-    assert_eq!(group.task("c2", "orders").await.expect("task").name, "orders");
-    for name in group.names() {
-        group.kill(&name);
-    }
-    let joined = group.join_config("c2", "c1");
-    let listen = group.address("c2");
-    group.run(Config { listen, ..joined });
-    group.start_one("c1");
-    group.settled(2).await;
-    assert_eq!(group.task("c1", "orders").await.expect("task").name, "orders");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn call_for_another_cluster_is_rejected() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let list = async |cluster: &str| {
         let cluster = cluster.parse().expect("cluster ID");
         let request = request_for(Some(&cluster), ListTasksRequest::default());
@@ -164,7 +126,7 @@ async fn call_for_another_cluster_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_of_another_cluster_does_not_count_towards_quorum() {
-    let mut group = Group::start(2);
+    let mut group = Group::start_with(2, electing);
     group.settled(2).await;
     group.kill("c1");
     std::fs::remove_dir_all(group.directory("c1")).expect("remove");

@@ -1,9 +1,13 @@
 //! In-process test coordinators. Each has its own runtime so that it can be killed like a process.
+//!
+//! A busy machine can stall any member, so by default no timeout deposes a leader or drops a node:
+//! c1 leads until the test transfers the leadership or calls [`Group::elect`]. A test of the
+//! timeouts opts in with [`electing`], and must then expect a new leader at any moment.
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::TcpListener;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -14,10 +18,15 @@ use tidewire_proto::admin::v1::{
     ApplyTaskRequest, ApplyTaskResponse, ClusterStatusRequest, ClusterStatusResponse,
     GetTaskRequest, Task, TaskRequest,
 };
+use tidewire_proto::peer::v1::EndTermRequest;
+use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
+use tidewire_proto::raft::v1::IdentifyRequest;
+use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_proto::task::v1 as task_pb;
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, Period, TaskSpec};
+use tidewire_testbed::servers::free_port;
 use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
 use tidewire_tls::{Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
 use tokio::sync::oneshot;
@@ -25,10 +34,13 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 /// Timeout for any single wait in a test.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a firing alert's condition must be false before the alert resolves.
+pub(crate) const ALERT_CLEAR: Period = Period(500);
 
 /// A running coordinator.
 struct Running {
@@ -66,29 +78,38 @@ impl Interceptor for Bearer {
 /// Returns a free loopback address below the ephemeral port range, so that an outgoing connection
 /// cannot take the port while its coordinator is down.
 pub(crate) fn free_address() -> String {
-    loop {
-        let address = format!("127.0.0.1:{}", rand::random_range(10_000..32_000));
-        if TcpListener::bind(&address).is_ok() {
-            return address;
-        }
-    }
+    format!("127.0.0.1:{}", free_port().expect("a port"))
 }
 
-/// Returns shorter timeouts than the defaults, to keep tests fast.
 fn test_timing() -> TimingConfig {
+    let never = Period::from_mins(10);
     TimingConfig {
         raft_heartbeat: Period(150),
-        election_min: Period(600),
-        election_max: Period(1_000),
-        alert_clear: Period(2_000),
+        election_min: never,
+        election_max: Period(never.0 + 1),
+        quorum: never,
+        propose_timeout: Period::from_secs(30),
+        // A node gets no work after three missed intervals. Fake nodes send far more often.
+        heartbeat: Period::from_secs(4),
+        gone_after_silence: never,
+        alert_clear: ALERT_CLEAR,
         ..TimingConfig::default()
     }
 }
 
+/// Makes a member notice a lost leader or quorum within about a second, and campaign.
+pub(crate) fn electing(config: &mut Config) {
+    let timing = &mut config.timing;
+    (timing.election_min, timing.election_max) = (Period(600), Period(1_000));
+    (timing.quorum, timing.propose_timeout) = (Period(2_000), Period(5_000));
+}
+
 impl Group {
-    /// Starts coordinators c1 to cN concurrently.
-    pub(crate) fn start(size: usize) -> Self {
-        Self::start_with(size, |_| ())
+    /// Starts coordinators c1 to cN concurrently, and waits until c1 leads them.
+    pub(crate) async fn ready(size: usize) -> Self {
+        let group = Self::start_with(size, |_| ());
+        assert_eq!(group.settled(size).await, "c1");
+        group
     }
 
     /// Starts a plaintext group. `configure` adjusts the configuration of every member.
@@ -216,6 +237,13 @@ impl Group {
         self.run(config);
     }
 
+    /// Restarts an initial member with short timeouts.
+    pub(crate) fn start_electing(&mut self, name: &str) {
+        let mut config = self.config(name);
+        electing(&mut config);
+        self.run(config);
+    }
+
     /// Starts a coordinator.
     pub(crate) fn run(&mut self, config: Config) {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -295,13 +323,8 @@ impl Group {
         eventually("the group settles", async || {
             let mut leader = None;
             for name in &names {
-                let status = match self.status(name).await {
-                    Ok(status) => status,
-                    Err(status) => {
-                        eprintln!("{name}: {}", status.message());
-                        return None;
-                    }
-                };
+                let status = self.status(name).await;
+                let status = status.inspect_err(|it| eprintln!("{name}: {}", it.message())).ok()?;
                 eprintln!("{name}: {:?}", status.members);
                 let voters = status.members.iter().filter(|m| m.healthy && m.role != "learner");
                 if voters.count() < size || status.leader.is_empty() {
@@ -312,6 +335,39 @@ impl Group {
             leader
         })
         .await
+    }
+
+    /// Holds the election that the running members would start after their timeout, and returns the
+    /// winner. They campaign in turn, because a member that lacks an entry cannot win.
+    pub(crate) async fn elect(&self) -> String {
+        static TERM: AtomicU64 = AtomicU64::new(100);
+        for candidate in self.running.keys().cycle().take(20) {
+            let term = TERM.fetch_add(100, Ordering::Relaxed);
+            for voter in self.running.keys().filter(|it| *it != candidate) {
+                self.end_term(voter, term, false).await;
+            }
+            self.end_term(candidate, term, true).await;
+            let elected = self.settled(self.running.len());
+            if let Ok(leader) = tokio::time::timeout(WAIT_TIMEOUT / 20, elected).await {
+                return leader;
+            }
+        }
+        panic!("no member won an election");
+    }
+
+    async fn end_term(&self, voter: &str, term: u64, campaign: bool) {
+        eventually("the voter ends its term", async || {
+            let dialer = match self.authority {
+                Some(_) => self.member_dialer(Role::Coordinator, voter),
+                None => self.client_dialer(),
+            };
+            let channel = dialer.channel(&self.addresses[voter]).expect("address");
+            let mut member = MemberServiceClient::new(channel.clone());
+            let member_id = member.identify(IdentifyRequest {}).await.ok()?.get_ref().member_id;
+            let request = EndTermRequest { member_id, term, campaign };
+            PeerServiceClient::new(channel).end_term(request).await.ok()
+        })
+        .await;
     }
 
     /// Creates a task through a member.
@@ -343,6 +399,24 @@ impl Group {
         let response = self.client(at).get_task(request).await?.into_inner();
         Ok(response.task.expect("task"))
     }
+
+    /// Waits until the task `orders` satisfies `condition`.
+    pub(crate) async fn orders_when(&self, what: &str, condition: impl Fn(&Task) -> bool) -> Task {
+        eventually(what, async || self.task("c1", "orders").await.ok().filter(&condition)).await
+    }
+
+    /// Waits until the first shard of the task `orders` runs in `epoch`.
+    pub(crate) async fn running(&self, epoch: u64) -> Task {
+        let runs = |task: &Task| task.phase == "Synchronizing" && task.shards[0].epoch == epoch;
+        self.orders_when("the task runs", runs).await
+    }
+
+    /// Creates and starts the task `orders`, and waits until a node runs it.
+    pub(crate) async fn run_orders(&self) -> Task {
+        self.apply("c1", "r1", "orders").await.expect("created");
+        self.start_task("c1", "orders").await.expect("started");
+        self.running(1).await
+    }
 }
 
 impl Drop for Group {
@@ -369,6 +443,16 @@ where
         );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Repeats an idempotent call during leader changes, as the CLI does, and returns its result.
+pub(crate) async fn definite<T, F>(call: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let is_open = |status: &Status| matches!(status.code(), Code::Unavailable | Code::Unknown);
+    let poll = async || Some(call().await).filter(|result| !result.as_ref().is_err_and(is_open));
+    eventually("a definite response", poll).await
 }
 
 /// Returns the value of a series at a coordinator's HTTP listener, if it is exported.

@@ -7,6 +7,7 @@ use tidewire_proto::admin::v1::admin_service_server::SERVICE_NAME as ADMIN_SERVI
 use tidewire_proto::caller::v1::GetCallerRequest;
 use tidewire_proto::caller::v1::caller_service_client::CallerServiceClient;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
+use tidewire_shared::Period;
 use tidewire_tls::TlsMode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +18,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::group::{Group, eventually, free_address};
+use crate::group::{Group, electing, eventually, free_address};
 use crate::tokens::{SecureGroup, with_token};
 
 /// Returns the HTTP response of a coordinator's `/readyz`.
@@ -52,19 +53,19 @@ fn forward(from: &str, to: &str) -> AbortOnDropHandle<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_was_cut_off_does_not_depose_the_leader() {
-    let mut group = Group::start(2);
-    let leader = group.settled(2).await;
+    let mut group = Group::ready(2).await;
     let (advertised, http) = (free_address(), free_address());
-    let config = Config {
+    let mut config = Config {
         advertise: Some(advertised.clone()),
         http_listen: Some(http.clone()),
-        ..group.join_config("c3", &leader)
+        ..group.join_config("c3", "c1")
     };
+    electing(&mut config);
     let (listen, timing) = (config.listen.clone(), config.timing.clone());
     let route = forward(&advertised, &listen);
     group.run(config);
     group.settled(3).await;
-    let before = group.status(&leader).await.unwrap();
+    let before = group.status("c1").await.unwrap();
 
     drop(route);
     wait_for_readiness(&http, "no leader").await;
@@ -73,14 +74,13 @@ async fn follower_that_was_cut_off_does_not_depose_the_leader() {
     let _route = forward(&advertised, &listen);
     wait_for_readiness(&http, "follower of").await;
     group.settled(3).await;
-    let after = group.status(&leader).await.unwrap();
+    let after = group.status("c1").await.unwrap();
     assert_eq!((after.leader, after.term), (before.leader, before.term));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_leader_wins_a_new_term_before_it_leads() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     let before = group.status("c1").await.unwrap().term;
     group.kill("c1");
     group.start_one("c1");
@@ -94,6 +94,7 @@ async fn grpc_health_agrees_with_readiness() {
     let address = http.clone();
     let mut group = Group::start_with(2, move |config| {
         config.http_listen = (config.name == "c1").then(|| address.clone());
+        config.timing.quorum = Period::from_secs(1);
     });
     assert_eq!(group.settled(2).await, "c1");
     let channel = group.channel("c1");
@@ -119,20 +120,18 @@ async fn grpc_health_agrees_with_readiness() {
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_that_missed_a_revocation_does_not_confirm_the_token() {
     let mut cluster = SecureGroup::start(3, TlsMode::Require).await;
-    let follower = cluster.follower();
     let token = cluster.create("old", "admin", "").await;
-    let mut client = CallerServiceClient::new(cluster.group.channel(&follower));
+    let mut client = CallerServiceClient::new(cluster.group.channel("c2"));
     let caller = client.get_caller(with_token(&token, GetCallerRequest {})).await.unwrap();
     assert_eq!(caller.get_ref().role, "admin");
 
-    cluster.group.stop(&follower).await;
+    cluster.group.stop("c2").await;
     cluster.revoke("old").await;
-    for name in cluster.group.names().iter().filter(|name| **name != follower) {
-        cluster.group.kill(name);
-    }
-    cluster.group.start_one(&follower);
+    cluster.group.kill("c1");
+    cluster.group.kill("c3");
+    cluster.group.start_one("c2");
     eventually("it reports the lost quorum", async || {
-        let mut client = CallerServiceClient::new(cluster.group.channel(&follower));
+        let mut client = CallerServiceClient::new(cluster.group.channel("c2"));
         let status = client.get_caller(with_token(&token, GetCallerRequest {})).await.unwrap_err();
         (status.code() == Code::Unavailable && status.message().contains("1 of 3")).then_some(())
     })
@@ -141,19 +140,18 @@ async fn coordinator_that_missed_a_revocation_does_not_confirm_the_token() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_follower_is_not_ready_until_a_leader_contacts_it() {
-    let mut group = Group::start(2);
-    let (leader, follower) =
-        if group.settled(2).await == "c1" { ("c1", "c2") } else { ("c2", "c1") };
-    group.kill(follower);
-    group.kill(leader);
+    let mut group = Group::ready(2).await;
+    group.kill("c2");
+    group.kill("c1");
     let address = free_address();
-    group.run(Config { http_listen: Some(address.clone()), ..group.config(follower) });
+    group.run(Config { http_listen: Some(address.clone()), ..group.config("c2") });
     eventually("it reports that there is no leader", async || {
         let response = readiness(&address).await?;
         assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
         response.contains("no leader").then_some(())
     })
     .await;
-    group.start_one(leader);
+    group.start_one("c1");
+    group.elect().await;
     wait_for_readiness(&address, "HTTP/1.1 200").await;
 }

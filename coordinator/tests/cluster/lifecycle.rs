@@ -1,7 +1,7 @@
 //! Tests task modification, history, logs, shard moves, rewinds and leftovers.
 
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
-use tidewire_proto::admin::v1::{ApplyTaskRequest, ApplyTaskResponse, Task};
+use tidewire_proto::admin::v1::{ApplyTaskRequest, ApplyTaskResponse};
 use tidewire_proto::admin::v1::{
     GetTaskRequest, ListTasksRequest, MoveTaskRequest, NodeRequest, PrecheckTaskRequest,
     RewindTaskRequest, TaskLogLine, TaskLogsRequest, TaskRequest,
@@ -15,10 +15,7 @@ use crate::group::{Group, eventually, into_spec, kafka_task, postgres_task};
 use crate::node_client::NodeClient;
 
 async fn apply(group: &Group, at: &str, spec: TaskSpec) -> Result<ApplyTaskResponse, Status> {
-    let request_id = format!("{at}-{:?}", std::time::Instant::now()).replace(' ', "");
-    let request_id = request_id.chars().filter(char::is_ascii_alphanumeric).take(60).collect();
-    let mut request =
-        Request::new(ApplyTaskRequest { request_id, spec: Some(spec), ..Default::default() });
+    let mut request = Request::new(ApplyTaskRequest { spec: Some(spec), ..Default::default() });
     let caller = "ann@laptop".parse().expect("ascii");
     request.metadata_mut().insert(CALLER_METADATA, caller);
     Ok(group.client(at).apply_task(request).await?.into_inner())
@@ -33,14 +30,6 @@ fn two_tables(name: &str, table: &str) -> PostgresTask {
     let table = TableName { schema: "public".to_owned(), table: table.to_owned() };
     spec.objects[0].tables.push(table);
     spec
-}
-
-async fn running(group: &Group, at: &str, name: &str, epoch: u64) -> Task {
-    eventually("the task runs", async || {
-        let task = group.task(at, name).await.ok()?;
-        (task.phase == "Synchronizing" && task.shards[0].epoch == epoch).then_some(task)
-    })
-    .await
 }
 
 fn task_request(name: &str, request_id: &str) -> TaskRequest {
@@ -63,28 +52,24 @@ async fn lines(group: &Group, at: &str, name: &str) -> Vec<TaskLogLine> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_revision_is_prechecked_applied_and_attributed() {
-    let group = Group::start(3);
-    let leader = group.settled(3).await;
-    let follower = group.names().into_iter().find(|name| *name != leader).expect("a follower");
-    let _node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
-    group.apply("c1", "r1", "orders").await.expect("created");
-    group.start_task("c1", "orders").await.expect("started");
-    running(&group, &follower, "orders", 1).await;
-    let response = apply(&group, &follower, with_table("orders", "more")).await.expect("a draft");
+    let group = Group::ready(3).await;
+    let _node = group.connect_node("node-1", 1).await;
+    group.run_orders().await;
+    let response = apply(&group, "c2", with_table("orders", "more")).await.expect("a draft");
     assert_eq!((response.created, response.revision), (false, 2));
-    let task = running(&group, &follower, "orders", 2).await;
+    let task = group.running(2).await;
     assert_eq!((task.revision, task.modification), (2, None));
 
     let mut other = two_tables("orders", "more");
     other.partition = PartitionPolicy::ByTable.into();
-    let refused = apply(&group, &leader, into_spec(other)).await.expect_err("keys would move");
+    let refused = apply(&group, "c1", into_spec(other)).await.expect_err("keys would move");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let detail = detail_of(&refused).expect("detail");
     assert_eq!(detail.code, "refused");
     assert!(detail.message.contains("`partition`"), "{detail:?}");
 
     let request = GetTaskRequest { name: "orders".to_owned() };
-    let history = group.client(&follower).task_history(request).await.expect("history");
+    let history = group.client("c2").task_history(request).await.expect("history");
     let history = history.into_inner();
     let newest = history.revisions.last().expect("a revision");
     assert_eq!((newest.number, newest.verdict.as_str()), (2, "taken"));
@@ -94,7 +79,7 @@ async fn new_revision_is_prechecked_applied_and_attributed() {
 
     // The leader buffers the node's log lines, and any coordinator can serve them.
     let reported = eventually("the log", async || {
-        let lines = lines(&group, &follower, "orders").await;
+        let lines = lines(&group, "c2", "orders").await;
         (lines.len() >= 2).then_some(lines)
     })
     .await;
@@ -104,12 +89,9 @@ async fn new_revision_is_prechecked_applied_and_attributed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn precheck_treats_document_as_next_revision() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let _node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
-    group.apply("c1", "r1", "orders").await.expect("created");
-    group.start_task("c1", "orders").await.expect("started");
-    running(&group, "c1", "orders", 1).await;
+    let group = Group::ready(1).await;
+    let _node = group.connect_node("node-1", 1).await;
+    group.run_orders().await;
     let dry_run = async |spec: TaskSpec| {
         let subject = Some(Subject::Spec(spec));
         group.client("c1").precheck_task(PrecheckTaskRequest { subject, waive: None }).await
@@ -130,17 +112,13 @@ async fn precheck_treats_document_as_next_revision() {
 
 /// Starts a cluster with one node and a paused copy task.
 async fn paused_copy_task() -> (Group, NodeClient) {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
+    let group = Group::ready(1).await;
+    let node = group.connect_node("node-1", 1).await;
     apply(&group, "c1", kafka_task("orders")).await.expect("created");
     group.start_task("c1", "orders").await.expect("started");
-    running(&group, "c1", "orders", 1).await;
+    group.running(1).await;
     group.client("c1").pause_task(task_request("orders", "p1")).await.expect("paused");
-    eventually("the task is paused", async || {
-        group.task("c1", "orders").await.ok().filter(|task| task.phase == "Paused")
-    })
-    .await;
+    group.orders_when("the task is paused", |task| task.phase == "Paused").await;
     (group, node)
 }
 
@@ -189,13 +167,10 @@ async fn partial_rewind_is_never_reported_as_success() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_reassigns_shard_and_rewind_requires_stopped_task() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let first = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
-    group.apply("c1", "r1", "orders").await.expect("created");
-    group.start_task("c1", "orders").await.expect("started");
-    running(&group, "c1", "orders", 1).await;
-    let _second = NodeClient::connect(&group.endpoints(), "node-2", 2).await;
+    let group = Group::ready(1).await;
+    let first = group.connect_node("node-1", 1).await;
+    group.run_orders().await;
+    let _second = group.connect_node("node-2", 2).await;
     let request = MoveTaskRequest {
         request_id: "m1".to_owned(),
         name: "orders".to_owned(),
@@ -203,7 +178,7 @@ async fn move_reassigns_shard_and_rewind_requires_stopped_task() {
         node: "node-2".to_owned(),
     };
     group.client("c1").move_task(request.clone()).await.expect("move accepted");
-    let task = running(&group, "c1", "orders", 2).await;
+    let task = group.running(2).await;
     assert_eq!(task.shards[0].node, "node-2");
     let other = MoveTaskRequest { request_id: "m3".into(), shard: Some(99), ..request.clone() };
     let other = group.client("c1").move_task(other).await.expect_err("no such shard");
@@ -224,10 +199,7 @@ async fn move_reassigns_shard_and_rewind_requires_stopped_task() {
     let detail = detail_of(&refused).expect("detail");
     assert!(detail.message.contains("only a paused or failed task"), "{detail:?}");
     group.client("c1").pause_task(task_request("orders", "p1")).await.expect("paused");
-    eventually("the task is paused", async || {
-        group.task("c1", "orders").await.ok().filter(|task| task.phase == "Paused")
-    })
-    .await;
+    group.orders_when("the task is paused", |task| task.phase == "Paused").await;
     let dry_run = RewindTaskRequest { look_only: true, ..rewind("w2") };
     let preview = group.client("c1").rewind_task(dry_run).await.expect("dry run").into_inner();
     assert_eq!(preview.moved, ["0/C8 → 0/64"]);
@@ -244,23 +216,15 @@ async fn move_reassigns_shard_and_rewind_requires_stopped_task() {
     let refused = group.client("c1").remove_node(remove("n1")).await.expect_err("it runs");
     assert_eq!(detail_of(&refused).expect("detail").code, "refused");
     first.kill();
-    eventually("it is removed", async || {
-        let request_id = format!("n{:?}", std::time::Instant::now());
-        let request_id: String = request_id.chars().filter(char::is_ascii_alphanumeric).collect();
-        let request_id: String = request_id.chars().take(60).collect();
-        group.client("c1").remove_node(remove(&request_id)).await.ok()
-    })
-    .await;
+    eventually("it is removed", async || group.client("c1").remove_node(remove("")).await.ok())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leftovers_are_listed_until_forgotten() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let _node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
-    group.apply("c1", "r1", "orders").await.expect("created");
-    group.start_task("c1", "orders").await.expect("started");
-    running(&group, "c1", "orders", 1).await;
+    let group = Group::ready(1).await;
+    let _node = group.connect_node("node-1", 1).await;
+    group.run_orders().await;
     let deleted =
         group.client("c1").delete_task(task_request("orders", "d1")).await.expect("deleted");
     assert_eq!(deleted.into_inner().left, ["the slot"]);

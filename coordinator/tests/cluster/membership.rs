@@ -8,22 +8,10 @@ use tidewire_proto::membership::v1::membership_service_client::MembershipService
 use tidewire_proto::membership::v1::{
     AddMemberRequest, RemoveMemberRequest, TransferLeaderRequest,
 };
-use tidewire_shared::Period;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::group::{Group, eventually, free_address};
-
-/// Starts a group that c1 leads and whose election timeout outlasts the test, so that only a
-/// transfer can change the leader.
-async fn without_elections(size: usize) -> Group {
-    let group = Group::start_with(size, |config| {
-        config.timing.election_min = Period(100_000);
-        config.timing.election_max = Period(101_000);
-    });
-    assert_eq!(group.settled(size).await, "c1");
-    group
-}
+use crate::group::{Group, definite, electing, eventually, free_address};
 
 /// Calls the service through `at`, and retries during leader changes as the CLI does.
 async fn call<T>(
@@ -31,13 +19,8 @@ async fn call<T>(
     at: &str,
     send: impl AsyncFn(MembershipServiceClient<Channel>) -> Result<tonic::Response<T>, Status>,
 ) -> Result<T, Status> {
-    eventually("a definite response", async || {
-        match send(MembershipServiceClient::new(group.channel(at))).await {
-            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => None,
-            result => Some(result.map(tonic::Response::into_inner)),
-        }
-    })
-    .await
+    let response = definite(|| send(MembershipServiceClient::new(group.channel(at)))).await;
+    response.map(tonic::Response::into_inner)
 }
 
 async fn add(group: &Group, name: &str, address: &str) -> Result<bool, Status> {
@@ -50,7 +33,7 @@ async fn remove(group: &Group, at: &str, name: &str) -> Result<Vec<String>, Stat
     Ok(call(group, at, async |mut it| it.remove_member(request.clone()).await).await?.voters)
 }
 
-async fn transfer(group: &Group, to: &str) -> Result<String, Status> {
+pub(crate) async fn transfer(group: &Group, to: &str) -> Result<String, Status> {
     let request = TransferLeaderRequest { name: to.to_owned() };
     Ok(call(group, "c1", async |mut it| it.transfer_leader(request.clone()).await).await?.leader)
 }
@@ -71,7 +54,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, cause
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_during_writes_and_at_shutdown() {
-    let mut group = without_elections(5).await;
+    let mut group = Group::ready(5).await;
     let mut written = Vec::new();
     let writes = async {
         for name in (0..u32::MAX).map(|number| format!("t{number}")) {
@@ -97,7 +80,7 @@ async fn leadership_moves_during_writes_and_at_shutdown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_removals_cannot_lose_the_quorum() {
-    let mut group = without_elections(4).await;
+    let mut group = Group::ready(4).await;
     group.kill("c4");
     assert_fails(transfer(&group, "c4").await, Code::FailedPrecondition, "it is unreachable");
     let (kept, refusal) = match tokio::join!(remove(&group, "c1", "c2"), remove(&group, "c1", "c3"))
@@ -120,17 +103,21 @@ async fn concurrent_removals_cannot_lose_the_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_coordinators_stop_and_cannot_disturb_the_cluster() {
-    let mut group = Group::start(3);
+    // A member asks whether it was removed once it has had no leader for its election timeout.
+    let mut group = Group::start_with(3, |config| {
+        if config.name == "c1" {
+            electing(config);
+        }
+    });
     group.settled(3).await;
     group.kill("c3");
     remove(&group, "c2", "c3").await.expect("dead member");
-    transfer(&group, "c1").await.expect("c1 leads");
     assert_eq!(remove(&group, "c2", "c1").await.expect("leader"), ["c2"]);
-    let term = group.status("c2").await.expect("status").term;
+    let term = definite(|| group.status("c2")).await.expect("status").term;
     assert!(group.fault("c1").await.message.contains("was removed"));
     // Together, the two are a majority of the membership that c3 remembers.
     group.start_one("c1");
-    group.start_one("c3");
+    group.start_electing("c3");
     for name in ["c1", "c3"] {
         assert!(group.fault(name).await.message.contains("was removed"));
     }
@@ -139,7 +126,7 @@ async fn removed_coordinators_stop_and_cannot_disturb_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn added_coordinator_votes_only_after_it_has_joined() {
-    let mut group = without_elections(1).await;
+    let mut group = Group::ready(1).await;
     let config = group.join_config("c2", "c1");
     for added in [true, false] {
         assert_eq!(add(&group, "c2", &config.listen).await.expect("registered"), added);
@@ -159,7 +146,7 @@ async fn added_coordinator_votes_only_after_it_has_joined() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_moves_with_its_data_but_not_onto_another_member() {
-    let mut group = without_elections(2).await;
+    let mut group = Group::ready(2).await;
     let reserved = TcpListener::bind("127.0.0.1:0").expect("bind");
     let taken = reserved.local_addr().expect("address").to_string();
     add(&group, "c3", &taken).await.expect("registered");
@@ -177,8 +164,7 @@ async fn coordinator_moves_with_its_data_but_not_onto_another_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_of_a_running_coordinator_does_not_start() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     group.stop("c1").await;
     let data_dir = group.directory("copy");
     std::fs::create_dir(&data_dir).expect("directory");

@@ -13,7 +13,7 @@ use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{
     Assign, CleanUpDone, FromNode, Heartbeat, Leaving, LogLine, LogLines, Register, Released,
-    Revoke, RewindDone, ToNode, WorkDone,
+    Revoke, RewindDone, ToNode, WorkDone, WorkOrder,
 };
 use tidewire_proto::task::v1 as task_pb;
 use tidewire_shared::{Fault, FaultKind, version};
@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use crate::group::password_of;
+use crate::group::{Group, eventually, password_of};
 
 /// The epoch of each running shard, keyed by task ID and shard index.
 pub(crate) type Shards = Arc<Mutex<BTreeMap<(String, u32), u64>>>;
@@ -89,25 +89,24 @@ async fn open_as(
     Ok((to_leader, response.into_inner()))
 }
 
-impl NodeClient {
-    /// Finds the leader among `endpoints` and opens session and work stream there.
-    pub(crate) async fn connect(endpoints: &[String], name: &str, instance: u64) -> Self {
-        Self::connect_as(endpoints, name, instance, version::OLDEST).await
+impl Group {
+    /// Connects a node of release 0.1.0.
+    pub(crate) async fn connect_node(&self, name: &str, instance: u64) -> NodeClient {
+        NodeClient::connect_as(&self.endpoints(), name, instance, version::OLDEST).await
     }
+}
 
-    /// Like [`Self::connect`], for a node that supports the given cluster version.
+impl NodeClient {
+    /// Finds the leader among `endpoints` and opens session and work stream there, as a node that
+    /// supports the given cluster version.
     pub(crate) async fn connect_as(
         endpoints: &[String],
         name: &str,
         instance: u64,
         supported: u32,
     ) -> Self {
-        let (address, (to_leader, received)) = loop {
-            if let Some(found) = find_leader(endpoints, name, instance, supported).await {
-                break found;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        };
+        let find = || find_leader(endpoints, name, instance, supported);
+        let (address, (to_leader, received)) = eventually("a session", find).await;
         let mut node = Self {
             name: name.to_owned(),
             instance,
@@ -120,7 +119,12 @@ impl NodeClient {
             to_leader,
             tasks: Vec::new(),
         };
-        node.tasks.push(tokio::spawn(work(address, name.to_owned(), instance)));
+        let (done, messages) = mpsc::channel(16);
+        let hello = WorkDone { id: 0, node: name.to_owned(), instance, outcome: None };
+        done.send(hello).await.expect("channel is open");
+        let orders = node_service(&address).work(ReceiverStream::new(messages)).await;
+        let orders = orders.expect("a work stream").into_inner();
+        node.tasks.push(tokio::spawn(work(orders, done, name.to_owned(), instance)));
         let (shards, fault) = (Arc::clone(&node.shards), Arc::clone(&node.fault));
         let tables = Arc::clone(&node.tables);
         node.tasks.push(tokio::spawn(send_heartbeats(
@@ -273,13 +277,12 @@ async fn listen(
 }
 
 /// Serves work orders. Every precheck passes, and every cleanup leaves one object behind.
-async fn work(address: String, node: String, instance: u64) {
-    let (done, messages) = mpsc::channel(16);
-    let hello = WorkDone { id: 0, node: node.clone(), instance, outcome: None };
-    done.send(hello).await.expect("channel is open");
-    let response = node_service(&address).work(ReceiverStream::new(messages)).await;
-    let Ok(response) = response else { return };
-    let mut orders = response.into_inner();
+async fn work(
+    mut orders: Streaming<WorkOrder>,
+    done: mpsc::Sender<WorkDone>,
+    node: String,
+    instance: u64,
+) {
     let mut received = 0;
     while let Ok(Some(order)) = orders.message().await {
         let outcome = match order.work {

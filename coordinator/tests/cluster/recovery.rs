@@ -12,8 +12,8 @@ use tidewire_proto::recovery::v1::{
 use tidewire_shared::Fault;
 use tonic::{Code, Status};
 
-use crate::group::{Group, eventually, metric};
-use crate::node_client::NodeClient;
+use crate::group::{Group, definite, eventually, metric};
+use crate::membership::transfer;
 
 impl Group {
     /// Writes a backup to the file `backup`.
@@ -50,7 +50,7 @@ impl Group {
 
     /// Starts `orders` on a new node and returns the password that the node receives.
     async fn delivered_password(&self) -> String {
-        let node = NodeClient::connect(&self.endpoints(), "node-1", 7).await;
+        let node = self.connect_node("node-1", 7).await;
         self.start_task("c1", "orders").await.expect("started");
         eventually("an assignment", async || node.passwords().pop()).await
     }
@@ -71,8 +71,7 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_cluster_admits_new_members_and_rejects_old_ones() {
-    let mut group = Group::start(2);
-    group.settled(2).await;
+    let mut group = Group::ready(2).await;
     group.set_secret("c1", "set", "hunter-one").await.unwrap();
     group.apply_with_secret("c1", "orders").await.unwrap();
     let chosen_key = group.back_up("c2", &new_key(&group.directory("chosen.key"))).await;
@@ -80,8 +79,7 @@ async fn restored_cluster_admits_new_members_and_rejects_old_ones() {
     let backup = group.back_up("c2", "").await.unwrap();
     assert!(!String::from_utf8_lossy(&backup.file).contains("orders"), "documents are sealed");
     group.apply("c1", "late", "payments").await.unwrap();
-    let (leader, follower) =
-        if group.settled(2).await == "c1" { ("c1", "c2") } else { ("c2", "c1") };
+    let (leader, follower) = ("c1", "c2");
     group.lose(leader, "old");
     group.kill(follower);
 
@@ -89,7 +87,7 @@ async fn restored_cluster_admits_new_members_and_rejects_old_ones() {
     assert!(occupied.message.contains("already holds"), "{occupied}");
     assert_eq!(group.restore("backup", leader, DEFAULTS).await.unwrap().tasks, 1);
     group.start_one(leader);
-    group.start_one(follower);
+    group.start_electing(follower);
     let returned = group.fault(follower).await;
     assert!(returned.message.contains("removed from cluster"), "{returned}");
     fs::remove_dir_all(group.directory(follower)).unwrap();
@@ -137,8 +135,7 @@ async fn surviving_directory_is_left_unchanged_and_its_tokens_are_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_token_that_was_configured_after_the_backup_is_revoked_too() {
-    let lost = Group::start(1);
-    lost.settled(1).await;
+    let lost = Group::ready(1).await;
     lost.back_up("c1", "").await.unwrap();
     let token = generate_token();
     let hash = hash_token(&token);
@@ -203,7 +200,7 @@ async fn new_key_is_used_only_once_every_coordinator_has_it() {
     group.names().iter().for_each(|name| group.kill(name));
     group.start_one("c1");
     group.start_one("c2");
-    group.settled(2).await;
+    group.elect().await;
     assert_eq!(group.delivered_password().await, "hunter-two");
     assert!(group.reseal().await.unwrap_err().message().contains("cannot confirm"));
 
@@ -213,23 +210,43 @@ async fn new_key_is_used_only_once_every_coordinator_has_it() {
     assert!(group.restore("backup", "c3", DEFAULTS).await.unwrap().unreadable_secrets.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn lag_of_a_member_that_is_down_counts_only_entries_that_it_can_miss() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+/// Starts a group whose task `orders` is in a snapshot, and in no log entry.
+async fn restored_group(size: usize) -> Group {
+    let mut group = Group::ready(1).await;
+    group.apply("c1", "apply", "orders").await.unwrap();
     group.back_up("c1", "").await.unwrap();
     group.lose("c1", "old");
     group.restore("backup", "c1", DEFAULTS).await.unwrap();
     group.start_one("c1");
     group.settled(1).await;
-    for (name, size) in [("c2", 2), ("c3", 3)] {
-        group.run(group.join_config(name, "c1"));
-        group.settled(size).await;
+    for number in 2..=size {
+        group.run(group.join_config(&format!("c{number}"), "c1"));
+        group.settled(number).await;
     }
+    group
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_and_restart_recover_from_snapshot() {
+    let mut group = restored_group(2).await;
+    group.names().iter().for_each(|name| group.kill(name));
+    group.run(Config { listen: group.address("c2"), ..group.join_config("c2", "c1") });
+    group.start_one("c1");
+    group.elect().await;
+    // A call reads the leader's state.
+    for name in ["c1", "c2"] {
+        eventually("a transfer", async || transfer(&group, name).await.ok()).await;
+        definite(|| group.task(name, "orders")).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_of_a_member_that_is_down_counts_only_entries_that_it_can_miss() {
+    let mut group = restored_group(3).await;
     group.kill("c3");
     group.kill("c1");
     group.start_one("c1");
-    let leader = group.settled(2).await;
+    let leader = group.elect().await;
     let status = group.status(&leader).await.unwrap();
     let down = status.members.iter().find(|member| member.id == "c3").unwrap();
     assert!(status.committed_index > 1 << 40, "a restored log starts at a timestamp");
@@ -239,8 +256,7 @@ async fn lag_of_a_member_that_is_down_counts_only_entries_that_it_can_miss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn time_of_the_last_backup_outlives_a_restart_and_ignores_a_refused_one() {
     const LAST_BACKUP: &str = "tidewire_last_backup_timestamp_seconds";
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     let last_backup = async |http: &str| {
         eventually("the leader's metrics", async || {
             metric(http, r#"tidewire_nodes{state="ready"}"#)

@@ -68,8 +68,7 @@ fn any_file_contains(folder: &Path, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
-    let group = Group::start(3);
-    group.settled(3).await;
+    let group = Group::ready(3).await;
     let refused = group.apply_with_secret("c1", "orders").await.expect_err("no secret yet");
     let detail = detail_of(&refused).expect("detail");
     assert_eq!((refused.code(), detail.object.as_str()), (Code::NotFound, "secret shop"));
@@ -82,7 +81,7 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
         );
     }
 
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
+    let node = group.connect_node("node-1", 7).await;
     group.apply_with_secret("c1", "orders").await.expect("created");
     group.start_task("c1", "orders").await.expect("started");
     let epoch = || node.shards.lock().expect("lock").values().copied().max();
@@ -113,8 +112,7 @@ async fn secret_reaches_nodes_and_is_encrypted_on_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_key_fails_only_tasks_that_use_the_secret() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     group.set_secret("c1", "request-1", "hunter-one").await.expect("set");
     group.apply_with_secret("c1", "orders").await.expect("created");
     group.apply("c1", "request-2", "payments").await.expect("created");
@@ -125,7 +123,7 @@ async fn wrong_key_fails_only_tasks_that_use_the_secret() {
     group.run(Config { secret_key_file: Some(other), ..config });
     group.settled(1).await;
 
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
+    let node = group.connect_node("node-1", 7).await;
     for name in ["orders", "payments"] {
         group.start_task("c1", name).await.expect("started");
     }
@@ -158,8 +156,7 @@ async fn wrong_key_fails_only_tasks_that_use_the_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn started_task_waits_for_leader_with_correct_key() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
+    let mut group = Group::ready(1).await;
     group.set_secret("c1", "request-1", "hunter-one").await.expect("set");
     group.apply_with_secret("c1", "orders").await.expect("created");
     let runs = async |node: &NodeClient| {
@@ -169,7 +166,7 @@ async fn started_task_waits_for_leader_with_correct_key() {
         })
         .await;
     };
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 7).await;
+    let node = group.connect_node("node-1", 7).await;
     group.start_task("c1", "orders").await.expect("started");
     runs(&node).await;
     group.stop("c1").await;
@@ -180,7 +177,7 @@ async fn started_task_waits_for_leader_with_correct_key() {
     let config = group.config("c1");
     group.run(Config { secret_key_file: Some(other), ..config });
     group.settled(1).await;
-    let next = NodeClient::connect(&group.endpoints(), "node-2", 8).await;
+    let next = group.connect_node("node-2", 8).await;
     let task = eventually("the task reports the secret error", async || {
         let task = group.task("c1", "orders").await.ok()?;
         task.error.as_ref().is_some_and(|it| it.object == "secret shop").then_some(task)
@@ -192,16 +189,12 @@ async fn started_task_waits_for_leader_with_correct_key() {
     next.kill();
     group.start_one("c1");
     group.settled(1).await;
-    runs(&NodeClient::connect(&group.endpoints(), "node-2", 9).await).await;
+    runs(&group.connect_node("node-2", 9).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn set_secret_requires_a_key() {
-    let mut group = Group::start(1);
-    group.settled(1).await;
-    group.stop("c1").await;
-    let config = group.config("c1");
-    group.run(Config { secret_key_file: None, ..config });
+    let group = Group::start_with(1, |config| config.secret_key_file = None);
     group.settled(1).await;
     let refused = group.set_secret("c1", "request-1", "hunter-one").await.expect_err("no key");
     let detail = detail_of(&refused).expect("detail");
@@ -211,8 +204,7 @@ async fn set_secret_requires_a_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn webhook_url_can_be_a_stored_secret() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let receiver = Receiver::http().await;
     let url = format!("http://{}/hook/hunter-one", receiver.address);
     let mut channel = webhook("https://any", alert_pb::Shape::Plain, None);

@@ -5,7 +5,7 @@ use tidewire_proto::convert::detail_of;
 use tidewire_shared::{Fault, FaultKind, SnapshotProgress, TableReport, TableState, version};
 use tonic::{Code, Status};
 
-use crate::group::{Group, eventually, free_address};
+use crate::group::{Group, free_address};
 use crate::node_client::NodeClient;
 
 fn table(oid: u32, name: &str) -> TableReport {
@@ -24,18 +24,8 @@ fn table(oid: u32, name: &str) -> TableReport {
 async fn start(group: &Group, supported: u32, tables: Vec<TableReport>) -> NodeClient {
     let node = NodeClient::connect_as(&group.endpoints(), "node-1", 1, supported).await;
     node.tables.lock().expect("lock").reports = tables.into_iter().map(Into::into).collect();
-    group.apply("c1", "r1", "orders").await.expect("created");
-    group.start_task("c1", "orders").await.expect("started");
-    running(group, 1).await;
+    group.run_orders().await;
     node
-}
-
-async fn running(group: &Group, epoch: u64) -> Task {
-    eventually("the task runs", async || {
-        let task = group.task("c1", "orders").await.ok()?;
-        (task.phase == "Synchronizing" && task.shards[0].epoch == epoch).then_some(task)
-    })
-    .await
 }
 
 async fn snapshot(group: &Group, id: &str, tables: &[&str], cancel: bool) -> Result<Task, Status> {
@@ -50,8 +40,7 @@ async fn snapshot(group: &Group, id: &str, tables: &[&str], cancel: bool) -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_request_reaches_the_owner_once_and_is_audited() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let tables = vec![table(11, "public.orders"), table(12, "sales.Items")];
     let node = start(&group, version::NEWEST, tables).await;
     let missing = snapshot(&group, "s0", &["ordres"], false).await.expect_err("no such table");
@@ -62,11 +51,11 @@ async fn snapshot_request_reaches_the_owner_once_and_is_audited() {
     let repeated = snapshot(&group, "s1", &names, false).await.expect("repeated");
     assert!(requested.snapshot_request > 0);
     assert_eq!(repeated.snapshot_request, requested.snapshot_request);
-    let report = running(&group, 2).await.shards.remove(0).report.expect("a report");
+    let report = group.running(2).await.shards.remove(0).report.expect("a report");
     assert_eq!((report.snapshot_request, report.caught_up), (requested.snapshot_request, true));
 
     snapshot(&group, "s2", &["public.orders"], true).await.expect("accepted");
-    running(&group, 3).await;
+    group.running(3).await;
     let requests = node.tables.lock().expect("lock").requests.clone();
     let requests: Vec<_> = requests.into_iter().map(|it| (it.tables, it.cancel)).collect();
     assert_eq!(requests, [(vec![12], false), (vec![11], true)]);
@@ -82,8 +71,7 @@ async fn snapshot_request_reaches_the_owner_once_and_is_audited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_is_refused_for_a_stopped_task_or_an_old_owner() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let remedy = |status: Status| {
         assert_eq!(status.code(), Code::FailedPrecondition);
         detail_of(&status).expect("a detail").remedy
@@ -96,7 +84,7 @@ async fn snapshot_is_refused_for_a_stopped_task_or_an_old_owner() {
     let _node = start(&group, version::OLDEST, Vec::new()).await;
     let refused = snapshot(&group, "s3", &[], false).await.expect_err("an old node");
     assert!(remedy(refused).starts_with("upgrade the node"));
-    assert_eq!(running(&group, 1).await.snapshot_request, 0);
+    assert_eq!(group.running(1).await.snapshot_request, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +106,7 @@ async fn tables_appear_in_get_and_metrics_but_not_in_lists() {
     ];
     let _node = start(&group, version::NEWEST, tables).await;
     let table_count = |task: &Task| task.shards[0].report.as_ref().expect("a report").tables.len();
-    let task = running(&group, 1).await;
+    let task = group.running(1).await;
     assert_eq!((task.health.as_str(), table_count(&task)), ("degraded", 2));
     let listed = group.client("c1").list_tasks(ListTasksRequest {}).await.expect("listed");
     let listed = &listed.get_ref().tasks[0];

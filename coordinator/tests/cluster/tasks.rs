@@ -11,13 +11,15 @@ use tidewire_proto::task::v1::{
 };
 use tonic::{Code, Status};
 
-use crate::group::{Group, WAIT_TIMEOUT, eventually, into_spec, password_of, postgres_task, spec};
-use crate::node_client::{NodeClient, open};
+use crate::group::{
+    Group, WAIT_TIMEOUT, definite, electing, eventually, into_spec, password_of, postgres_task,
+    spec,
+};
+use crate::node_client::open;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_is_idempotent_across_coordinators() {
-    let group = Group::start(3);
-    group.settled(3).await;
+    let group = Group::ready(3).await;
     let first = group.apply("c1", "request-1", "orders").await.expect("applied");
     assert!(first.created);
     let id = first.task.expect("task").id;
@@ -37,44 +39,35 @@ async fn request_is_idempotent_across_coordinators() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_failover_and_restart() {
-    let mut group = Group::start(3);
+    let mut group = Group::start_with(3, electing);
     let mut acknowledged = Vec::new();
+    let assert_stored = async |group: &Group, at: &str, names: &[String]| {
+        for name in names {
+            definite(|| group.task(at, name)).await.expect("nothing acknowledged is lost");
+        }
+    };
     for round in 0..2 {
-        let leader = group.settled(3).await;
+        group.settled(3).await;
         for number in 0..5 {
             let name = format!("t{round}-{number}");
-            group.apply("c1", &name, &name).await.expect("applied");
+            definite(|| group.apply("c1", &name, &name)).await.expect("applied");
             acknowledged.push(name);
         }
+        let leader = group.settled(3).await;
         group.kill(&leader);
-        let survivor = group.names().into_iter().find(|name| *name != leader).expect("one");
-        eventually("a new leader is elected", async || {
-            let status = group.status(&survivor).await.ok()?;
-            (status.leader != leader && !status.leader.is_empty()).then_some(())
-        })
-        .await;
-        for name in &acknowledged {
-            group.task(&survivor, name).await.expect("nothing acknowledged is lost");
-        }
+        assert_stored(&group, if leader == "c1" { "c2" } else { "c1" }, &acknowledged).await;
         group.start_one(&leader);
     }
     group.settled(3).await;
     // Restart all coordinators at once, so that the state must come from disk.
-    for name in group.names() {
-        group.kill(&name);
-    }
-    for name in group.names() {
-        group.start_one(&name);
-    }
-    group.settled(3).await;
-    for name in &acknowledged {
-        group.task("c3", name).await.expect("nothing acknowledged is lost");
-    }
+    group.names().iter().for_each(|name| group.kill(name));
+    group.names().iter().for_each(|name| group.start_one(name));
+    assert_stored(&group, "c3", &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_quorum_error_reports_reachability() {
-    let mut group = Group::start(3);
+    let mut group = Group::start_with(3, electing);
     let leader = group.settled(3).await;
     let others: Vec<String> = group.names().into_iter().filter(|name| *name != leader).collect();
     for name in &others {
@@ -82,10 +75,12 @@ async fn no_quorum_error_reports_reachability() {
     }
     // Simulate a frozen process, for which the kernel still accepts connections.
     let frozen = std::net::TcpListener::bind(group.address(&others[1])).expect("its port");
-    let status =
-        eventually("the leader loses its quorum", async || group.status(&leader).await.err()).await;
+    let status = eventually("the leader loses its quorum", async || {
+        let status = group.status(&leader).await.err()?;
+        status.message().contains("no leader: 1 of 3 coordinators answer").then_some(status)
+    })
+    .await;
     assert_eq!(status.code(), Code::Unavailable);
-    assert!(status.message().contains("no leader: 1 of 3 coordinators answer"), "{status}");
     let status = group.apply(&leader, "r", "orders").await.expect_err("no quorum");
     let detail = detail_of(&status).expect("detail");
     assert!(["unavailable", "unknown_outcome"].contains(&detail.code.as_str()), "{detail:?}");
@@ -98,8 +93,7 @@ async fn no_quorum_error_reports_reachability() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_name_object_and_remedy() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let missing = group.task("c1", "nothing").await.expect_err("missing");
     assert_eq!(missing.code(), Code::NotFound);
     assert_eq!(detail_of(&missing).expect("detail").object, "task nothing");
@@ -128,23 +122,17 @@ async fn errors_name_object_and_remedy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn task_is_prechecked_run_and_deleted_with_leftovers() {
-    let group = Group::start(1);
-    group.settled(1).await;
-    let node = NodeClient::connect(&group.endpoints(), "node-1", 1).await;
-    let response = eventually("a document is prechecked", async || {
-        let subject = Some(precheck_task_request::Subject::Spec(spec("new")));
-        group.client("c1").precheck_task(PrecheckTaskRequest { subject, waive: None }).await.ok()
-    })
-    .await;
-    assert_eq!(response.into_inner().report.expect("report").items[0].name, "wal_level");
-    group.apply("c1", "r1", "orders").await.expect("applied");
-    group.start_task("c1", "orders").await.expect("started");
-    let task = eventually("the task runs", async || {
-        group.task("c1", "orders").await.ok().filter(|task| task.phase == "Synchronizing")
-    })
-    .await;
+    let group = Group::ready(1).await;
+    let node = group.connect_node("node-1", 1).await;
+    let subject = Some(precheck_task_request::Subject::Spec(spec("new")));
+    let response =
+        group.client("c1").precheck_task(PrecheckTaskRequest { subject, waive: None }).await;
+    assert_eq!(
+        response.expect("prechecked").into_inner().report.expect("report").items[0].name,
+        "wal_level"
+    );
+    let task = group.run_orders().await;
     assert_eq!(task.shards[0].node, "node-1");
-    assert_eq!(task.shards[0].epoch, 1);
     assert_eq!(task.precheck.expect("precheck").items.len(), 1);
     let delete =
         TaskRequest { request_id: "r9".to_owned(), name: "orders".to_owned(), waive: None };
@@ -168,8 +156,7 @@ fn assert_invalid<T>(result: Result<T, Status>, message: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drop_slot_is_refused_for_an_existing_slot() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let task = |at_limit| {
         let mut task = postgres_task("orders");
         let source = task.source.as_mut().expect("source");
@@ -188,8 +175,7 @@ async fn drop_slot_is_refused_for_an_existing_slot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn size_limits_hold_under_concurrent_applies_and_a_full_cluster_can_be_listed() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let apply = |number: usize, kib: usize| {
         let mut task = postgres_task(&format!("large-{number}"));
         task.source.as_mut().expect("source").user = "u".repeat(kib << 10);
@@ -215,8 +201,7 @@ async fn size_limits_hold_under_concurrent_applies_and_a_full_cluster_can_be_lis
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeat_over_4_mib_renews_the_lease() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let (outbound, mut inbound) = open(&group.address("c1"), "node-1", 1).await.expect("session");
     let progress =
         |partition| PartitionProgress { topic: "t".repeat(249), partition, source: 1, durable: 1 };

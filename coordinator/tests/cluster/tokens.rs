@@ -18,11 +18,10 @@ use tonic::{Code, Request, Status};
 
 use crate::group::{Group, WAIT_TIMEOUT, eventually, metric};
 
-/// A secure group and its first admin token.
+/// A secure group and its first admin token. c1 is the leader.
 pub(crate) struct SecureGroup {
     pub(crate) group: Group,
     pub(crate) admin: String,
-    pub(crate) leader: String,
 }
 
 impl SecureGroup {
@@ -35,23 +34,19 @@ impl SecureGroup {
             config.tls.as_mut().expect("TLS").mode = mode;
         });
         group.set_token(&admin);
-        let leader = group.settled(size).await;
-        Self { group, admin, leader }
-    }
-
-    pub(crate) fn follower(&self) -> String {
-        self.group.names().into_iter().find(|name| *name != self.leader).expect("a follower")
+        assert_eq!(group.settled(size).await, "c1");
+        Self { group, admin }
     }
 
     pub(crate) async fn create(&self, name: &str, role: &str, ttl: &str) -> String {
         let request = CreateTokenRequest { name: name.into(), role: role.into(), ttl: ttl.into() };
-        let mut client = TokenServiceClient::new(self.group.channel(&self.leader));
+        let mut client = TokenServiceClient::new(self.group.channel("c1"));
         client.create_token(with_token(&self.admin, request)).await.expect(name).into_inner().secret
     }
 
     pub(crate) async fn revoke(&self, name: &str) {
         let request = RevokeTokenRequest { name: name.into(), request_id: String::new() };
-        let mut client = TokenServiceClient::new(self.group.channel(&self.leader));
+        let mut client = TokenServiceClient::new(self.group.channel("c1"));
         client.revoke_token(with_token(&self.admin, request)).await.expect(name);
     }
 
@@ -102,45 +97,44 @@ async fn assert_anonymous_callers_cannot_change_tokens(group: &Group) {
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_follower_neither_refuses_new_tokens_nor_accepts_revoked_ones() {
     let mut cluster = SecureGroup::start(3, TlsMode::Require).await;
-    let follower = cluster.follower();
     for _ in 0..5 {
         let token = cluster.create("brief", "viewer", "").await;
-        assert_eq!(cluster.login(&follower, &token).await, "ok");
+        assert_eq!(cluster.login("c2", &token).await, "ok");
         cluster.revoke("brief").await;
-        assert_eq!(cluster.login(&follower, &token).await, "unauthenticated");
+        assert_eq!(cluster.login("c2", &token).await, "unauthenticated");
     }
     let old = cluster.create("old", "admin", "").await;
-    assert_eq!(audited_as(&cluster.group, &follower, Some(&old), "token:ann").await, "token:old");
+    assert_eq!(audited_as(&cluster.group, "c2", Some(&old), "token:ann").await, "token:old");
 
     // The follower misses both changes and returns to a cluster without a quorum.
-    cluster.group.stop(&follower).await;
+    cluster.group.stop("c2").await;
     let new = cluster.create("new", "viewer", "").await;
     cluster.revoke("old").await;
-    for name in cluster.group.names().iter().filter(|name| **name != follower) {
-        cluster.group.kill(name);
-    }
-    cluster.group.start_one(&follower);
+    cluster.group.kill("c1");
+    cluster.group.kill("c3");
+    cluster.group.start_one("c2");
     let quorum = eventually("the follower starts", async || {
-        let mut client = MemberServiceClient::new(cluster.group.channel(&follower));
+        let mut client = MemberServiceClient::new(cluster.group.channel("c2"));
         client.check_quorum(with_token(&cluster.admin, CheckQuorumRequest {})).await.ok()
     });
     assert!(!quorum.await.into_inner().has_quorum);
     // More attempts than the limit of failed logins, because none of them counts as one.
     for token in [&new; 25].into_iter().chain([&old, &cluster.admin]) {
-        let status = cluster.list_tasks(&follower, token).await.expect_err("no quorum");
+        let status = cluster.list_tasks("c2", token).await.expect_err("no quorum");
         assert!(status.message().contains("1 of 3 coordinators answer"), "{status}");
         assert!(status.metadata().contains_key(NO_QUORUM_METADATA), "{status}");
     }
 
-    cluster.group.start_one(&cluster.leader);
-    let logins = tokio::join!(cluster.login(&follower, &new), cluster.login(&follower, &old));
-    assert_eq!(logins, ("ok".to_owned(), "unauthenticated".to_owned()));
+    cluster.group.start_one("c1");
+    let (with_new, with_old, _) =
+        tokio::join!(cluster.login("c2", &new), cluster.login("c2", &old), cluster.group.elect());
+    assert_eq!([with_new, with_old], ["ok", "unauthenticated"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_and_expiry_end_open_streams() {
     let cluster = SecureGroup::start(2, TlsMode::Require).await;
-    cluster.group.apply(&cluster.leader, "r1", "orders").await.expect("created");
+    cluster.group.apply("c1", "r1", "orders").await.expect("created");
     let follow = async |at: &str, token: &str| {
         let request = with_token(token, TaskLogsRequest { name: "orders".into(), follow: true });
         admin_client(cluster.group.channel(at)).task_logs(request).await
@@ -151,7 +145,7 @@ async fn revocation_and_expiry_end_open_streams() {
         streams.push((follow(&at, &token).await.expect("a stream"), "has been revoked"));
     }
     let expiring = eventually("a stream opens before its token expires", async || {
-        follow(&cluster.leader, &cluster.create("brief", "viewer", "800ms").await).await.ok()
+        follow("c1", &cluster.create("brief", "viewer", "800ms").await).await.ok()
     });
     streams.push((expiring.await, "has expired"));
     cluster.revoke("ann").await;
@@ -166,8 +160,7 @@ async fn revocation_and_expiry_end_open_streams() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_login_limit_spares_valid_tokens_and_members_at_the_same_address() {
     let mut cluster = SecureGroup::start(2, TlsMode::Require).await;
-    let follower = cluster.follower();
-    for at in [&follower, &cluster.leader] {
+    for at in ["c2", "c1"] {
         for _ in 0..20 {
             assert_eq!(cluster.login(at, &generate_token()).await, "unauthenticated");
         }
@@ -176,10 +169,10 @@ async fn failed_login_limit_spares_valid_tokens_and_members_at_the_same_address(
     }
     // Committing this takes Raft traffic from the limited address.
     let token = cluster.create("ann", "viewer", "").await;
-    assert_eq!(cluster.login(&cluster.leader, &token).await, "ok");
+    assert_eq!(cluster.login("c1", &token).await, "ok");
     // Past the limit, a refusal no longer involves the leader.
-    cluster.group.kill(&cluster.leader);
-    assert_eq!(cluster.login(&follower, &generate_token()).await, "too_many_failed_logins");
+    cluster.group.kill("c1");
+    assert_eq!(cluster.login("c2", &generate_token()).await, "too_many_failed_logins");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,14 +204,12 @@ async fn transitional_modes_admit_anonymous_callers_but_check_tokens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plaintext_cluster_ignores_tokens_and_audits_callers_as_anonymous() {
-    let group = Group::start(2);
-    let leader = group.settled(2).await;
-    let follower = group.names().into_iter().find(|name| *name != leader).expect("a follower");
+    let group = Group::ready(2).await;
     for (at, token, claimed, expected) in [
-        (&leader, None, "", "anonymous@127.0.0.1"),
-        (&leader, Some("anything"), "ann@laptop", "anonymous@127.0.0.1 (ann@laptop)"),
-        (&leader, None, "token:ann", "anonymous@127.0.0.1 (token:ann)"),
-        (&follower, None, "", "anonymous@127.0.0.1 via 127.0.0.1"),
+        ("c1", None, "", "anonymous@127.0.0.1"),
+        ("c1", Some("anything"), "ann@laptop", "anonymous@127.0.0.1 (ann@laptop)"),
+        ("c1", None, "token:ann", "anonymous@127.0.0.1 (token:ann)"),
+        ("c2", None, "", "anonymous@127.0.0.1 via 127.0.0.1"),
     ] {
         assert_eq!(audited_as(&group, at, token, claimed).await, expected);
     }
@@ -228,18 +219,17 @@ async fn plaintext_cluster_ignores_tokens_and_audits_callers_as_anonymous() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_coordinator_can_report_the_address_of_a_client() {
     let cluster = SecureGroup::start(2, TlsMode::Prefer).await;
-    let (group, follower) = (&cluster.group, cluster.follower());
-    assert_eq!(audited_as(group, &follower, None, "").await, "anonymous@127.0.0.1");
+    let group = &cluster.group;
+    assert_eq!(audited_as(group, "c2", None, "").await, "anonymous@127.0.0.1");
     let claiming_an_address = async |at: &str| {
         let change = SetSecretRequest { name: "s".into(), value: "v".into(), ..Default::default() };
         let mut request = Request::new(change);
         request.metadata_mut().insert("tidewire-relayed", "192.0.2.1".parse().expect("ASCII"));
         admin_client(group.channel(at)).set_secret(request).await
     };
-    claiming_an_address(&follower).await.expect_err("not relayed");
-    claiming_an_address(&cluster.leader).await.expect("set");
-    let log =
-        group.client(&follower).audit_log(AuditLogRequest { object: "secret s".into() }).await;
+    claiming_an_address("c2").await.expect_err("not relayed");
+    claiming_an_address("c1").await.expect("set");
+    let log = group.client("c2").audit_log(AuditLogRequest { object: "secret s".into() }).await;
     let entries = log.expect("the log").into_inner().entries;
     assert_eq!(Vec::from_iter(entries.iter().map(|it| &it.by)), ["anonymous via 127.0.0.1"]);
 }

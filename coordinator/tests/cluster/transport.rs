@@ -68,7 +68,7 @@ async fn connections_without_a_token_do_not_count_as_clients() {
 
 #[tokio::test]
 async fn a_protocol_mismatch_is_explained_in_both_directions() {
-    let (plain, secure) = (Group::start(1), Group::start_secure(1, |_| ()));
+    let (plain, secure) = (Group::start_with(1, |_| ()), Group::start_secure(1, |_| ()));
     tokio::join!(admitted(&plain), admitted(&secure));
     let plaintext = Dialer::plaintext().with_timeouts(WAIT_TIMEOUT, WAIT_TIMEOUT);
     let refused = check(&plaintext.channel(&secure.address("c1")).unwrap()).await.unwrap_err();
@@ -83,8 +83,7 @@ async fn a_protocol_mismatch_is_explained_in_both_directions() {
 
 #[tokio::test]
 async fn oversized_messages_and_headers_are_refused() {
-    let group = Group::start(1);
-    group.settled(1).await;
+    let group = Group::ready(1).await;
     let mut health = HealthClient::new(admitted(&group).await);
     let small = health.check(HealthCheckRequest { service: "s".repeat(1 << 10) }).await;
     let large = group.client("c1").get_task(GetTaskRequest { name: "n".repeat(8 << 20) }).await;
