@@ -44,7 +44,8 @@ struct TopicSet {
 
 impl TopicSet {
     fn new(topics: Vec<String>) -> Self {
-        let (patterns, names): (BTreeSet<_>, _) = topics.into_iter().partition(|it| is_pattern(it));
+        let (patterns, names): (BTreeSet<_>, _) =
+            topics.into_iter().partition(|it| NamePattern::is_topic_pattern(it));
         // A pattern that does not parse could select any topic.
         let parse =
             |text| NamePattern::parse_topic(text).unwrap_or_else(|_| NamePattern::Glob("*".into()));
@@ -52,14 +53,10 @@ impl TopicSet {
     }
 
     fn may_overlap(&self, topic: &str) -> bool {
-        is_pattern(topic)
+        NamePattern::is_topic_pattern(topic)
             || self.names.contains(topic)
             || self.patterns.iter().any(|pattern| pattern.matches(topic))
     }
-}
-
-fn is_pattern(topic: &str) -> bool {
-    topic.contains(['*', '?', '/'])
 }
 
 fn others<'s>(

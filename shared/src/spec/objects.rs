@@ -143,6 +143,12 @@ impl NamePattern {
         }
     }
 
+    /// Whether `text` is a glob or `/REGEX/` instead of the name of one topic.
+    #[must_use]
+    pub fn is_topic_pattern(text: &str) -> bool {
+        text.contains(['*', '?', '/'])
+    }
+
     /// Returns the text of a pattern for the names that a `rename` template gives to matching topics.
     #[must_use]
     pub fn renamed(&self, template: &str) -> String {

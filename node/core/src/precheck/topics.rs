@@ -46,7 +46,7 @@ pub(crate) fn writers<'a>(
 /// Returns the task's topics that the other task also writes to.
 fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
     let (globs, exact): (Vec<&String>, Vec<&String>) =
-        other_task.topics.iter().partition(|topic| topic.contains(['*', '?', '/']));
+        other_task.topics.iter().partition(|topic| NamePattern::is_topic_pattern(topic));
     let exact: BTreeSet<&str> = exact.into_iter().map(String::as_str).collect();
     let globs: Vec<_> = globs.into_iter().flat_map(|it| NamePattern::parse_topic(it)).collect();
     let shared = ours
