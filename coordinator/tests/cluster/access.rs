@@ -93,7 +93,8 @@ impl Credential {
                 request = request.header("authorization", format!("Bearer {token}"));
             }
             let request = request.body(Body::new(Full::from(body))).expect("a request");
-            let response = self.channel.clone().oneshot(request).await.expect(path);
+            // The listener closes a connection that has not authenticated in time.
+            let response = self.channel.clone().oneshot(request).await.ok()?;
             match Status::from_header_map(response.headers()).map(|status| status.code()) {
                 Some(Code::Unauthenticated | Code::PermissionDenied) => Some(false),
                 Some(Code::Unimplemented) => panic!("{path} is not served, or not in the policy"),

@@ -213,10 +213,10 @@ async fn new_key_is_used_only_once_every_coordinator_has_it() {
 /// Starts a group whose task `orders` is in a snapshot, and in no log entry.
 async fn restored_group(size: usize) -> Group {
     let mut group = Group::ready(1).await;
-    group.apply("c1", "apply", "orders").await.unwrap();
-    group.back_up("c1", "").await.unwrap();
+    group.apply("c1", "apply", "orders").await.expect("created");
+    group.back_up("c1", "").await.expect("a backup");
     group.lose("c1", "old");
-    group.restore("backup", "c1", DEFAULTS).await.unwrap();
+    group.restore("backup", "c1", DEFAULTS).await.expect("restored");
     group.start_one("c1");
     group.settled(1).await;
     for number in 2..=size {

@@ -145,7 +145,8 @@ async fn task_is_prechecked_run_and_deleted_with_leftovers() {
 async fn apply_task(group: &Group, task: PostgresTask) -> Result<(), Status> {
     let request_id = rand::random::<u64>().to_string();
     let request = ApplyTaskRequest { request_id, spec: Some(into_spec(task)), waive: None };
-    group.client("c1").apply_task(request).await.map(drop)
+    // Large requests can delay a keepalive ping until the coordinator closes the connection.
+    definite(async || group.client("c1").apply_task(request.clone()).await).await.map(drop)
 }
 
 fn assert_invalid<T>(result: Result<T, Status>, message: &str) {
