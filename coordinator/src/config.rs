@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidewire_coordinator_core::Timing;
-use tidewire_coordinator_core::token::TokenHash;
+use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_shared::{Fault, FaultKind, NodeName, Period};
 
 /// Configuration of one coordinator. File keys are camelCase, and unknown keys are rejected.

@@ -32,5 +32,5 @@ pub use auth::{generate_token, hash_token};
 pub use backup::MAGIC as BACKUP_MAGIC;
 pub use config::{Config, TimingConfig};
 pub use server::run;
-pub use tidewire_coordinator_core::token::TokenHash;
+pub use tidewire_coordinator_core::state::token::TokenHash;
 pub use vault::create_key_file;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use tempfile::TempDir;
-pub use tidewire_coordinator_core::restore::{RestoreNotice, RestoreOptions};
-use tidewire_coordinator_core::token::{TokenCommand, TokenHash};
+pub use tidewire_coordinator_core::apply::restore::{RestoreNotice, RestoreOptions};
+use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Secret};

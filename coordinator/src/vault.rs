@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tidewire_coordinator_core::vault::Resealed;
+use tidewire_coordinator_core::state::vault::Resealed;
 use tidewire_coordinator_core::{ClusterState, Sealed};
 use tidewire_proto::task::v1 as pb;
 use tidewire_secret::AllowList;

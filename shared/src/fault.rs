@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeName, TaskName};
+use crate::{Acknowledgement, NodeName, TaskName};
 
 /// An error that a user may have to act on: what happened, to which object, and what to do.
 ///
@@ -21,18 +21,30 @@ pub struct Fault {
     /// The statement, command or step that fixes the problem. Empty if the user can only wait.
     /// It omits `tidewire task resume`, which the API appends once the task has failed.
     pub remedy: String,
+    /// What resuming the task accepts, if anything. It travels in shard reports, but is not part of
+    /// the stored layout: the leader moves it into its own field of a command.
+    #[serde(skip)]
+    pub acknowledgement: Option<Box<Acknowledgement>>,
 }
 
 impl Fault {
     /// Creates an error without a remedy; add one with [`Fault::remedy`].
     pub fn new(kind: FaultKind, object: impl Into<String>, message: impl fmt::Display) -> Self {
-        Self { kind, object: object.into(), message: message.to_string(), remedy: String::new() }
+        let (object, message) = (object.into(), message.to_string());
+        Self { kind, object, message, remedy: String::new(), acknowledgement: None }
     }
 
     /// Sets the remedy.
     #[must_use]
     pub fn remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = remedy.into();
+        self
+    }
+
+    /// Sets what a user accepts by resuming the task after this error.
+    #[must_use]
+    pub fn acknowledged_by(mut self, acknowledgement: Acknowledgement) -> Self {
+        self.acknowledgement = Some(Box::new(acknowledgement));
         self
     }
 

@@ -3,6 +3,7 @@
 //! This crate does no I/O, reads no clock and knows no wire format. A type belongs here only if at
 //! least two crates must agree on it.
 
+pub mod acknowledgement;
 pub mod alert;
 pub mod channel;
 pub mod connection;
@@ -32,6 +33,7 @@ pub mod topic_name;
 pub mod unit;
 pub mod version;
 
+pub use acknowledgement::Acknowledgement;
 pub use alert::AlertRule;
 pub use channel::Channel;
 pub use connection::Connection;

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tidewire_coordinator_core::alert::{ResolveReason, TaskObservation};
+use tidewire_coordinator_core::state::alert::{ResolveReason, TaskObservation};
 use tidewire_coordinator_core::{Message, MessageKind};
 use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period};
 

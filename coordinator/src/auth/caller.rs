@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tidewire_coordinator_core::ClusterState;
-use tidewire_coordinator_core::token::{Token, TokenHash};
+use tidewire_coordinator_core::state::token::{Token, TokenHash};
 use tidewire_proto::convert::CALLER_METADATA;
 use tidewire_shared::NodeName;
 use tidewire_tls::{ConnectionInfo, PeerIdentity, Role, TlsMode};

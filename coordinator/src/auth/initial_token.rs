@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidewire_coordinator_core::token::{TokenCommand, TokenHash};
+use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{Command, CommandKind};
 
 use super::is_enforced;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use tidewire_coordinator_core::token::Role;
+use tidewire_coordinator_core::state::token::Role;
 use tidewire_tls::Role as MemberRole;
 
 const VIEWER: Requirement = Requirement::Token(Role::Viewer);

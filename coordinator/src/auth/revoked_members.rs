@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use tidewire_coordinator_core::revocation::{Revocation, Revocations};
+use tidewire_coordinator_core::state::revocation::{Revocation, Revocations};
 use tidewire_tls::Role;
 use tidewire_tls::issue::MemberCertificate;
 use tonic::Status;

@@ -3,7 +3,7 @@
 //! A secret has 256 random bits and cannot be guessed, so its hash needs no salt or stretching.
 
 use sha2::{Digest, Sha256};
-use tidewire_coordinator_core::token::TokenHash;
+use tidewire_coordinator_core::state::token::TokenHash;
 
 /// Makes a token recognizable to people and to secret scanners.
 const PREFIX: &str = "tw_";

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidewire_coordinator_core::ClusterState;
-use tidewire_coordinator_core::token::TokenHash;
+use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::token::v1::LookupTokenRequest;
 use tidewire_proto::token::v1::token_lookup_service_server::TokenLookupService;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_coordinator_core::activity::{ActivityUpdate, LogLine};
+use tidewire_coordinator_core::state::activity::{ActivityUpdate, LogLine};
 use tidewire_coordinator_core::{Command, CommandKind};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::version::Feature;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
-use tidewire_coordinator_core::revocation::MemberName;
+use tidewire_coordinator_core::state::revocation::MemberName;
 use tidewire_coordinator_core::{Command, CommandKind};
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::enroll::v1::RenewCertificateRequest;

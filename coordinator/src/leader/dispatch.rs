@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_coordinator_core::observed::routes::RoundId;
+use tidewire_coordinator_core::leader::routes::RoundId;
 use tidewire_coordinator_core::{Action, ClusterState, Command, Directive, WorkKind};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
-use tidewire_shared::{Fault, FaultKind, NodeName, TaskId};
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, TaskId};
 
 use super::observation::{wire_generation, wire_hint};
 use super::term::{Purpose, Term};
@@ -103,7 +104,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
             predecessors: before,
             hint,
             record,
-            resumed_over,
+            acknowledgements,
         } => {
             let (held_spec, paused_topics) = state.apply_topic_holds(spec);
             Message::Assign(Assign {
@@ -120,7 +121,9 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 first_shard: *first,
                 shard_count: *count,
                 before: before.iter().map(wire_generation).collect(),
-                resumed_over: resumed_over.clone(),
+                resumed_over: acknowledgements.iter().map(Acknowledgement::legacy_text).collect(),
+                acknowledgements: acknowledgements.iter().map(Acknowledgement::to_json).collect(),
+                stores_acknowledgements: state.allows(Feature::ACKNOWLEDGEMENTS),
                 lineage: state.task(&shard.task).map(|task| Lineage {
                     restored_at_ms: state.restored().unwrap_or_default().at_ms,
                     task_created_at_ms: task.created_at_ms(),

@@ -3,11 +3,11 @@
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use tidewire_coordinator_core::drill::{
-    self, Coordinators, Drill, DrillPlan, DrillStage, LeaderView, Recovery, Takeover, Victim,
-    VictimReport, fault_evidence,
+use tidewire_coordinator_core::leader::drill::{
+    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
 };
-use tidewire_coordinator_core::observed::routes::addresses;
+use tidewire_coordinator_core::leader::routes::addresses;
+use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillStage, Takeover, Victim};
 use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::{self as pb, NoArguments};

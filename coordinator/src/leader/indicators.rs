@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_coordinator_core::alert::wal_bytes;
+use tidewire_coordinator_core::leader::alert::wal_bytes;
 use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, Indicators, Now, Task, phase_of,
 };

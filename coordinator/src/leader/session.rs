@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_coordinator_core::activity::Reading;
+use tidewire_coordinator_core::state::activity::Reading;
 use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, DrainCause, NodeRegistration, Rejection, ShardObservation,
     admit, may_renew,

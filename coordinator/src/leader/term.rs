@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_coordinator_core::activity::Activity;
-use tidewire_coordinator_core::alert::AlertEvaluator;
-use tidewire_coordinator_core::observed::routes::RoundId;
+use tidewire_coordinator_core::leader::alert::AlertEvaluator;
+use tidewire_coordinator_core::leader::routes::RoundId;
+use tidewire_coordinator_core::state::activity::Activity;
 use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timing, WorkKind};
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};

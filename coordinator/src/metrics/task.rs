@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidewire_coordinator_core::activity::Totals;
-use tidewire_coordinator_core::alert::facts;
+use tidewire_coordinator_core::leader::alert::facts;
+use tidewire_coordinator_core::state::activity::Totals;
 use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;

@@ -12,7 +12,7 @@
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::stored::{StateV5, StateV6, StateV7, StateV8};
+use tidewire_coordinator_core::state::stored::{StateV5, StateV6, StateV7, StateV8};
 use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::version;
 

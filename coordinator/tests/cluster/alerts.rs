@@ -54,6 +54,7 @@ fn slot_error() -> task_pb::Fault {
         object: "slot tidewire_x".to_owned(),
         message: "it is lost".to_owned(),
         remedy: "drop it".to_owned(),
+        ..Default::default()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::mem::discriminant;
 
-use tidewire_coordinator_core::revocation::MemberName;
+use tidewire_coordinator_core::state::revocation::MemberName;
 use tidewire_proto::membership::v1 as pb;
 use tidewire_tls::Role;
 use tonic::Status;

@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use tidewire_coordinator_core::liveness::NodeLiveness;
-use tidewire_coordinator_core::token::Role as TokenRole;
+use tidewire_coordinator_core::NodeLiveness;
+use tidewire_coordinator_core::state::token::Role as TokenRole;
 use tidewire_proto::convert::parsed;
 use tidewire_proto::enroll::v1 as pb;
 use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;

@@ -1,7 +1,7 @@
 //! `TokenService` and `TokenLookupService`, and the redemption of join tokens.
 
 use tidewire_coordinator_core::CommandKind;
-use tidewire_coordinator_core::token::{Role, Token, TokenCommand};
+use tidewire_coordinator_core::state::token::{Role, Token, TokenCommand};
 use tidewire_proto::convert::parsed;
 use tidewire_proto::token::v1 as pb;
 use tidewire_proto::token::v1::token_lookup_service_client::TokenLookupServiceClient;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use http::uri::Authority;
 use tidewire_coordinator_core::CommandKind;
-use tidewire_coordinator_core::revocation::MemberName;
+use tidewire_coordinator_core::state::revocation::MemberName;
 use tidewire_proto::convert::parsed;
 use tidewire_proto::membership::v1 as pb;
 use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;

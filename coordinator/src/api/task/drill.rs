@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::drill::{Drill, DrillPlan, DrillReport, DrillStage};
+use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillReport, DrillStage};
 use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;

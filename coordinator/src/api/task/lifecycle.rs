@@ -1,7 +1,7 @@
 //! Admin API handlers for a task's history, logs, indicators and leftovers, and for moving its shards.
 
 use futures::stream::BoxStream;
-use tidewire_coordinator_core::activity::LogLine;
+use tidewire_coordinator_core::state::activity::LogLine;
 use tidewire_coordinator_core::{CommandKind, Revision, RevisionVerdict, Task};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;

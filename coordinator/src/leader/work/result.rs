@@ -1,6 +1,6 @@
 //! Handles the results of work orders: passes them to a waiting caller, or records them.
 
-use tidewire_coordinator_core::observed::routes::RoundId;
+use tidewire_coordinator_core::leader::routes::RoundId;
 use tidewire_coordinator_core::{Command, CommandKind, Task, WorkKind};
 use tidewire_proto::convert::{ConvertError, parsed, required};
 use tidewire_proto::node::v1::WorkDone;

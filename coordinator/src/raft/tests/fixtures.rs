@@ -15,7 +15,7 @@ use openraft::raft::{
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::stored::StateV7;
+use tidewire_coordinator_core::state::stored::StateV7;
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply, check};
 
 use super::variants::variants;

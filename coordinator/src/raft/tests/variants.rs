@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::de::value::StrDeserializer;
 use tidewire_coordinator_core as control;
 use tidewire_shared as shared;
-use tidewire_shared::{channel, connection, precheck, spec};
+use tidewire_shared::{acknowledgement, channel, connection, precheck, spec};
 
 use super::fixtures::{RELEASES, fixture};
 
@@ -41,12 +41,15 @@ macro_rules! variants_by_name {
 
 #[test]
 fn variants_of_stored_enums_are_only_appended() {
-    use control::{alert, drill, revocation, token};
+    use control::state::task::history;
+    use control::state::{alert, drill, revocation, token};
     use shared::drill as shared_drill;
     let current = variants_by_name! {
         control::{
             PrecheckState, CommandKind, DrainCause, TaskAction, Outcome, RejectionCode, RevisionVerdict
         },
+        acknowledgement::{Acknowledgement, EntryChange, EntryKind, RestoreConflict},
+        history::{TaskEvent},
         alert::{ResolveReason, MessageKind, PushStatus, TransitionKind},
         drill::{DrillStage, Victim},
         shared_drill::{DrillFault},

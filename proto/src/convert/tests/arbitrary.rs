@@ -72,8 +72,9 @@ pub(super) fn channel() -> impl Strategy<Value = Channel> {
 }
 
 pub(super) fn fault() -> impl Strategy<Value = Fault> {
-    (one_of(FaultKind::VARIANTS), text(), text(), ".{0,9}")
-        .prop_map(|(kind, object, message, remedy)| Fault { kind, object, message, remedy })
+    (one_of(FaultKind::VARIANTS), text(), text(), ".{0,9}").prop_map(
+        |(kind, object, message, remedy)| Fault::new(kind, object, message).remedy(remedy),
+    )
 }
 
 pub(super) fn precheck() -> impl Strategy<Value = PrecheckReport> {

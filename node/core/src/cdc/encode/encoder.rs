@@ -241,6 +241,7 @@ fn orphaned_change(batch: &ChangeBatch, change: &Change) -> EncodeError {
         sequence: change.sequence,
         key_hash: 0,
         message: "the change's table or transaction is missing from its batch".to_owned(),
-        remedy: "report this as a bug".to_owned(),
+        remedy: "report this as a bug",
+        acknowledgement: None,
     }
 }

@@ -1,5 +1,7 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
+use tidewire_shared::Acknowledgement;
+
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
 use crate::cdc::schema::Relation;
@@ -31,6 +33,13 @@ impl From<InvalidValue> for Rejection {
 }
 
 impl Rejection {
+    /// Returns what an operator accepts by resuming the task after this rejection.
+    pub(super) fn acknowledgement(&self, relation: &Relation) -> Option<Box<Acknowledgement>> {
+        let proposal =
+            relation.key_proposal.as_ref().filter(|_| matches!(self, Self::KeyUnknown))?;
+        Some(Box::new(Acknowledgement::ProposedKey(proposal.clone())))
+    }
+
     /// Returns the message and the remedy. Neither contains row values.
     pub(super) fn explain(
         &self,
@@ -103,7 +112,6 @@ impl Rejection {
 fn unknown_key(relation: &Relation) -> (String, &'static str) {
     let cause = "before this change was decoded, so its key is not known any more";
     match &relation.key_proposal {
-        // The decoder looks for the proposal in the errors that the task was resumed over.
         Some(proposal) => (
             format!("the table was altered {cause}; {proposal}"),
             "resuming delivers such changes with the proposed key; to keep them out of \

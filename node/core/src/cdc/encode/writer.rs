@@ -211,7 +211,8 @@ impl<F: RecordFormat> RecordWriter<F> {
             sequence: row.change.sequence,
             key_hash: key_hash(row.relation, row.image()),
             message,
-            remedy: remedy.to_owned(),
+            remedy,
+            acknowledgement: rejection.acknowledgement(row.relation),
         };
         let dead_letters = match (rejection, &self.dead_letters) {
             (Rejection::UnknownTopic, _) | (_, None) => return Err(error),
