@@ -3,8 +3,8 @@
 mod dead_letters;
 mod delivery;
 mod monitor;
-pub(crate) mod objects;
 pub(crate) mod pipeline;
+pub(crate) mod publication;
 mod snapshot;
 pub(crate) mod startup;
 pub(crate) mod verify;

@@ -20,7 +20,7 @@ use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
 use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass};
 use tokio::sync::{Notify, watch};
 
-use super::objects::SourceObjects;
+use super::publication::SourceObjects;
 use super::snapshot::TableStatus;
 use super::wal;
 use crate::clock::now_ms;

@@ -28,7 +28,7 @@ use tidewire_shared::fault::for_task;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId};
 
-use super::objects::SourceObjects;
+use super::publication::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;

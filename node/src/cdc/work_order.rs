@@ -23,7 +23,7 @@ use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{BadRecord, Delivery, Managed, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, TaskSpec};
 
-use super::objects::SourceObjects;
+use super::publication::SourceObjects;
 use super::startup;
 use crate::cdc::wal::drop_now;
 use crate::runtime::earlier_position::{TaskOrigin, search};

@@ -14,7 +14,7 @@ use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
 use tidewire_shared::spec::{KafkaTask, PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec};
 
-use crate::cdc::objects::SourceObjects;
+use crate::cdc::publication::SourceObjects;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::clients::source_settings;
 use crate::runtime::target::blocking;

@@ -12,7 +12,7 @@ use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
-use crate::cdc::objects::SourceObjects;
+use crate::cdc::publication::SourceObjects;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::task_log::ShardLog;

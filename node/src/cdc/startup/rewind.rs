@@ -19,7 +19,7 @@ use tidewire_shared::{ClusterId, Fault, Lsn, NodeName, PgPosition, WalRewindTarg
 
 use super::primary::Primary;
 use super::target;
-use crate::cdc::objects::SourceObjects;
+use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
 use crate::runtime::assignment::Assignment;
 

@@ -26,7 +26,7 @@ use tidewire_shared::{
 };
 
 use super::primary::Primary;
-use crate::cdc::objects::SourceObjects;
+use crate::cdc::publication::SourceObjects;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
 use crate::runtime::target::step_out_of_order;
