@@ -18,6 +18,11 @@ const NOT_IN_CORES: [&str; 5] = ["tokio", "actix", "tonic", "openraft", "rdkafka
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("coordinator/core/src/state", &["apply", "leader"]),
     ("coordinator/core/src/apply", &["leader"]),
+    ("coordinator/src/auth", &["api"]),
+    ("node/core/src/cdc", &["copy"]),
+    ("node/core/src/copy", &["cdc"]),
+    ("node/src/cdc", &["copy", "work_order"]),
+    ("node/src/copy", &["cdc", "work_order"]),
 ];
 /// Words that are banned from comments, one per line.
 const BANNED: &str = include_str!("../banned-words.txt");
