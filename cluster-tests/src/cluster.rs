@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Result, ensure};
@@ -79,10 +79,33 @@ impl TestCluster {
         output
     }
 
+    /// Like [`Self::exits`], but in the cluster's folder, and for servers too: with
+    /// `--exit-with-parent`, one that keeps running ends with the failed test.
+    #[track_caller]
+    pub fn process_exits(&self, line: &str, code: i32, fragments: &[&str]) {
+        let mut command = self.command();
+        command.args(line.split_whitespace()).current_dir(self.folder());
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        until(&format!("`{line}` exits"), || child.try_wait().unwrap());
+        let output = child.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        assert_mentions(&String::from_utf8_lossy(&output.stderr), fragments);
+    }
+
     /// Runs a command that must succeed, and returns its stdout.
     #[track_caller]
     pub fn run(&self, line: &str) -> String {
-        self.exits(line, 0, &[]).stdout
+        // Without a timeout, `cluster status` gives up as soon as slow coordinators miss a probe.
+        let needs_timeout = line.starts_with("cluster ") && !line.contains("--timeout");
+        let timeout = if needs_timeout { " --timeout 2m" } else { "" };
+        self.exits(&format!("{line}{timeout}"), 0, &[]).stdout
+    }
+
+    /// Repeats a command that is refused while members seem unreachable, busy or behind.
+    #[track_caller]
+    pub fn run_when_accepted(&self, line: &str) {
+        until(line, || self.cli_ok(&Vec::from_iter(line.split_whitespace())).map(|_| true));
     }
 
     /// Runs a command that must succeed, and returns its JSON output.
@@ -156,10 +179,21 @@ impl TestCluster {
         self.wait_for_exit(name)
     }
 
+    /// Stops a member gracefully and waits until it has exited.
+    pub fn stop(&self, name: &str) -> Result<()> {
+        process::signal(self.member(name)?.pid, Signal::TERM)?;
+        self.wait_for_exit(name)
+    }
+
+    /// Like [`Cluster::leader`], but waits for the end of an election.
+    pub fn leader(&self) -> Result<Member> {
+        self.wait_for_leader(None)
+    }
+
     /// Waits for a leader other than `excluded`.
     pub fn wait_for_leader(&self, excluded: Option<&str>) -> Result<Member> {
         wait::until("a leader is elected", || {
-            self.leader().map(|leader| (Some(&*leader.name) != excluded).then_some(leader))
+            self.cluster.leader().map(|leader| (Some(&*leader.name) != excluded).then_some(leader))
         })
     }
 
