@@ -3,20 +3,14 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use anyhow::Result;
-use serde_json::Value;
-use tidewire_cluster_tests::copy::{COPY, CopyFixture};
-use tidewire_cluster_tests::postgres;
-use tidewire_testbed::reader::Reader;
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::free_listener;
 use tidewire_testbed::servers::mail::{Encryption, MailServer, PASSWORD, USER};
-use tidewire_testbed::writer::{ProducerRecord, Writer};
+use tidewire_testbed::wait;
 
-use crate::copy_options::{apply, until};
-use crate::task_fixture::{TABLE, Task, cluster};
+use super::support::local_copy;
 
 /// A webhook server that records POST requests to `/ops` and returns 404 for other paths.
 struct Receiver {
@@ -39,14 +33,27 @@ impl Receiver {
         Self { address, notifications }
     }
 
-    /// Counts the notifications of this kind received for an alert.
-    fn count(&self, alert: &str, kind: &str) -> usize {
-        let notifications = self.notifications.lock().unwrap();
-        notifications.iter().filter(|it| it["alert"] == alert && it["kind"] == kind).count()
+    /// Registers a channel that posts to the path `/NAME`.
+    fn register(&self, cluster: &TestCluster, name: &str) {
+        let url = format!("url: {{value: '{}/{name}'}}", self.address);
+        let channel = Document::new("webhook_channel", name).with(&url);
+        cluster.run(&format!("alert apply -f {}", cluster.file(channel)));
     }
 
-    fn received(&self, alert: &str, kind: &str) -> bool {
-        self.count(alert, kind) > 0
+    /// The kinds of the notifications received for an alert, in order.
+    fn kinds(&self, alert: &str) -> Vec<Value> {
+        let notifications = self.notifications.lock().unwrap();
+        notifications
+            .iter()
+            .filter(|it| it["alert"] == alert)
+            .map(|it| it["kind"].clone())
+            .collect()
+    }
+
+    /// Waits until the latest notification of an alert is of this kind.
+    #[track_caller]
+    fn wait_for(&self, alert: &str, kind: &str) {
+        until(&format!("{alert} has {kind}"), || self.kinds(alert).last() == Some(&json!(kind)));
     }
 }
 
@@ -74,112 +81,116 @@ fn handle_request(mut stream: &TcpStream, notifications: &Mutex<Vec<Value>>) -> 
     Ok(())
 }
 
-/// Returns a channel document that posts to the path `/<name>` on the receiver.
-fn webhook(receiver: &str, name: &str) -> String {
-    format!(
-        "apiVersion: tidewire/v1\nkind: webhook_channel\nname: {name}\n\
-         url: {{value: '{receiver}/{name}'}}\n"
-    )
-}
-
-/// Returns three channel documents: a working webhook, one that returns 404, and email.
-fn channels(receiver: &str, mail_server: &str) -> [String; 3] {
-    let mailbox = format!(
-        "apiVersion: tidewire/v1\nkind: mail_channel\nname: ops-mail\nserver: {mail_server}\n\
-         security: none\nuser: {USER}\npassword: {{value: {PASSWORD}}}\n\
-         from: Tidewire <tidewire@example.com>\nto: [ops@example.com]\n"
-    );
-    [webhook(receiver, "ops"), webhook(receiver, "nobody"), mailbox]
-}
-
-const ALERTS: &str = "alerts: [{name: late, when: {delayAbove: 3s}, to: [ops]}, \
-                      {name: broken, when: {phase: Failed}, to: [ops, ops-mail, nobody]}]";
-
-/// Returns whether an email for the alert `broken` arrived with this state in its subject.
-fn mailed(mails: &mut MailServer, state: &str) -> bool {
-    let subject = format!("Subject: [{state}] task {COPY}: broken");
-    mails.received().unwrap().iter().any(|mail| mail.text.contains(&subject))
-}
-
-/// A rate limit makes the task lag, then a size limit on the target blocks it. An alert resolves a
-/// minute after its condition clears; testing both together shares that wait.
-#[test]
-#[ignore = "long"]
-fn delay_and_failure_alerts_fire_and_resolve() {
-    let fixture = CopyFixture::start(1, 1).unwrap();
-    fixture.source.create_topic("orders", 1, &[]).unwrap();
-    let (ops, mut mails) = (Receiver::start(), MailServer::start(&Encryption::None).unwrap());
-    for channel in channels(&ops.address, &mails.address()) {
-        apply(&fixture, "alert", &channel);
-    }
-    let lines = "shards: 1\nlimits: {rowsPerSecond: 500}\nsyncConfigs: {enabled: false}";
-    fixture.copy(&format!("{lines}\n{ALERTS}")).unwrap();
-    let mut writer = Writer::start(&fixture.source, "none", None).unwrap();
-    for _ in 0..20 {
-        writer.send("orders", &vec![ProducerRecord::value("x".repeat(1 << 10)); 1_000]).unwrap();
-    }
-    until("the delay alert fires", || ops.received("late", "fired"));
-    let copied = Reader::until_end(&fixture.target, &["orders"]).unwrap().count();
-    assert!(copied < 20_000, "copied {copied} records despite the rate limit");
-
-    let set_max_bytes = |bytes: Option<&str>| {
-        fixture.target.alter_topic_config("orders", &[("max.message.bytes", bytes)]).unwrap();
-    };
-    set_max_bytes(Some("1000"));
-    crate::copy_problems::problem(&fixture.cluster, COPY, "max.message.bytes 1000");
-    until("the failure alert fires", || {
-        ops.received("broken", "fired") && mailed(&mut mails, "FIRED")
-    });
-    let reason = format!("{} returned HTTP 404", ops.address);
-    until("the alert history shows the failed delivery", || {
-        let history = fixture.cluster.json(&["alert", "history"]).unwrap();
-        let pushes = history.as_array().unwrap().iter().flat_map(|it| it["pushes"].as_array());
-        let mut rejected = pushes.flatten().filter(|push| push["channel"] == "nobody");
-        rejected.any(|push| push["result"] == "failed" && push["why"] == reason.as_str())
-    });
-
-    set_max_bytes(None);
-    apply(&fixture, "task", &fixture.document(&format!("shards: 1\n{ALERTS}")));
-    assert_eq!(fixture.prove(&["orders"], str::to_owned).unwrap(), 20_000);
-    until("both alerts resolve", || {
-        let resolved = ["late", "broken"].iter().all(|alert| ops.received(alert, "resolved"));
-        resolved && mailed(&mut mails, "RESOLVED")
-    });
-}
-
-/// Tests the `for` and `repeat` options. The minimum repeat interval is five minutes.
-#[test]
-#[ignore = "long"]
-fn alerts_honor_for_and_repeat_options() {
-    const FIRE_DELAY: Duration = Duration::from_secs(20);
-    const REPEAT_INTERVAL: Duration = Duration::from_secs(300);
+/// Starts a cluster whose alerts resolve after five seconds instead of a minute, with a channel `ops`.
+fn start_cluster() -> Result<(TestCluster, Receiver)> {
+    let config = tempfile::NamedTempFile::new()?;
+    fs::write(&config, "timing: {alertClear: 5s}")?;
+    let coordinator_args = vec![format!("--config={}", config.path().display())];
+    let cluster =
+        TestCluster::with(ClusterOptions { coordinator_args, ..ClusterOptions::of(1, 1) })?;
     let ops = Receiver::start();
-    let channel = cluster().document("alert", &webhook(&ops.address, "ops")).unwrap();
-    cluster().cli_ok(&["alert", "apply", "-f", channel.to_str().unwrap()]).unwrap();
-    let alerts = "alerts:\n  - {name: at-once, when: {phase: Paused}, to: [ops], repeat: 0s}\n  \
-                  - {name: patient, when: {phase: Paused, for: 20s}, to: [ops]}\n  \
-                  - {name: insistent, when: {phase: Paused}, to: [ops], repeat: 5m}\n";
-    let mut task = Task::with("calling", postgres(), TABLE, |yaml| yaml + alerts);
+    ops.register(&cluster, "ops");
+    Ok((cluster, ops))
+}
+
+/// A rate limit makes the task lag, then a size limit on the target blocks it.
+#[test]
+fn delay_and_failure_alerts_fire_and_resolve() -> Result<()> {
+    const RECORDS: usize = 3_000;
+    let (name, copy) = ("alerted", "alerted-copy");
+    let ((cluster, ops), mut mails) = (start_cluster()?, MailServer::start(&Encryption::None)?);
+    ops.register(&cluster, "nobody");
+    let mailbox = Document::new("mail_channel", "ops-mail").with(&format!(
+        "server: {}
+         security: none
+         user: {USER}
+         password: {{value: {PASSWORD}}}
+         from: Tidewire <tidewire@example.com>
+         to: [ops@example.com]",
+        mails.address()
+    ));
+    cluster.run(&format!("alert apply -f {}", cluster.file(mailbox)));
+    let mut wait_for_mail = |state: &str| {
+        let subject = format!("Subject: [{state}] task {name}: broken");
+        until(&subject, || mails.received().unwrap().iter().any(|it| it.text.contains(&subject)));
+    };
+    kafka().create_topic(name, 1, &[])?;
+    let lines = "shards: 1
+         syncConfigs: {enabled: false}
+         alerts.0: {name: late, when: {delayAbove: 3s}, to: [ops]}
+         alerts.1: {name: broken, when: {phase: Failed}, to: [ops, ops-mail, nobody]}";
+    let document = local_copy(kafka(), name, lines);
+    cluster.apply(document.clone().with("limits: {rowsPerSecond: 30}"), "--start --wait");
+    let task = (&cluster, name);
+    let values: Vec<_> = (0..RECORDS).map(|number| format!("{number:0200}")).collect();
+    kafka().send(name, &Vec::from_iter(values.iter().map(|it| ProducerRecord::value(&**it))));
+    ops.wait_for("late", "fired");
+    assert!(kafka().records(copy).len() < RECORDS, "the rate limit had no effect");
+
+    kafka().alter_topic_config(copy, &[("max.message.bytes", Some("100"))])?;
+    task.wait_for_problem("max.message.bytes 100");
+    ops.wait_for("broken", "fired");
+    wait_for_mail("FIRED");
+    let reason = format!("{} returned HTTP 404", ops.address);
+    cluster.poll("alert history", |history| {
+        let mut pushes = items(history).flat_map(|it| items(&it["pushes"]));
+        pushes
+            .any(|it| it["channel"] == "nobody" && it["result"] == "failed" && it["why"] == reason)
+    })?;
+
+    kafka().alter_topic_config(copy, &[("max.message.bytes", None)])?;
+    cluster.apply(&document, "");
+    ops.wait_for("late", "resolved");
+    ops.wait_for("broken", "resolved");
+    wait_for_mail("RESOLVED");
+    task.catch_up();
+    assert!(kafka().values(copy) == values, "the copy differs from its source");
+    Ok(())
+}
+
+#[test]
+fn alert_fires_once_its_condition_has_lasted_long_enough() -> Result<()> {
+    check_alerts_of_a_paused_task("calling", |_, _| Ok(()))
+}
+
+#[test]
+#[ignore = "variant of alert_fires_once_its_condition_has_lasted_long_enough"]
+fn alert_repeats_at_its_interval() -> Result<()> {
+    const SHORTEST_INTERVAL: Duration = Duration::from_mins(5);
+    check_alerts_of_a_paused_task("calling-again", |ops, paused| {
+        wait::within(SHORTEST_INTERVAL + wait::TIMEOUT, "the alert repeats", || {
+            ops.kinds("insistent") == ["fired", "repeated"]
+        })?;
+        ensure!(paused.elapsed() >= SHORTEST_INTERVAL, "repeated after {:?}", paused.elapsed());
+        Ok(())
+    })
+}
+
+/// Pauses a task, calls `while_firing` with the time of the pause, and resumes the task.
+fn check_alerts_of_a_paused_task(
+    name: &str,
+    while_firing: impl FnOnce(&Receiver, Instant) -> Result<()>,
+) -> Result<()> {
+    let (cluster, ops) = start_cluster()?;
+    let rules = "alerts.0: {name: at-once, when: {phase: Paused}, to: [ops], repeat: 0s}
+         alerts.1: {name: patient, when: {phase: Paused, for: 6s}, to: [ops]}
+         alerts.2: {name: insistent, when: {phase: Paused}, to: [ops], repeat: 5m}";
+    let mut task = CdcTask::named(name).cluster(cluster).with(rules).start();
     let paused = Instant::now();
     task.pause();
-    until("the immediate alerts fire", || {
-        ops.received("at-once", "fired") && ops.received("insistent", "fired")
-    });
-    assert!(
-        paused.elapsed() > FIRE_DELAY || !ops.received("patient", "fired"),
-        "the delayed alert fired too early"
-    );
-    until("the delayed alert fires", || ops.received("patient", "fired"));
-    assert!(paused.elapsed() >= FIRE_DELAY, "fired after only {:?}", paused.elapsed());
+    ops.wait_for("patient", "fired");
+    assert!(paused.elapsed() >= Duration::from_secs(6), "fired after {:?}", paused.elapsed());
+    ops.wait_for("at-once", "fired");
+    ops.wait_for("insistent", "fired");
 
-    thread::sleep(REPEAT_INTERVAL.saturating_sub(paused.elapsed()));
-    until("the alert repeats", || ops.received("insistent", "repeated"));
-    assert!(paused.elapsed() >= REPEAT_INTERVAL, "repeated after only {:?}", paused.elapsed());
-    let repeats = ["at-once", "patient"].map(|alert| ops.count(alert, "repeated"));
-    assert_eq!(repeats, [0, 0], "an alert repeated without a repeat interval");
+    while_firing(&ops, paused)?;
     task.resume();
-    let all = ["at-once", "patient", "insistent"];
-    until("all alerts resolve", || all.iter().all(|alert| ops.received(alert, "resolved")));
+    ops.wait_for("insistent", "resolved");
+    for alert in ["at-once", "patient"] {
+        ops.wait_for(alert, "resolved");
+        assert_eq!(ops.kinds(alert), ["fired", "resolved"], "{alert} must not repeat");
+    }
     task.insert(1..=3);
     assert_eq!(task.verify_inserts(), 3);
+    Ok(())
 }

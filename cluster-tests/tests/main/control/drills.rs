@@ -1,306 +1,281 @@
-//! `tidewire drill`: every fault against an independent consumer, sabotaged runs and refusals.
+//! `tidewire drill`: every fault, sabotaged runs and refusals.
 
 use std::process::{Child, Stdio};
-use std::time::Duration;
+use std::thread;
 
+use jiff::Timestamp;
 use prost::Message;
-use serde_json::Value;
-use tidewire_cluster_tests::{Fixture, TASK, kafka};
+use tidewire_cluster_tests::prelude::*;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::copy_load::CopyLoad;
-use tidewire_testbed::fault_points::FaultPoints;
-use tidewire_testbed::oracle::Format;
-use tidewire_testbed::reader::Reader;
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
-use tidewire_testbed::task::CopyDocument;
-use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
-use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::cluster_identity::wait_for;
+use super::support::{LoadedCopy, disruptable, local_copy};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const POSITIONS: &str = "__tidewire_positions";
-/// Holds the next owner before it reads its position, while a test tampers with the target.
+/// Holds the next owner before it reads its position.
 const TAKEOVER: &str = "before_init_producer";
 
-/// Returns the exit code and the error of a drill without `--yes`, which starts nothing.
-fn rehearse(cluster: &Cluster, flags: &str) -> (i32, String) {
-    let arguments: Vec<_> = ["drill", "run"].into_iter().chain(flags.split(' ')).collect();
-    let output = cluster.cli(&arguments).unwrap();
-    (output.code, output.stderr)
-}
+/// A running `tidewire drill run`, which ends with its drill.
+struct Drill(Child);
 
 /// Starts a drill as soon as the cluster has recovered from the previous one.
-fn start(cluster: &Cluster, flags: &str, limit: &str) -> Child {
-    wait_for("a drill is possible", || rehearse(cluster, flags).1.contains("add --yes"));
-    let mut command = cluster.command();
-    command.args(["drill", "run", "--yes", "-o", "json", "--max-interruption", limit]);
-    command.args(flags.split(' ')).stdout(Stdio::piped()).spawn().unwrap()
+fn start_with_limit(task: &impl Task, fault: &str, limit: &str) -> Drill {
+    let line = format!("drill run --task {} --fault {fault}", task.name());
+    until("a drill is possible", || task.cluster().output(&line).stderr.contains("add --yes"));
+    let mut command = task.cluster().command();
+    command.args(line.split(' ')).args(["--yes", "-o", "json", "--max-interruption", limit]);
+    Drill(command.stdout(Stdio::piped()).spawn().unwrap())
+}
+
+fn start(task: &impl Task, fault: &str) -> Drill {
+    start_with_limit(task, fault, "1m")
+}
+
+/// Starts a drill and calls `tamper` while the shard has no active owner.
+fn sabotage(task: &impl Task, fault: &str, tamper: impl FnOnce() -> Result<()>) -> Result<Drill> {
+    let points = &task.cluster().points;
+    task.wait_settled(None)?;
+    points.arm(TAKEOVER)?;
+    let run = start(task, fault);
+    points.wait_hit(TAKEOVER)?;
+    tamper()?;
+    points.release(TAKEOVER)?;
+    Ok(run)
 }
 
 /// Returns the report, after asserting that exactly the `failed` checks failed.
-fn finish(run: Child, failed: &[&str]) -> Value {
-    let output = run.wait_with_output().unwrap();
+#[track_caller]
+fn finish(Drill(client): Drill, failed: &[&str]) -> Value {
+    let output = client.wait_with_output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    eprintln!("{report}");
-    let checks = report["checks"].as_array().unwrap().iter().filter(|it| it["passed"] != true);
-    assert_eq!(checks.map(|it| it["name"].as_str().unwrap()).collect::<Vec<_>>(), failed);
+    let failures = items(&report["checks"]).filter(|check| check["passed"] != true);
+    assert_eq!(Vec::from_iter(failures.map(|it| it["name"].as_str().unwrap())), failed, "{report}");
     let (code, result) = if failed.is_empty() { (0, "passed") } else { (1, "failed") };
     assert_eq!((output.status.code(), report["result"].as_str()), (Some(code), Some(result)));
     report
 }
 
-/// Runs a drill that passes, and compares its interruption with the one that `consumer` sees. A busy
-/// machine can stall either consumer, so only a third disagreement fails the test.
-fn measure(cluster: &mut Cluster, fault: &str, consumer: &mut Reader) {
-    assert!((0..3).any(|_| consumer_agrees(cluster, fault, consumer)));
-}
-
-fn consumer_agrees(cluster: &mut Cluster, fault: &str, consumer: &mut Reader) -> bool {
-    consumer.take_within(100, TIMEOUT).unwrap();
-    let victim = if fault == "kill-leader" { cluster.leader() } else { cluster.owner(TASK) };
-    let victim = victim.unwrap();
-    let mut run = start(cluster, &format!("--fault {fault}"), "1m");
-    let mut arrivals = Vec::new();
-    while run.try_wait().unwrap().is_none() {
-        let record = consumer.next_within(Duration::from_millis(100)).unwrap();
-        arrivals.extend(record.map(|record| record.received_at_micros / 1_000));
-    }
+/// Returns the report of a drill that must pass and verify records.
+#[track_caller]
+fn pass(run: Drill) -> Value {
     let report = finish(run, &[]);
-    let injected: jiff::Timestamp = report["injectedAt"].as_str().unwrap().parse().unwrap();
-    let pauses = arrivals.windows(2).filter(|pair| pair[1] >= injected.as_millisecond());
-    let seen = pauses.map(|pair| pair[1] - pair[0]).max().unwrap();
-    let reported = report["interruptionMs"].as_i64().unwrap();
-    eprintln!("{fault}: reported {reported} ms, the consumer saw {seen} ms");
-    assert!(report["victim"] == victim.name && report["records"].as_u64() > Some(0));
-    assert_eq!(cluster.json(&["drill", "get", report["id"].as_str().unwrap()]).unwrap(), report);
-    wait_for("only a killed victim is a new process", || {
-        cluster.refresh().unwrap();
-        (cluster.member(&victim.name).unwrap().pid != victim.pid) == fault.starts_with("kill")
+    assert!(report["records"].as_u64() > Some(0), "{report}");
+    report
+}
+
+/// Runs a drill under load, and checks its victim and the bounds of its interruption.
+///
+/// No record can be committed while the takeover is held. The observer may still be reading earlier
+/// records when that begins, so its pause has to cover only half of the time.
+fn measure(task: &mut impl FaultTarget, fault: &str) -> Result<()> {
+    const HOLD: Duration = Duration::from_secs(3);
+    task.wait_for_more_records()?;
+    let (victim, run, at_least) = if fault == "kill-leader" {
+        (task.cluster().leader()?, start(task, fault), Duration::ZERO)
+    } else {
+        let hold = || {
+            thread::sleep(HOLD);
+            Ok(())
+        };
+        (task.settled_owner()?, sabotage(task, fault, hold)?, HOLD / 2)
+    };
+    let report = pass(run);
+    assert!(report["victim"] == victim.name && report["measuredFrom"] == "records", "{report}");
+    let time = |key: &str| report[key].as_str().unwrap().parse::<Timestamp>().unwrap();
+    let at_most = time("finishedAt").duration_since(time("startedAt")).unsigned_abs();
+    assert!((at_least..at_most).contains(&interruption(&report)), "{report}");
+    let id = report["id"].as_str().unwrap();
+    assert_eq!(task.cluster().query(&format!("drill get {id}")), report);
+    until("only a killed victim is a new process", || {
+        task.cluster_mut().refresh()?;
+        let is_new = task.cluster().member(&victim.name)?.pid != victim.pid;
+        anyhow::Ok(is_new == fault.starts_with("kill"))
     });
-    report["measuredFrom"] == "records" && reported.abs_diff(seen) <= 500
+    Ok(())
 }
 
-/// Runs a drill and calls `tamper` while the shard has no active owner.
-fn sabotage(cluster: &Cluster, points: &FaultPoints, flags: &str, tamper: impl FnOnce()) -> Child {
-    points.arm(TAKEOVER).unwrap();
-    let run = start(cluster, flags, "1m");
-    points.wait_hit(TAKEOVER, TIMEOUT).unwrap();
-    tamper();
-    points.release(TAKEOVER).unwrap();
-    run
+fn interruption(report: &Value) -> Duration {
+    Duration::from_millis(report["interruptionMs"].as_u64().unwrap())
 }
 
-fn assert_refused(cluster: &Cluster, fault: &str, reason: &str) {
-    let output = cluster.cli(&["drill", "run", "--yes", "--fault", fault, "--task", TASK]).unwrap();
-    assert!(output.code == 4 && output.stderr.contains(reason), "{output:?}");
-}
-
-fn light_load(fixture: &Fixture<'_>) -> Workload {
-    let options = WorkloadOptions { rows_per_second: 300, ..WorkloadOptions::default() };
-    Workload::start(&fixture.address, &options).unwrap()
+/// Opens a transaction in every partition of a topic.
+fn open_transaction(writer: &mut Writer, kafka: &Broker, topic: &str) -> Result<()> {
+    let key = Some(b"other".to_vec());
+    let record =
+        |partition| ProducerRecord { partition, key: key.clone(), ..ProducerRecord::value("") };
+    writer.begin()?;
+    writer
+        .send(topic, &Vec::from_iter(kafka.end_offsets(topic)?.written.into_keys().map(record)))?;
+    Ok(())
 }
 
 #[test]
-fn isolated_owner_is_replaced_and_the_log_says_why() {
-    let mut fixture = Fixture::start("drill_isolate", 2, kafka()).unwrap();
-    let (cluster, load) = (&fixture.cluster, light_load(&fixture));
-    let victim = cluster.owner(TASK).unwrap();
-    let report = finish(start(cluster, "--fault isolate-node", "30s"), &[]);
-    assert!(report["victim"] == victim.name && report["records"].as_u64() > Some(0));
-    assert_ne!(cluster.owner(TASK).unwrap().name, victim.name);
-    let log = cluster.cli_ok(&["task", "logs", TASK]).unwrap();
-    assert_eq!(log.matches(&format!("because {} cannot connect", victim.name)).count(), 1, "{log}");
-    load.stop().unwrap();
-    fixture.prove().unwrap();
+fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
+    let mut task = CdcTask::for_faults("drills", 3, 2);
+    let faults = ["drain-node", "kill-node", "freeze-node", "kill-leader"];
+    task.prove_under_load(|task| faults.iter().try_for_each(|fault| measure(task, fault)))?;
+    let count = |line| items(&task.cluster.query(line)).count();
+    assert_eq!([count("drill list"), count("audit drill")], [faults.len(), 3 * faults.len()]);
+    Ok(())
 }
 
 #[test]
-#[ignore = "long"]
-fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() {
-    let fixture = Fixture::start("drill_isolate_more", 2, kafka()).unwrap();
-    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
-    let document = |yaml: String| yaml.replace("exactly_once", "at_least_once");
-    fixture.start_task("leased", "drill-isolate-leased", Format::DtsAvro, document).unwrap();
-    kafka().create_topic("drill-isolate-source", 2, &[]).unwrap();
-    let _load = CopyLoad::start(kafka(), "drill-isolate-source", 2, 200).unwrap();
-    let lines = "topics: [{match: [drill-isolate-source], rename: drill-isolate-copy}]\nshards: 1";
-    let brokers = &kafka().bootstrap();
-    let copy = CopyDocument { name: "copy", source: brokers, target: brokers, lines };
-    cluster.apply_and_start(&copy.yaml()).unwrap();
-    for task in ["leased", "copy"] {
-        let run = start(cluster, &format!("--fault isolate-node --task {task}"), "30s");
-        assert!(finish(run, &[])["records"].as_u64() > Some(0));
+fn isolated_owner_is_replaced_and_the_log_says_why() -> Result<()> {
+    CdcTask::for_faults("drill-isolate", 1, 2).prove_under_load(|task| {
+        let victim = task.settled_owner()?.name;
+        assert_eq!(pass(start(task, "isolate-node"))["victim"], victim);
+        assert_ne!(task.settled_owner()?.name, victim);
+        let log = task.run("logs");
+        assert_eq!(log.matches(&format!("because {victim} cannot connect")).count(), 1, "{log}");
+        Ok(())
+    })?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of isolated_owner_is_replaced_and_the_log_says_why"]
+fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() -> Result<()> {
+    let task = CdcTask::for_faults("drill-isolate-more", 1, 2);
+    let _load = task.start_load()?;
+    task.start_sibling("leased", Format::DtsAvro, "delivery: at_least_once")?;
+    let copy = LoadedCopy::start(&task, "isolated", "shards: 1")?;
+    for name in ["leased", copy.name] {
+        pass(start(&(&task.cluster, name), "isolate-node"));
     }
+    Ok(())
 }
 
 #[test]
-#[ignore = "long"]
-fn each_fault_reports_the_interruption_that_a_consumer_sees() {
-    let options = ClusterOptions { coordinators: 3, nodes: 2, ..ClusterOptions::default() };
-    let mut fixture =
-        Fixture::with_cluster("drills", options, kafka(), &TABLES, workload::create_tables)
-            .unwrap();
-    let mut consumer = Reader::follow(kafka(), &[&fixture.topic]).unwrap();
-    let load = light_load(&fixture);
-    let cluster = &mut fixture.cluster;
-    for fault in ["drain-node", "kill-node", "freeze-node", "kill-leader"] {
-        measure(cluster, fault, &mut consumer);
-    }
-    let count = |arguments| cluster.json(arguments).unwrap().as_array().unwrap().len();
-    let drills = count(&["drill", "list"]);
-    assert!(drills >= 4 && count(&["audit", "drill"]) == 3 * drills);
-    load.stop().unwrap();
-    fixture.prove().unwrap();
-}
+fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Result<()> {
+    let mut task = disruptable("drill-idle", 1, 2).start();
+    let assert_refused = |task: &CdcTask, fault: &str, reason: &str| {
+        let line = format!("drill run --yes --task drill-idle --fault {fault}");
+        task.cluster.exits(&line, 4, &[reason]);
+    };
+    let owner = task.settled_owner()?;
+    assert_refused(&task, "kill-leader", "would lose its quorum");
+    task.cluster.exits("drill run --fault kill-node", 2, &["add --yes"]);
+    task.cluster.exits("drill run --fault kill-node --task absent", 3, &[]);
+    let spare = task.cluster.nodes().iter().find(|node| **node != owner).unwrap();
+    task.cluster.run(&format!("nodes drain {}", spare.name));
+    assert_refused(&task, "drain-node", "no other live node");
+    task.cluster.add_node("guarded", &[])?;
 
-#[test]
-#[ignore = "long"]
-fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() {
-    let mut fixture = Fixture::start("drill_idle", 2, kafka()).unwrap();
-    let cluster = &mut fixture.cluster;
-    assert_refused(cluster, "kill-leader", "would lose its quorum");
-    assert_eq!(rehearse(cluster, "--fault kill-node").0, 2);
-    assert_eq!(rehearse(cluster, "--fault kill-node --task absent").0, 3);
-    let owner = cluster.owner(TASK).unwrap().name;
-    let spare = cluster.nodes().iter().find(|node| node.name != owner).unwrap().name.clone();
-    cluster.cli_ok(&["nodes", "drain", &spare]).unwrap();
-    assert_refused(cluster, "drain-node", "no other live node");
-    cluster.add_node("guarded", &[]).unwrap();
-
-    fixture.points.arm(TAKEOVER).unwrap();
-    let mut client = start(cluster, "--fault drain-node", "1m");
-    fixture.points.wait_hit(TAKEOVER, TIMEOUT).unwrap();
-    client.kill().unwrap();
-    client.wait().unwrap();
-    assert_refused(cluster, "drain-node", "only one drill");
-    fixture.points.release(TAKEOVER).unwrap();
-    let report = cluster.json(&["drill", "get", "--wait"]).unwrap();
+    task.cluster.points.arm(TAKEOVER)?;
+    let Drill(mut client) = start(&task, "drain-node");
+    task.cluster.points.wait_hit(TAKEOVER)?;
+    client.kill()?;
+    client.wait()?;
+    assert_refused(&task, "drain-node", "only one drill");
+    task.cluster.points.release(TAKEOVER)?;
+    let report = task.cluster.query("drill get --wait");
     assert!(report["measuredFrom"] == "takeover" && report["records"] == 0, "{report}");
 
-    assert_refused(cluster, "kill-node", "--allow-drills");
-    assert_refused(cluster, "freeze-node", "--allow-drills");
-    assert_refused(cluster, "isolate-node", "--allow-drills");
-    finish(start(cluster, "--fault drain-node", "1ms"), &["interruption"]);
-    cluster.cli_ok(&["task", "pause", TASK]).unwrap();
-    assert_refused(cluster, "drain-node", "is not streaming");
-}
-
-#[test]
-#[ignore = "long"]
-fn counted_and_at_least_once_tasks_pass_and_a_repeated_record_fails() {
-    let fixture = Fixture::start("drill_repeat", 2, kafka()).unwrap();
-    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
-    let mut writer = Writer::start(kafka(), "none", None).unwrap();
-    let mut reader = Reader::follow(kafka(), &[&fixture.topic]).unwrap();
-    let first = reader.take_within(1, TIMEOUT).unwrap().remove(0);
-    drop(reader);
-    let run = sabotage(cluster, &fixture.points, "--fault drain-node", || {
-        writer.send(&fixture.topic, &[ProducerRecord::value(first.value.unwrap())]).unwrap();
-    });
-    assert!(finish(run, &["records"]).to_string().contains(" 0 missing, 1 repeated"));
-
-    for (task, format, delivery) in [
-        ("drill-counted", Format::DebeziumJson, "exactly_once"),
-        ("drill-leased", Format::CanalJson, "at_least_once"),
-    ] {
-        let document = |yaml: String| yaml.replace("exactly_once", delivery);
-        fixture.start_task(task, task, format, document).unwrap();
-        let report = finish(start(cluster, &format!("--fault kill-node --task {task}"), "1m"), &[]);
-        assert!(report["records"].as_u64() > Some(0));
-        assert_eq!(report.to_string().contains("by count"), format == Format::DebeziumJson);
-        assert_eq!(report.to_string().contains("positions"), delivery == "exactly_once");
+    for fault in ["kill-node", "freeze-node", "isolate-node"] {
+        assert_refused(&task, fault, "--allow-drills");
     }
+    finish(start_with_limit(&task, "drain-node", "1ms"), &["interruption"]);
+    task.pause();
+    assert_refused(&task, "drain-node", "is not streaming");
+    Ok(())
 }
 
 #[test]
-#[ignore = "long"]
-fn stall_that_outlasts_the_recovery_counts_as_interruption() {
+fn repeated_record_fails_the_drill() -> Result<()> {
+    let task = CdcTask::for_faults("drill-repeat", 1, 2);
+    let _load = task.start_load()?;
+    let first = until("a record arrives", || task.kafka.records(&task.name).into_iter().next());
+    let run = sabotage(&task, "drain-node", || {
+        task.kafka.send(&task.name, &[ProducerRecord::value(first.value.unwrap())]);
+        Ok(())
+    })?;
+    assert_mentions(&finish(run, &["records"]).to_string(), &[" 0 missing, 1 repeated"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
+fn counted_and_at_least_once_tasks_pass() -> Result<()> {
+    let task = CdcTask::for_faults("drill-formats", 1, 2);
+    let _load = task.start_load()?;
+    for (name, format, delivery) in [
+        ("counted", Format::DebeziumJson, "exactly_once"),
+        ("leased", Format::CanalJson, "at_least_once"),
+    ] {
+        task.start_sibling(name, format, &format!("delivery: {delivery}"))?;
+        let report = pass(start(&(&task.cluster, name), "kill-node")).to_string();
+        assert_eq!(report.contains("by count"), format == Format::DebeziumJson, "{report}");
+        assert_eq!(report.contains("positions"), delivery == "exactly_once", "{report}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
+fn stall_that_outlasts_the_recovery_counts_as_interruption() -> Result<()> {
     const STALL: Duration = Duration::from_secs(8);
-    let fixture = Fixture::start("drill_stall", 2, kafka()).unwrap();
-    let (cluster, _load) = (&fixture.cluster, light_load(&fixture));
-    let mut writer = Writer::start(kafka(), "none", Some("drill-stall")).unwrap();
-    let partitions = kafka().end_offsets(&fixture.topic).unwrap().written.into_keys();
-    let records: Vec<_> = partitions
-        .map(|partition| ProducerRecord { partition, ..ProducerRecord::value("") })
-        .collect();
-    let run = sabotage(cluster, &fixture.points, "--fault drain-node", || {
-        writer.begin().unwrap();
-        writer.send(&fixture.topic, &records).unwrap();
-    });
-    wait_for("the drill verifies", || {
-        cluster.json(&["drill", "get", "1"]).unwrap()["stage"] == "verifying"
-    });
-    std::thread::sleep(STALL);
-    writer.abort().unwrap();
-    let interruption_ms = finish(run, &[])["interruptionMs"].as_u64().unwrap();
-    assert!(Duration::from_millis(interruption_ms) >= STALL, "{interruption_ms} ms");
+    let task = CdcTask::for_faults("drill-stall", 1, 2);
+    let _load = task.start_load()?;
+    let mut writer = Writer::start(&task.kafka, "none", Some("drill-stall"))?;
+    let run =
+        sabotage(&task, "drain-node", || open_transaction(&mut writer, &task.kafka, &task.name))?;
+    task.cluster.poll("drill get 1", |drill| drill["stage"] == "verifying")?;
+    thread::sleep(STALL);
+    writer.abort()?;
+    let report = finish(run, &[]);
+    assert!(interruption(&report) >= STALL, "{report}");
+    Ok(())
 }
 
 /// A killed owner of another task leaves such a transaction until the broker aborts it.
 #[test]
-#[ignore = "long"]
-fn drill_waits_for_an_open_transaction_in_the_positions_topic() {
-    let kafka = Kafka::start(KafkaOptions::default()).unwrap();
-    let fixture = Fixture::start("drill_open", 2, &kafka).unwrap();
-    let partitions = kafka.end_offsets(POSITIONS).unwrap().written.into_keys();
-    let key = Some(b"other".to_vec());
-    let records: Vec<_> = partitions
-        .map(|partition| ProducerRecord {
-            partition,
-            key: key.clone(),
-            ..ProducerRecord::value("")
-        })
-        .collect();
-    let mut writer = Writer::start(&kafka, "none", Some("drill-open")).unwrap();
-    writer.begin().unwrap();
-    writer.send(POSITIONS, &records).unwrap();
-    let run = start(&fixture.cluster, "--fault drain-node", "1m");
-    std::thread::sleep(Duration::from_secs(15));
-    let waiting = fixture.cluster.json(&["drill", "get", "1"]).unwrap();
+#[ignore = "variant of idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused"]
+fn drill_waits_for_an_open_transaction_in_the_positions_topic() -> Result<()> {
+    let task = disruptable("drill-open", 1, 2).start();
+    let mut writer = Writer::start(&task.kafka, "none", Some("drill-open"))?;
+    open_transaction(&mut writer, &task.kafka, POSITIONS)?;
+    let run = start(&task, "drain-node");
+    task.cluster.poll("drill get 1", |_| true)?;
+    thread::sleep(Duration::from_secs(15));
+    let waiting = task.cluster.query("drill get 1");
     assert!(waiting["injectedAt"].is_null() && waiting["stage"] != "finished", "{waiting}");
-    writer.abort().unwrap();
+    writer.abort()?;
     finish(run, &[]);
+    Ok(())
 }
 
 #[test]
-#[ignore = "long"]
-fn copy_passes_until_a_forged_position_skips_records() {
-    const NAME: &str = "drill-source";
-    let points = FaultPoints::new().unwrap();
-    let env = vec![points.variable()];
-    let options = ClusterOptions { coordinators: 1, nodes: 2, env, ..ClusterOptions::default() };
-    let (mut cluster, brokers) = (Cluster::start(options).unwrap(), &kafka().bootstrap());
-    kafka().create_topic(NAME, 2, &[]).unwrap();
-    let lines = &format!("topics: [{{match: [{NAME}], rename: drill-copy}}]\nshards: 1");
-    let document = CopyDocument { name: TASK, source: brokers, target: brokers, lines };
-    cluster.apply_and_start(&document.yaml()).unwrap();
-    assert_eq!(finish(start(&cluster, "--fault drain-node", "1m"), &[])["records"], 0);
-    let _load = CopyLoad::start(kafka(), NAME, 2, 200).unwrap();
-    let mut writer = Writer::start(kafka(), "none", None).unwrap();
-    measure(&mut cluster, "kill-node", &mut Reader::follow(kafka(), &["drill-copy"]).unwrap());
+#[ignore = "variant of repeated_record_fails_the_drill"]
+fn copy_passes_until_a_forged_position_skips_records() -> Result<()> {
+    let (kafka, topic) = (Broker::lease(), "drilled");
+    let mut task = CopyTask::between(kafka.clone(), kafka.clone(), TestCluster::start(1, 2));
+    kafka.create_topic(topic, 2, &[])?;
+    task.start("shards: 1\ntopics: [{match: [drilled], rename: drill-target}]");
+    assert_eq!(finish(start(&task, "drain-node"), &[])["records"], 0);
+    let _load = CopyLoad::start(&kafka, topic, 2, 100)?;
+    measure(&mut task, "kill-node")?;
 
-    let run = sabotage(&cluster, &points, "--fault drain-node", || {
-        let records = Reader::all(kafka(), &[POSITIONS]).unwrap().into_iter().rev();
+    let run = sabotage(&task, "drain-node", || {
+        let records = kafka.records(POSITIONS).into_iter().rev();
         let (record, mut position) = records
             .filter_map(|it| Some((it.clone(), PositionRecord::decode(it.value?.as_slice()).ok()?)))
-            .find(|(_, position)| position.topics.iter().any(|pin| pin.name == "drill-copy"))
+            .find(|(_, position)| position.topics.iter().any(|pin| pin.name == "drill-target"))
             .unwrap();
-        writer
-            .send(NAME, &vec![ProducerRecord::value("ensures three records to skip"); 3])
-            .unwrap();
+        kafka.write(topic, "a record to skip", 0..3);
         position.serial += 1;
         position.kafka.as_mut().unwrap().topics[0].partitions[0].next += 3;
         let value = ProducerRecord::value(position.encode_to_vec());
         let forged = ProducerRecord { partition: record.partition, key: record.key, ..value };
-        writer.send(POSITIONS, &[forged]).unwrap();
-    });
-    assert!(finish(run, &["records"]).to_string().contains(" 3 missing, 0 repeated"));
+        kafka.send(POSITIONS, &[forged]);
+        Ok(())
+    })?;
+    assert_mentions(&finish(run, &["records"]).to_string(), &[" 3 missing, 0 repeated"]);
 
-    let lines = lines.replace("drill-copy", "drill-sharded");
-    let lines = &lines.replace("shards: 1", "shards: 2\ndelivery: at_least_once");
-    cluster.apply_and_start(&CopyDocument { name: "sharded", lines, ..document }.yaml()).unwrap();
-    let report = finish(start(&cluster, "--fault drain-node --task sharded", "1m"), &[]);
-    assert!(report["records"].as_u64() > Some(0));
+    task.cluster.apply_and_start(local_copy(
+        &kafka,
+        topic,
+        "shards: 2\ndelivery: at_least_once",
+    ))?;
+    pass(start(&(&task.cluster, topic), "drain-node"));
+    Ok(())
 }

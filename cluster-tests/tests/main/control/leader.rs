@@ -1,75 +1,116 @@
-//! Coordinator failures: tasks keep running, and a new leader can manage them.
+//! Coordinator failures: tasks keep running, a new leader can manage them, and commands and logs say
+//! what is down.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use tidewire_cluster_tests::faults::{coordinator_outage, kill_leader, kill_owner};
-use tidewire_cluster_tests::{Fixture, kafka};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
-use tidewire_testbed::process::{Signal, signal};
-use tidewire_testbed::workload::{TABLES, create_tables};
+use tidewire_cluster_tests::prelude::*;
 
-fn with_three_coordinators(name: &str) -> Fixture<'static> {
-    Fixture::with_cluster(name, ClusterOptions::default(), kafka(), &TABLES, create_tables).unwrap()
+use super::support::wait_for_failure;
+
+/// The names of the leader and the followers of three coordinators.
+fn leader_first(cluster: &TestCluster) -> Result<[&'static str; 3]> {
+    let (leader, mut names) = (cluster.leader()?.name, ["c1", "c2", "c3"]);
+    names.sort_by_key(|name| *name != leader);
+    Ok(names)
 }
 
 #[test]
-fn task_survives_leader_failover() {
-    let mut fixture = with_three_coordinators("leader");
-    let proof = fixture.prove_under_load(|fixture| {
-        kill_leader(fixture)?;
+fn task_survives_leader_failover() -> Result<()> {
+    CdcTask::for_faults("leader", 3, 2).prove_under_load(|task| {
+        faults::kill_leader(task)?;
         // The new leader knows the owner and can replace it.
-        kill_owner(fixture)
-    });
-    proof.unwrap();
+        faults::kill_owner(task)
+    })?;
+    Ok(())
 }
 
 #[test]
-#[ignore = "long"]
-fn task_keeps_running_without_coordinators() {
-    let mut fixture = with_three_coordinators("headless");
-    let outage = Duration::from_secs(15);
-    fixture.prove_under_load(|fixture| coordinator_outage(fixture, outage)).unwrap();
-}
-
-/// Kills `victim` and checks that `observer` logs the outage without flooding its log.
-fn assert_outage_is_logged_briefly(cluster: &Cluster, victim: &str, observer: &str) {
-    let path = cluster.folder().join(format!("data/{observer}.log"));
-    let before = std::fs::read(&path).unwrap().len();
-    let log = || String::from_utf8_lossy(&std::fs::read(&path).unwrap()[before..]).into_owned();
-    signal(cluster.member(victim).unwrap().pid, Signal::KILL).unwrap();
-    let warning = format!("coordinator {victim} is unreachable");
-    // Long enough for the next report, if a slow start already used up this minute's.
-    let deadline = Instant::now() + Duration::from_secs(70);
-    while !log().contains(&warning) && Instant::now() < deadline {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    // Let more requests fail.
-    std::thread::sleep(Duration::from_secs(2));
-
-    let log = log();
-    let mut repeats = BTreeMap::<String, usize>::new();
-    for line in log.lines() {
-        *repeats.entry(line.replace(char::is_numeric, "")).or_default() += 1;
-    }
-    for (line, count) in repeats {
-        assert!(count <= 4, "{count} times in {} bytes: {line}", log.len());
-    }
-    assert!(log.contains(&warning), "{log}");
+fn task_keeps_running_without_coordinators() -> Result<()> {
+    let two_leases = Duration::from_secs(9);
+    let mut task = CdcTask::for_faults("headless", 1, 1);
+    task.prove_under_load(|task| faults::coordinator_outage(task, two_leases))?;
+    Ok(())
 }
 
 #[test]
-fn log_stays_short_with_a_dead_follower_and_without_quorum() {
-    let cluster = Cluster::start(ClusterOptions { nodes: 1, ..Default::default() }).unwrap();
-    let leader = cluster.leader().unwrap().name;
-    let names = cluster.coordinators().iter().map(|member| &member.name);
-    let followers: Vec<_> = names.filter(|name| **name != leader).collect();
-    assert_outage_is_logged_briefly(&cluster, followers[0], &leader);
-    assert_outage_is_logged_briefly(&cluster, &leader, followers[1]);
-    for Member { name, .. } in cluster.coordinators() {
-        let log = std::fs::read_to_string(cluster.folder().join(format!("data/{name}.log")));
-        let log = log.unwrap();
+fn coordinator_outage_is_reported_and_recoverable() -> Result<()> {
+    let mut task = CdcTask::named("away").cluster(TestCluster::start(3, 1)).start();
+    task.cluster.kill("c1")?;
+    let leader = task.cluster.wait_for_leader(Some("c1"))?.name;
+    task.run("get");
+    // A surviving leader could log the pause, and commit it after the outage.
+    task.cluster.kill(&leader)?;
+    task.insert(1..=1);
+    task.exits("pause --timeout 3s", 6, &["do: "]);
+    let get = "task get away --timeout 5s";
+    wait_for_failure(&task.cluster, get, 6, &["no leader", "1 of 3", "more than half"]);
+    task.cluster.kill(if leader == "c2" { "c3" } else { "c2" })?;
+    wait_for_failure(&task.cluster, get, 6, &["no coordinator is listening", "--endpoint"]);
+    task.insert(2..=2);
+    ["c1", "c2", "c3"].iter().try_for_each(|name| task.cluster.restart(name))?;
+    task.insert(3..=3);
+    assert_eq!(task.ids(), [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn status_names_dead_and_frozen_coordinators() -> Result<()> {
+    let cluster = TestCluster::start(3, 1);
+    let names @ [leader, frozen, dead] = leader_first(&cluster)?;
+    let [leader_at, frozen_at, dead_at] = names.map(|name| cluster.flag(name, "--listen").unwrap());
+    let all = format!("{frozen_at},{dead_at},{leader_at}");
+    let _frozen = Frozen::new(cluster.member(frozen)?.pid)?;
+    for endpoints in [&leader_at, &all] {
+        // The timeout is too short for keepalives to detect the frozen endpoint.
+        cluster
+            .poll(&format!("cluster status --endpoint {endpoints} --timeout 3500ms"), |status| {
+                items(&status["members"]).all(|it| it["healthy"] == (it["id"] != frozen))
+            })?;
+    }
+
+    let wait_for_error = |code: &str, fragments: &[&str]| {
+        let code = format!(r#""code":"{code}""#);
+        // Only a command that gave up before its timeout has this remedy.
+        let fragments = [fragments, &[&code, "use --timeout to wait"]].concat();
+        wait_for_failure(
+            &cluster,
+            &format!("cluster status -o json --endpoint {all}"),
+            6,
+            &fragments,
+        );
+    };
+    cluster.kill(dead)?;
+    let timed_out = format!("{frozen} at {frozen_at} (timed out)");
+    let unreachable = format!("{dead} at {dead_at} (unreachable)");
+    wait_for_error("unavailable", &["1 of 3", &timed_out, &unreachable]);
+    let _leader = Frozen::new(cluster.member(leader)?.pid)?;
+    wait_for_error("unreachable", &[&frozen_at, &dead_at, &leader_at]);
+    Ok(())
+}
+
+#[test]
+fn log_stays_short_with_a_dead_follower_and_without_quorum() -> Result<()> {
+    let cluster = TestCluster::start(3, 1);
+    let log = |name| fs::read_to_string(cluster.folder().join(format!("data/{name}.log"))).unwrap();
+    let names @ [leader, first, second] = leader_first(&cluster)?;
+    for (victim, observer) in [(first, leader), (leader, second)] {
+        let before = log(observer).len();
+        let new_lines = || log(observer).split_off(before);
+        cluster.kill(victim)?;
+        let warning = format!("coordinator {victim} is unreachable");
+        until(&warning, || new_lines().contains(&warning));
+        // Let more requests fail.
+        thread::sleep(Duration::from_secs(2));
+        let mut repeats = BTreeMap::<String, usize>::new();
+        for line in new_lines().lines() {
+            *repeats.entry(line.replace(char::is_numeric, "")).or_default() += 1;
+        }
+        assert!(repeats.values().all(|count| *count <= 4), "{repeats:#?}");
+    }
+    for log in names.map(log) {
         assert!(log.contains("the cluster has a leader"), "{log}");
         assert!(!log.contains("openraft") && !log.contains("ERROR"), "{log}");
     }
+    Ok(())
 }

@@ -1,108 +1,87 @@
 //! Replaces every member of a secure cluster while a task replicates a workload.
 
-use anyhow::{Result, ensure};
-use serde_json::{Value, json};
-use tidewire_cluster_tests::fault_target::{FaultTarget, SETTLE_TIMEOUT};
-use tidewire_cluster_tests::{Fixture, FixtureOptions, FixtureSource, kafka, postgres};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::oracle::Format;
-use tidewire_testbed::process::{self, Signal};
-use tidewire_testbed::workload::{self, TABLES};
+use tidewire_cluster_tests::prelude::*;
 
-use crate::cluster_identity::{free_address, wait_for};
+use super::support::free_address;
 
 #[test]
-#[ignore = "long"]
 fn replacing_every_member_under_load_preserves_exactly_once() -> Result<()> {
-    let cluster = ClusterOptions { coordinators: 3, nodes: 2, secure: true, ..Default::default() };
-    let options = FixtureOptions { cluster, kafka: kafka(), format: Format::DtsAvro };
-    let source = FixtureSource::create(postgres(), "membership", &TABLES, workload::create_tables)?;
-    let mut fixture = Fixture::with_options(options, source, |yaml| yaml)?;
-    fixture.prove_under_load(|fixture| {
+    let builder = CdcTask::named("membership").workload().kafka(&Broker::lease());
+    let mut task = builder.cluster(TestCluster::secure(3, 2)).start();
+    task.prove_under_load(|task| {
         for step in [move_leader, remove_dead, add_coordinators, replace_nodes, remove_running] {
-            step(&mut fixture.cluster)?;
-            fixture.wait_settled(None, SETTLE_TIMEOUT)?;
-            let before = fixture.stable_records()?;
-            wait_for("new records", || fixture.stable_records().unwrap() > before);
+            step(&mut task.cluster)?;
+            task.wait_for_more_records()?;
         }
         Ok(())
     })?;
 
-    let status = fixture.cluster.json(&["cluster", "status"])?;
-    let names = |key: &str| Value::from_iter(items(&status[key]).map(|it| it["id"].clone()));
-    ensure!(names("members") == json!(["c4", "c5", "c6"]), "{status}");
-    ensure!(names("nodes") == json!(["node-3", "node-4"]), "{status}");
-    let audit = fixture.cluster.cli_ok(&["audit", "coordinator", "c1"])?;
-    ensure!(audit.lines().any(|it| it.contains("token:") && it.contains("remove")), "{audit}");
+    let status = task.cluster.query("cluster status");
+    let names = |key: &str| Vec::from_iter(items(&status[key]).map(|it| &it["id"]));
+    assert_eq!(names("members"), ["c4", "c5", "c6"]);
+    assert_eq!(names("nodes"), ["node-3", "node-4"]);
+    let audit = task.cluster.run("audit coordinator c1");
+    assert!(audit.lines().any(|it| it.contains("token:") && it.contains("remove")), "{audit}");
     Ok(())
 }
 
-fn move_leader(cluster: &mut Cluster) -> Result<()> {
-    lead(cluster, "c2")?;
-    process::signal(cluster.member("c2")?.pid, Signal::TERM)?;
+fn move_leader(cluster: &mut TestCluster) -> Result<()> {
+    lead(cluster, "c2");
+    cluster.stop("c2")?;
     let address = free_address();
     cluster.set_flag("c2", "--listen", &address)?;
     cluster.restart("c2")?;
-    wait_for("the new address", || {
-        let members = cluster.json(&["cluster", "members"]).unwrap_or_default();
-        items(&members).any(|it| it["address"] == address && it["healthy"] == true)
-    });
+    cluster.poll("cluster members", |members| {
+        items(members).any(|it| it["address"] == address && it["healthy"] == true)
+    })?;
     Ok(())
 }
 
-fn remove_dead(cluster: &mut Cluster) -> Result<()> {
+fn remove_dead(cluster: &mut TestCluster) -> Result<()> {
     cluster.remove("c3")?;
-    let refused = cluster.cli(&["cluster", "remove-member", "c2"])?;
-    ensure!(refused.code == 4 && refused.stderr.contains("unreachable: c3"), "{refused:?}");
-    ensure!(cluster.json(&["cluster", "remove-member", "c3"])?["voters"] == json!(["c1", "c2"]));
+    cluster.exits("cluster remove-member c2 --timeout 2m", 4, &["unreachable: ", "c3 at"]);
+    let removal = cluster.poll("cluster remove-member c3", |_| true)?;
+    assert_eq!(removal["voters"], json!(["c1", "c2"]));
     Ok(())
 }
 
-fn add_coordinators(cluster: &mut Cluster) -> Result<()> {
+fn add_coordinators(cluster: &mut TestCluster) -> Result<()> {
     for name in ["c4", "c5", "c6"] {
         cluster.add_coordinator(name, &[])?;
         let address = cluster.flag(name, "--listen")?;
-        cluster.cli_ok(&["cluster", "add-member", name, &address, "--wait", "--timeout", "60s"])?;
+        cluster
+            .run_when_accepted(&format!("cluster add-member {name} {address} --wait --timeout 2m"));
     }
     Ok(())
 }
 
-fn replace_nodes(cluster: &mut Cluster) -> Result<()> {
+fn replace_nodes(cluster: &mut TestCluster) -> Result<()> {
     for (old, new) in [("node-1", "node-3"), ("node-2", "node-4")] {
         cluster.add_node(new, &[])?;
-        wait_for_node(cluster, new, |node| node["state"] == "ready");
-        cluster.cli_ok(&["nodes", "drain", old])?;
-        wait_for_node(cluster, old, |node| node["tasks"] == 0);
+        cluster.wait_for_members()?;
+        cluster.run(&format!("nodes drain {old}"));
+        cluster.poll("nodes list", |nodes| {
+            items(nodes).any(|it| it["id"] == old && it["tasks"] == 0)
+        })?;
         cluster.remove(old)?;
-        wait_for("the node's removal", || cluster.cli_ok(&["nodes", "remove", old]).is_ok());
+        cluster.run_when_accepted(&format!("nodes remove {old}"));
     }
     Ok(())
 }
 
 /// Removes a follower and then the leader.
-fn remove_running(cluster: &mut Cluster) -> Result<()> {
-    lead(cluster, "c1")?;
+fn remove_running(cluster: &mut TestCluster) -> Result<()> {
+    lead(cluster, "c1");
     for name in ["c2", "c1"] {
-        let pid = cluster.member(name)?.pid;
-        cluster.cli_ok(&["cluster", "remove-member", name])?;
-        wait_for("the removed coordinator to stop", || !process::alive(pid));
+        cluster.run_when_accepted(&format!("cluster remove-member {name}"));
+        cluster.wait_for_exit(name)?;
     }
     Ok(())
 }
 
-fn lead(cluster: &Cluster, name: &str) -> Result<()> {
-    wait_for("the transfer", || cluster.cli_ok(&["cluster", "transfer-leader", name]).is_ok());
-    ensure!(cluster.leader()?.name == name);
-    Ok(())
-}
-
-fn wait_for_node(cluster: &Cluster, name: &str, condition: impl Fn(&Value) -> bool) {
-    wait_for(name, || {
-        let nodes = cluster.json(&["nodes", "list"]).unwrap_or_default();
-        items(&nodes).any(|node| node["id"] == name && condition(node))
+fn lead(cluster: &TestCluster, name: &str) {
+    until(&format!("{name} leads"), || {
+        cluster.cli_ok(&["cluster", "transfer-leader", name])?;
+        cluster.leader().map(|leader| leader.name == name)
     });
-}
-
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
 }

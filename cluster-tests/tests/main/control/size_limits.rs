@@ -1,27 +1,20 @@
 //! Every document that the API accepts can be listed and reported.
 
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::task::CopyDocument;
+use tidewire_cluster_tests::prelude::*;
+
+use super::support::free_address;
 
 #[test]
-#[ignore = "long"]
 fn tasks_that_total_more_than_4_mib_can_be_listed() {
-    let options = ClusterOptions { coordinators: 1, nodes: 1, ..ClusterOptions::default() };
-    let cluster = Cluster::start(options).unwrap();
+    let cluster = TestCluster::start(1, 1);
     let topics: Vec<_> = (0..4_300).map(|number| format!("t{number:x<199}")).collect();
-    let lines = &format!("shards: 1\ntopics: [{{match: [{}]}}]", topics.join(", "));
+    let lines = format!("shards: 1\ntopics: [{{match: [{}]}}]", topics.join(", "));
+    // The tasks are never started, so they need no brokers.
+    let (source, target) = (free_address(), free_address());
     for number in 0..5 {
-        let name = &format!("large-{number}");
-        // The tasks are never started, so nothing connects to these brokers.
-        let document = CopyDocument {
-            name,
-            source: "source.invalid:9092",
-            target: "target.invalid:9092",
-            lines,
-        };
-        let file = cluster.document(name, &document.yaml()).unwrap();
-        cluster.cli_ok(&["task", "apply", "-f", file.to_str().unwrap()]).unwrap();
+        cluster
+            .apply(Document::copy(&format!("large-{number}"), &source, &target).with(&lines), "");
     }
-    assert_eq!(cluster.json(&["task", "list"]).unwrap().as_array().unwrap().len(), 5);
-    cluster.cli_ok(&["task", "history", "large-0"]).unwrap();
+    assert_eq!(items(&cluster.query("task list")).count(), 5);
+    cluster.run("task history large-0");
 }

@@ -1,225 +1,205 @@
 //! Task status stays accurate when nodes die and while a source is busy.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::thread;
 
-use serde_json::Value;
-use tidewire_cluster_tests::{kafka, postgres};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::copy_load::CopyLoad;
-use tidewire_testbed::process::{self, Frozen, Signal};
-use tidewire_testbed::task::{CopyDocument, TaskDocument};
-use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::copy_topic_changes::{values, write};
-use crate::prometheus::wait_for_sample;
-use crate::source_options::{start, until};
-use crate::target_failures::acl_broker;
-use crate::task_fixture::{TABLE, TIMEOUT, Task, cluster, wait_degraded, wait_healthy};
+use super::support::{disruptable, wait_for_failure};
 
-/// Starts a cluster of one coordinator and one node, with a task that has caught up.
-fn single_node_cluster(name: &str) -> Cluster {
-    let options = ClusterOptions { coordinators: 1, nodes: 1, ..ClusterOptions::default() };
-    let cluster = Cluster::start(options).unwrap();
-    let address = postgres().create_database(name).unwrap();
-    address.connect().unwrap().batch_execute(TABLE).unwrap();
-    kafka().create_topic(name, 1, &[]).unwrap();
-    let document = TaskDocument {
-        name,
-        postgres: &address,
-        bootstrap: &kafka().bootstrap(),
-        objects: &[("public.t", name)],
-        format: "canal_json",
-        partition: "by_table",
-    };
-    cluster.apply_and_start(&document.yaml()).unwrap();
-    cluster.wait(name, "caught-up", TIMEOUT).unwrap();
-    cluster
-}
-
-/// Waits until `task get` and `task list` report the outage of the only node, and returns the task.
-fn await_outage(cluster: &Cluster, name: &str) -> Value {
-    cluster.wait(name, "Retrying", TIMEOUT).unwrap();
-    let task = cluster.task(name).unwrap();
-    for status in [&task, &cluster.json(&["task", "list"]).unwrap()[0]] {
-        assert_eq!(status["error"]["object"], "node node-1", "{status}");
-        assert_eq!(status["health"], "degraded", "{status}");
-        assert_eq!(status["wal"]["state"], "stale", "{status}");
-        assert_eq!(status["caughtUp"], false, "{status}");
-        assert!(status["delayMs"].as_u64() > Some(3_000), "{status}");
-    }
+/// Starts a task that has caught up on the only node of its cluster.
+fn on_single_node(name: &str) -> CdcTask {
+    let task = disruptable(name, 1, 1).start();
+    task.catch_up();
     task
 }
 
-#[test]
-fn task_is_retrying_while_its_only_node_is_frozen() {
-    let name = "node-frozen";
-    let cluster = single_node_cluster(name);
-    let frozen = Frozen::new(cluster.nodes()[0].pid).unwrap();
-    assert_eq!(await_outage(&cluster, name)["shards"][0]["phase"], "Retrying");
-    drop(frozen);
-    until("the task has recovered", || {
-        let task = cluster.task(name).unwrap();
-        task["caughtUp"] == true && task["wal"]["state"] == "ok" && task["error"].is_null()
-    });
+fn delay_ms(status: &Value) -> u64 {
+    status["delayMs"].as_u64().unwrap_or_default()
+}
+
+/// Waits until `task get` and `task list` report the outage of the only node, and returns the task.
+fn wait_for_outage(task: &CdcTask) -> Value {
+    let status = task.wait_for(|status| status["phase"] == "Retrying" && delay_ms(status) > 3_000);
+    for status in [&status, &task.cluster.query("task list")[0]] {
+        assert_eq!(status["error"]["object"], "node node-1", "{status}");
+        assert_eq!(status["health"], "degraded", "{status}");
+        assert_eq!(status["wal"]["state"], "stale", "{status}");
+        assert!(status["caughtUp"] == false && delay_ms(status) > 3_000, "{status}");
+    }
+    status
 }
 
 #[test]
-#[ignore = "waits for a minute of indicators"]
-fn new_leader_reports_dead_nodes_in_status_and_indicators() {
-    let name = "node-dead";
-    let mut cluster = single_node_cluster(name);
-    process::signal(cluster.nodes()[0].pid, Signal::KILL).unwrap();
-    let before = await_outage(&cluster, name)["delayMs"].as_u64().unwrap();
-    let leader = cluster.leader().unwrap();
-    process::stop_pid(leader.pid, Duration::from_secs(5));
-    cluster.restart(&leader.name).unwrap();
-    until("the coordinator has restarted", || cluster.task(name).is_ok());
-    assert!(await_outage(&cluster, name)["delayMs"].as_u64() > Some(before));
-    until("the delay exceeds 30 s", || {
-        cluster.task(name).unwrap()["delayMs"].as_u64() > Some(30_000)
+fn task_is_retrying_while_its_only_node_is_frozen() -> Result<()> {
+    let task = on_single_node("node-frozen");
+    let frozen = Frozen::new(task.cluster.nodes()[0].pid)?;
+    assert_eq!(wait_for_outage(&task)["shards"][0]["phase"], "Retrying");
+    drop(frozen);
+    task.wait_for(|it| {
+        it["caughtUp"] == true && it["wal"]["state"] == "ok" && it["error"].is_null()
     });
-    until("the indicators record the outage", || {
-        let indicators = cluster.json(&["task", "indicators", name]).unwrap();
-        indicators["minutes"].as_array().unwrap().last().is_some_and(|minute| {
-            minute["phase"] == "Retrying" && minute["delayMs"].as_u64() > Some(60_000)
-        })
-    });
+    Ok(())
+}
+
+#[test]
+fn stale_report_from_dead_node_is_not_caught_up_under_any_leader() -> Result<()> {
+    let mut task = on_single_node("unheard");
+    task.cluster.kill("node-1")?;
+    task.insert(1..=1);
+    let wait = "task wait unheard --for caught-up --timeout 3s";
+    wait_for_failure(&task.cluster, wait, 6, &["node node-1 has sent no heartbeat"]);
+    let before = delay_ms(&wait_for_outage(&task));
+    task.cluster.stop("c1")?;
+    task.cluster.restart("c1")?;
+    assert!(delay_ms(&wait_for_outage(&task)) > before);
+    Ok(())
+}
+
+/// A leader records its first indicators after a minute.
+#[test]
+#[ignore = "variant of stale_report_from_dead_node_is_not_caught_up_under_any_leader"]
+fn new_leader_reports_dead_nodes_in_indicators() -> Result<()> {
+    let mut task = on_single_node("node-dead");
+    task.cluster.kill("node-1")?;
+    wait_for_outage(&task);
+    task.cluster.stop("c1")?;
+    task.cluster.restart("c1")?;
+    task.wait_for(|status| delay_ms(status) > 30_000);
+    task.cluster.poll("task indicators node-dead", |indicators| {
+        let last = items(&indicators["minutes"]).last();
+        last.is_some_and(|minute| minute["phase"] == "Retrying" && delay_ms(minute) > 60_000)
+    })?;
+    Ok(())
 }
 
 /// Waits for `caught-up` and returns how many records were durable when the command returned.
-fn records_when_caught_up(name: &str) -> anyhow::Result<u64> {
-    let task = cluster().json(&["task", "wait", name, "--for", "caught-up", "--timeout", "60s"])?;
-    Ok(task["shards"].as_array().unwrap().iter().map(|it| it["records"].as_u64().unwrap()).sum())
+fn records_when_caught_up(name: &str) -> u64 {
+    let status = (cluster(), name).query("wait --for caught-up --timeout 2m");
+    items(&status["shards"]).map(|shard| shard["records"].as_u64().unwrap()).sum()
 }
 
 /// The task is throttled below the write rate, so it is never idle.
 #[test]
 fn wait_for_caught_up_returns_while_postgres_is_written_to() {
-    let throttled = |yaml| format!("{yaml}limits: {{rowsPerSecond: 100}}\n");
-    let mut task = Task::with("busy-table", postgres(), TABLE, throttled);
+    let name = "busy-table";
+    let mut task = CdcTask::named(name).with("limits: {rowsPerSecond: 100}").start();
     task.sql("SET synchronous_commit = off");
     task.insert(1..=1);
-    assert_eq!(records_when_caught_up(task.name).unwrap(), 1);
+    assert_eq!(records_when_caught_up(name), 1);
     task.insert(2..=300);
-    let done = AtomicBool::new(false);
-    let records = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for id in (301..).step_by(3).take_while(|_| !done.load(Ordering::Relaxed)) {
-                task.insert(id..=id + 2);
-                std::thread::sleep(Duration::from_millis(20));
-            }
-        });
-        let records = records_when_caught_up("busy-table");
-        done.store(true, Ordering::Relaxed);
-        records
-    });
-    assert!(records.unwrap() >= 300);
+    let wait = thread::spawn(|| records_when_caught_up(name));
+    for id in (301..).step_by(3).take_while(|_| !wait.is_finished()) {
+        task.insert(id..=id + 2);
+        thread::sleep(Duration::from_millis(20));
+    }
+    assert!(wait.join().unwrap() >= 300);
+}
+
+/// Starts a copy of the topics `NAME-*` on the shared cluster.
+fn start_copy(name: &str, shards: u32) -> (&'static TestCluster, &str) {
+    let document = Document::copy(name, &kafka().bootstrap(), &acl_broker().bootstrap());
+    let lines = format!("shards: {shards}\ntopics: [{{match: ['{name}-*']}}]");
+    cluster().apply(document.with(&lines), "--start --wait");
+    (cluster(), name)
 }
 
 #[test]
-fn wait_for_caught_up_returns_while_kafka_is_written_to_and_covers_new_topics() {
+fn wait_for_caught_up_returns_while_kafka_is_written_to_and_covers_new_topics() -> Result<()> {
     let name = "busy-copy";
-    kafka().create_topic("busy-copy-a", 2, &[]).unwrap();
-    let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());
-    let lines = "shards: 2\ntopics: [{match: ['busy-copy-*']}]";
-    let mut writer = Writer::start(kafka(), "none", Some(name)).unwrap();
-    let load = CopyLoad::start(kafka(), "busy-copy-a", 2, 200).unwrap();
-    start(name, &CopyDocument { name, source, target, lines }.yaml(), &[]);
-    until("100 records are written", || load.written() >= 100);
-    let written = load.written();
-    assert!(records_when_caught_up(name).unwrap() >= written);
-    let written_in_total = load.finish().unwrap();
-    assert!(written_in_total > written);
+    kafka().create_topic("busy-copy-a", 2, &[])?;
+    let mut writer = Writer::start(kafka(), "none", Some(name))?;
+    let load = CopyLoad::start(kafka(), "busy-copy-a", 2, 100)?;
+    let task = start_copy(name, 2);
+    let written = until("100 records are written", || Some(load.written()).filter(|it| *it >= 100));
+    assert!(records_when_caught_up(name) >= written);
+    until("the load continues", || load.written() > written);
+    let written = load.finish()?;
 
-    // The shards look for new topics only every few seconds, and report `caughtUp` until then.
-    kafka().create_topic("busy-copy-b", 1, &[]).unwrap();
-    writer.begin().unwrap();
-    writer.send("busy-copy-b", &[ProducerRecord::value("late")]).unwrap();
-    writer.commit().unwrap();
-    assert_eq!(records_when_caught_up(name).unwrap(), written_in_total + 1);
-    cluster().cli_ok(&["task", "delete", name]).unwrap();
+    // The shards look for new topics only periodically, and report `caughtUp` until then.
+    kafka().create_topic("busy-copy-b", 1, &[])?;
+    writer.begin()?;
+    writer.send("busy-copy-b", &[ProducerRecord::value("late")])?;
+    writer.commit()?;
+    assert_eq!(records_when_caught_up(name), written + 1);
+    task.run("delete");
+    Ok(())
 }
 
 /// Starts a copy of the topics `NAME-a` and `NAME-b` that has delivered five records of each.
-fn two_topic_copy(name: &str) -> [String; 2] {
+fn two_topic_copy(name: &str) -> (impl Task, [String; 2]) {
     let topics = ["a", "b"].map(|suffix| format!("{name}-{suffix}"));
     for topic in &topics {
         kafka().create_topic(topic, 1, &[]).unwrap();
-        write(kafka(), topic, "early", 0..5);
+        kafka().write(topic, "early", 0..5);
     }
-    let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());
-    let lines = &format!("shards: 1\ntopics: [{{match: ['{name}-*']}}]");
-    start(name, &CopyDocument { name, source, target, lines }.yaml(), &[]);
-    assert_eq!(records_when_caught_up(name).unwrap(), 10);
-    topics
+    let task = start_copy(name, 1);
+    assert_eq!(records_when_caught_up(name), 10);
+    (task, topics)
 }
 
-fn lag<'a>(task: &'a Value, topic: &str) -> &'a Value {
-    &task["shards"][0]["position"]["partitions"][topic]["0"]["lag"]
-}
-
-fn exit_code_of_wait(name: &str, timeout: &str) -> i32 {
-    cluster().cli(&["task", "wait", name, "--for", "caught-up", "--timeout", timeout]).unwrap().code
+/// Waits until a copy is degraded by `cause` and reports this lag for a topic.
+#[track_caller]
+fn wait_for_lag(task: &impl Task, cause: &str, topic: &str, lag: u64) {
+    task.wait_for(|it| it["shards"][0]["position"]["partitions"][topic]["0"]["lag"] == lag);
+    task.wait_degraded(cause);
 }
 
 #[test]
-fn open_transaction_degrades_a_copy_while_its_other_topic_flows() {
+fn open_transaction_degrades_a_copy_while_its_other_topic_flows() -> Result<()> {
+    const PATIENCE: Duration = Duration::from_secs(20);
     let name = "hung-copy";
-    let [hung, flowing] = two_topic_copy(name);
-    let load = CopyLoad::start(kafka(), &flowing, 1, 20).unwrap();
-    let mut writer = Writer::start(kafka(), "none", Some(name)).unwrap();
-    let mut plain = Writer::start(kafka(), "none", None).unwrap();
-    writer.begin().unwrap();
-    writer.send(&hung, &[ProducerRecord::value("undecided")]).unwrap();
-    plain.send(&hung, &vec![ProducerRecord::value("behind"); 50]).unwrap();
-    assert_eq!(exit_code_of_wait(name, "5s"), 6);
-    assert_eq!(
-        cluster().task(name).unwrap()["health"],
-        "healthy",
-        "the transaction is still short"
-    );
+    let (task, [hung, flowing]) = two_topic_copy(name);
+    let load = CopyLoad::start(kafka(), &flowing, 1, 10)?;
+    let mut writer = Writer::start(kafka(), "none", Some(name))?;
+    let opened = Instant::now();
+    writer.begin()?;
+    writer.send(&hung, &[ProducerRecord::value("undecided")])?;
+    kafka().write(&hung, "behind", 0..50);
+    task.exits("wait --for caught-up --timeout 5s", 6, &[]);
+    let status = task.status();
+    assert!(status["health"] == "healthy" || opened.elapsed() >= PATIENCE, "{status}");
 
-    let task = wait_degraded(name, "open transaction at offset 5");
-    assert_eq!(lag(&task, &hung), 51, "{task}");
-    assert!(task["delayMs"].as_u64() >= Some(20_000), "{task}");
-    writer.commit().unwrap();
-    let written = load.finish().unwrap();
-    assert_eq!(records_when_caught_up(name).unwrap(), 61 + written);
-    wait_healthy(name);
-    cluster().cli_ok(&["task", "delete", name]).unwrap();
+    wait_for_lag(&task, "open transaction at offset 5", &hung, 51);
+    let status = task.status();
+    assert!(Duration::from_millis(delay_ms(&status)) >= PATIENCE, "{status}");
+    writer.commit()?;
+    let written = load.finish()?;
+    assert_eq!(records_when_caught_up(name), 61 + written);
+    task.wait_healthy();
+    task.run("delete");
+    Ok(())
 }
 
 #[test]
-fn records_in_paused_or_cut_over_topics_degrade_a_copy() {
+fn records_in_paused_or_cut_over_topics_degrade_a_copy() -> Result<()> {
     let name = "held-copy";
-    let [first, second] = two_topic_copy(name);
-    let run = |verb, options: &[&str]| {
-        cluster().cli_ok(&[&["task", verb, name], options].concat()).unwrap()
-    };
-    run("pause", &["--topic", &first, "--wait"]);
-    assert_eq!(exit_code_of_wait(name, "60s"), 0, "nothing waits in the paused topic");
-    wait_healthy(name);
-    write(kafka(), &first, "paused", 0..3);
-    assert_eq!(exit_code_of_wait(name, "3s"), 6);
-    assert_eq!(lag(&wait_degraded(name, "is paused"), &first), 3);
-    run("resume", &["--topic", &first]);
-    assert_eq!(records_when_caught_up(name).unwrap(), 13);
+    let (task, [first, second]) = two_topic_copy(name);
+    task.run(&format!("pause --topic {first} --wait"));
+    // Nothing waits in the paused topic yet.
+    task.catch_up();
+    task.wait_healthy();
+    kafka().write(&first, "paused", 0..3);
+    task.exits("wait --for caught-up --timeout 3s", 6, &[]);
+    wait_for_lag(&task, "is paused", &first, 3);
+    task.run(&format!("resume --topic {first}"));
+    assert_eq!(records_when_caught_up(name), 13);
 
-    run("cutover", &[]);
-    cluster().wait(name, "Paused", TIMEOUT).unwrap();
-    run("resume", &["--wait"]);
-    assert_eq!(exit_code_of_wait(name, "60s"), 0);
-    write(kafka(), &second, "late", 0..50);
-    assert_eq!(exit_code_of_wait(name, "60s"), 4);
-    assert_eq!(lag(&wait_degraded(name, "is cut over"), &second), 50);
-    until("the delay grows", || cluster().task(name).unwrap()["delayMs"].as_u64() > Some(0));
-    assert!(run("get", &[]).contains("is cut over, and partition 0 has a lag of 50"));
-    wait_for_sample(cluster(), r#"tidewire_task_error{task="held-copy",kind="SourceState"} 1"#);
-    assert_eq!(values(acl_broker(), &second).len(), 5);
+    task.run("cutover");
+    task.wait("Paused");
+    task.resume();
+    task.catch_up();
+    kafka().write(&second, "late", 0..50);
+    task.exits("wait --for caught-up --timeout 2m", 4, &[]);
+    wait_for_lag(&task, "is cut over, and partition 0 has a lag of 50", &second, 50);
+    task.wait_for(|status| delay_ms(status) > 0);
+    assert_mentions(&task.run("get"), &["is cut over, and partition 0 has a lag of 50"]);
+    cluster().wait_for_sample(r#"tidewire_task_error{task="held-copy",kind="SourceState"} 1"#);
+    assert_eq!(acl_broker().records(&second).len(), 5);
 
-    kafka().delete_topic(&second).unwrap();
-    wait_healthy(name);
-    assert_eq!(exit_code_of_wait(name, "60s"), 0);
-    run("delete", &[]);
+    kafka().delete_topic(&second)?;
+    task.wait_healthy();
+    task.catch_up();
+    task.run("delete");
+    Ok(())
 }

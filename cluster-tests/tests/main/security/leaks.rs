@@ -5,39 +5,32 @@ use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::thread;
-use std::time::Duration;
 
-use tidewire_cluster_tests::{kafka, postgres};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::free_listener;
 use tidewire_testbed::servers::mail::{self, Encryption, MailServer};
-
-use crate::copy_options::until;
 
 /// Every planted secret contains this, and every planted row value the next.
 const SECRET: &str = "Zs3cr3tZ";
 const ROW: &str = "Zr0wZ";
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster and everything that it has emitted, by origin.
 struct Recorder {
-    cluster: Cluster,
+    cluster: TestCluster,
     outputs: Vec<(String, String)>,
 }
 
 impl Recorder {
     /// Runs a command, checks its exit code and records what it prints.
     fn run(&mut self, line: &str, code: i32) {
-        let arguments: Vec<_> = line.split(' ').chain(["-o", "json"]).collect();
-        let output = self.cluster.cli(&arguments).unwrap();
+        let output = self.cluster.output(&format!("{line} -o json"));
         assert_eq!(output.code, code, "{line}: {:?}", output.stderr.lines().last());
         self.outputs.push((line.to_owned(), output.stdout + &output.stderr));
     }
 
     fn apply(&mut self, kind: &str, name: &str, keys: &str) {
-        let text = format!("apiVersion: tidewire/v1\nkind: {kind}\nname: {name}\n{keys}\n");
-        let file = self.cluster.document(name, &text).unwrap();
-        self.run(&format!("apply -f {}", file.display()), 0);
+        let file = self.cluster.file(Document::new(kind, name).with(keys));
+        self.run(&format!("apply -f {file}"), 0);
     }
 
     fn read(&mut self, path: &Path) {
@@ -145,24 +138,21 @@ fn plant_rows(recorder: &mut Recorder, host: &str, database: &mut postgres::Clie
             recorder.apply("postgres_to_kafka", name, &keys(name, source, on_bad_record));
         }
         recorder.run(&format!("task start {name}"), 0);
-        recorder.cluster.wait(name, "Synchronizing", TIMEOUT).unwrap();
+        (&recorder.cluster, *name).wait("Synchronizing");
     }
     for count in [1, 10_000] {
         let insert = format!("INSERT INTO notes VALUES ('{ROW}{count}', repeat('{ROW}', {count}))");
         database.batch_execute(&insert).unwrap();
     }
     for (name, _, _, outcome) in tasks {
-        recorder.cluster.wait(name, outcome, TIMEOUT).unwrap();
+        (&recorder.cluster, name).wait(outcome);
         for command in ["get", "history", "logs", "indicators"] {
             recorder.run(&format!("task {command} {name}"), 0);
         }
     }
-    let cli = |arguments: &[&str]| recorder.cluster.cli_ok(arguments).unwrap();
-    assert!(
-        cli(&["task", "tail", "leaks-skip"]).contains(ROW),
-        "rows pass through the coordinator"
-    );
-    until("an alert is rejected", || cli(&["alert", "history", "-o", "json"]).contains("HTTP 404"));
+    let tail = recorder.cluster.run("task tail leaks-skip");
+    assert!(tail.contains(ROW), "rows pass through the coordinator");
+    recorder.cluster.poll("alert history", |it| it.to_string().contains("HTTP 404")).unwrap();
 }
 
 /// Copies the dead letters, which hold row values, with a size limit that rejects them.
@@ -170,26 +160,26 @@ fn plant_kafka_records(recorder: &mut Recorder) {
     let brokers = format!("{{brokers: ['{}']}}", kafka().bootstrap());
     let keys = format!(
         "source: {brokers}\ntarget: {brokers}\nlimits: {{recordBytes: 2KiB}}\n\
-         topics: [{{match: [leaks-dead], rename: 'copy-{{topic}}'}}]"
+         topics: [{{match: [leaks-dead], rename: 'copy-{{topic}}'}}]\nshards: 1"
     );
     kafka().create_topic("copy-leaks-dead", 1, &[]).unwrap();
     recorder.apply("kafka_to_kafka", "leaks-copy", &keys);
     recorder.run("task start leaks-copy --override message_size", 0);
-    crate::copy_problems::problem(&recorder.cluster, "leaks-copy", "limits.recordBytes is 2048");
+    (&recorder.cluster, "leaks-copy").wait_for_problem("limits.recordBytes is 2048");
     recorder.run("task get leaks-copy", 0);
     recorder.run("task logs leaks-copy", 0);
 }
 
 /// Uses valid, too weak, revoked and malformed tokens, and returns the real ones.
 fn plant_tokens(recorder: &mut Recorder) -> [String; 3] {
-    let viewer = recorder.cluster.cli_ok(&["token", "create", "ann", "--role", "viewer"]).unwrap();
+    let viewer = recorder.cluster.run("token create ann --role viewer");
     let viewer = viewer.trim();
     recorder.run(&format!("task list --token {viewer}"), 0);
     recorder.run(&format!("token list --token {viewer}"), 7);
     recorder.run("token revoke ann", 0);
     recorder.run(&format!("task list --token {viewer}"), 7);
     recorder.run(&format!("task list --token {SECRET}-token"), 7);
-    let join = recorder.cluster.cli_ok(&["cluster", "join-token", "--role", "node"]).unwrap();
+    let join = recorder.cluster.run("cluster join-token --role node");
     let (_fingerprint, join) = join.trim().split_once('.').unwrap();
     [viewer.to_owned(), join.to_owned(), recorder.cluster.token.clone().unwrap()]
 }
@@ -198,7 +188,9 @@ fn record_cluster_outputs(recorder: &mut Recorder) {
     for subject in ["task", "connection", "alert", "secret", "token", "nodes"] {
         recorder.run(&format!("{subject} list"), 0);
     }
-    for line in ["cluster status", "alert history", "audit", "connection discover inline"] {
+    for line in
+        ["cluster status --timeout 2m", "alert history", "audit", "connection discover inline"]
+    {
         recorder.run(line, 0);
     }
     let folder = recorder.cluster.folder().to_owned();
@@ -213,7 +205,6 @@ fn record_cluster_outputs(recorder: &mut Recorder) {
 }
 
 #[test]
-#[ignore = "long"]
 fn secrets_and_row_values_appear_in_no_output() {
     let address = postgres().create_database("leaks").unwrap();
     let mut database = address.connect().unwrap();
@@ -232,9 +223,9 @@ fn secrets_and_row_values_appear_in_no_output() {
         ("TIDEWIRE_LOG", "trace"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let options =
-        ClusterOptions { coordinators: 2, nodes: 1, secure: true, env, ..Default::default() };
-    let mut recorder = Recorder { cluster: Cluster::start(options).unwrap(), outputs: Vec::new() };
+    let cluster =
+        TestCluster::with(ClusterOptions { secure: true, env, ..ClusterOptions::of(2, 1) });
+    let mut recorder = Recorder { cluster: cluster.unwrap(), outputs: Vec::new() };
     // The first coordinator leads, so this sends the commands through the relay.
     recorder.cluster.endpoints.reverse();
 

@@ -3,6 +3,8 @@
 mod allow_list;
 mod enrollment;
 mod leaks;
+mod renewal;
+mod revocation;
 mod secrets;
 mod tls_and_sasl;
 mod tls_migration;

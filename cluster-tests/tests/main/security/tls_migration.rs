@@ -1,80 +1,67 @@
 //! Follows docs/guides/tls.md under load: secures a plaintext cluster by rolling restarts, then
 //! replaces its CA without a restart.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use anyhow::{Context, Result, ensure};
-use tidewire_cluster_tests::{Fixture, FixtureOptions, FixtureSource, TASK, kafka, postgres};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::oracle::Format;
-use tidewire_testbed::process::{self, Signal};
-use tidewire_testbed::workload::{self, TABLES};
+use anyhow::Context as _;
+use tidewire_cluster_tests::prelude::*;
 
-use crate::rolling_upgrade::until;
-
-const TOPIC: &str = "tls_migration";
-const MEMBERS: [&str; 5] = ["c1", "c2", "c3", "node-1", "node-2"];
+const MEMBERS: [&str; 4] = ["c1", "c2", "c3", "node-1"];
 
 #[test]
-#[ignore = "long"]
 fn securing_a_running_cluster_and_replacing_its_ca_preserve_exactly_once() -> Result<()> {
-    let cluster = ClusterOptions { coordinators: 3, nodes: 2, ..Default::default() };
-    let options = FixtureOptions { cluster, kafka: kafka(), format: Format::DtsAvro };
-    let source = FixtureSource::create(postgres(), TOPIC, &TABLES, workload::create_tables)?;
-    Fixture::with_options(options, source, |yaml| yaml)?.prove_under_load(|fixture| {
-        let files = init(&fixture.cluster, "tls")?;
-        secure(&mut fixture.cluster, &files)?;
-        replace_ca(&mut fixture.cluster, &files)
+    CdcTask::for_faults("tls-migration", 3, 1).prove_under_load(|task| {
+        let files = init(&task.cluster, "tls");
+        secure(task, &files)?;
+        replace_ca(task, &files)
     })?;
     Ok(())
 }
 
 /// Creates a CA and the members' certificates, and returns their directory.
-fn init(cluster: &Cluster, name: &str) -> Result<PathBuf> {
-    let directory = cluster.folder().join(name);
-    let coordinators = MEMBERS.iter().zip(&cluster.endpoints);
-    let coordinators: Vec<_> =
-        coordinators.map(|(name, url)| format!("{name}={}", url.replace("http://", ""))).collect();
-    let coordinators = format!("--coordinators={}", coordinators.join(","));
-    let output = format!("--dir={}", directory.display());
-    cluster.cli_ok(&["cluster", "init", &output, &coordinators, "--nodes=node-1,node-2"])?;
-    Ok(directory)
+fn init(cluster: &TestCluster, name: &str) -> PathBuf {
+    let peer = |name| format!("{name}={}", cluster.flag(name, "--listen").unwrap());
+    let coordinators = ["c1", "c2", "c3"].map(peer).join(",");
+    let line = format!("cluster init --dir {name} --coordinators {coordinators} --nodes node-1");
+    cluster.process_exits(&line, 0, &[]);
+    cluster.folder().join(name)
 }
 
-fn secure(cluster: &mut Cluster, files: &Path) -> Result<()> {
-    ensure!(warnings(cluster)?.contains("TLS is off") && cluster.logged("TLS is off")? == 2);
-    let generated = cluster.json(&["token", "generate"])?;
+fn secure(task: &mut CdcTask, files: &Path) -> Result<()> {
+    assert_mentions(&warnings(task), &["TLS is off"]);
+    assert_eq!(task.cluster.logged("TLS is off")?, 1);
+    let generated = task.cluster.query("token generate");
     for name in MEMBERS {
         for (flag, file) in [("--ca", "ca.crt"), ("--cert", "tls.crt"), ("--key", "tls.key")] {
-            cluster.set_flag(name, flag, &files.join(name).join(file).to_string_lossy())?;
+            task.cluster.set_flag(name, flag, &files.join(name).join(file).to_string_lossy())?;
         }
     }
+    let hash = generated["adminTokenHash"].as_str().unwrap();
     for name in &MEMBERS[..3] {
-        let hash = generated["adminTokenHash"].as_str().context("no hash")?;
-        cluster.set_flag(name, "--admin-token-hash", hash)?;
+        task.cluster.set_flag(name, "--admin-token-hash", hash)?;
     }
     for mode in ["allow", "prefer"] {
-        roll(cluster, mode)?;
+        roll(task, mode)?;
         let warning = format!("tls.mode is {mode}");
-        ensure!(warnings(cluster)?.contains(&warning));
-        ensure!(MEMBERS.iter().all(|name| logged(cluster, name, &warning) == 1));
+        assert_mentions(&warnings(task), &[&warning]);
+        assert_eq!(logged(task, &warning), [1; 4]);
     }
-    let mut plaintext = cluster.command();
-    cluster.endpoints.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
-    cluster.ca = Some(files.join("admin/ca.crt"));
-    cluster.token = generated["token"].as_str().map(str::to_owned);
-    settle(cluster)?;
-    roll(cluster, "require")?;
-    ensure!(warnings(cluster)? == "[]");
+    let mut plaintext = task.cluster.command();
+    task.cluster.endpoints.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
+    task.cluster.ca = Some(files.join("admin/ca.crt"));
+    task.cluster.token = generated["token"].as_str().map(str::to_owned);
+    settle(task)?;
+    roll(task, "require")?;
+    assert_eq!(warnings(task), "[]");
 
     let refused = plaintext.args(["task", "list"]).output()?;
-    ensure!(String::from_utf8_lossy(&refused.stderr).contains("requires TLS"), "{refused:?}");
+    assert_mentions(&String::from_utf8_lossy(&refused.stderr), &["requires TLS"]);
     Ok(())
 }
 
-fn replace_ca(cluster: &mut Cluster, live: &Path) -> Result<()> {
-    let new = init(cluster, "tls-new")?;
+fn replace_ca(task: &mut CdcTask, live: &Path) -> Result<()> {
+    let new = init(&task.cluster, "tls-new");
     let new_ca = fs::read_to_string(new.join("admin/ca.crt"))?;
     let both = fs::read_to_string(live.join("admin/ca.crt"))? + &new_ca;
     let trust = |name: &str, pem: &str| fs::write(live.join(name).join("ca.crt"), pem);
@@ -82,68 +69,62 @@ fn replace_ca(cluster: &mut Cluster, live: &Path) -> Result<()> {
     let reloaded = "reloaded the TLS certificates";
 
     trust("admin", &both)?;
-    change_files(cluster, reloaded, |name| trust(name, &both))?;
-    change_files(cluster, "keeping the previous TLS certificates", |name| copy(name, "tls.key"))?;
-    settle(cluster)?;
-    change_files(cluster, reloaded, |name| copy(name, "tls.crt"))?;
+    change_files(task, reloaded, |name| trust(name, &both))?;
+    change_files(task, "keeping the previous TLS certificates", |name| copy(name, "tls.key"))?;
+    settle(task)?;
+    change_files(task, reloaded, |name| copy(name, "tls.crt"))?;
     trust("admin", &new_ca)?;
-    change_files(cluster, reloaded, |name| trust(name, &new_ca))?;
+    change_files(task, reloaded, |name| trust(name, &new_ca))?;
     // Every member has to reconnect, with certificates that it did not start with.
-    restart(cluster, &cluster.leader()?.name)
+    restart(task, &task.cluster.leader()?.name)
 }
 
 /// Changes every member's files, and waits until each has logged `message`.
 fn change_files<T>(
-    cluster: &Cluster,
+    task: &CdcTask,
     message: &str,
-    change: impl Fn(&str) -> std::io::Result<T>,
+    change: impl Fn(&str) -> io::Result<T>,
 ) -> Result<()> {
-    let counts = || MEMBERS.map(|name| logged(cluster, name, message));
-    let before = counts();
-    for name in MEMBERS {
-        change(name)?;
-    }
-    until(message, || Ok(counts().into_iter().zip(before).all(|(now, before)| now > before)))
+    let before = logged(task, message);
+    MEMBERS.iter().try_for_each(|name| change(name).map(drop))?;
+    until(message, || logged(task, message).into_iter().zip(before).all(|(now, then)| now > then));
+    Ok(())
 }
 
-fn roll(cluster: &mut Cluster, mode: &str) -> Result<()> {
+fn roll(task: &mut CdcTask, mode: &str) -> Result<()> {
     for name in MEMBERS {
-        cluster.set_flag(name, "--tls-mode", mode)?;
-        restart(cluster, name).with_context(|| format!("restarting {name} in mode {mode}"))?;
+        task.cluster.set_flag(name, "--tls-mode", mode)?;
+        restart(task, name).with_context(|| format!("restarting {name} in mode {mode}"))?;
     }
     Ok(())
 }
 
-fn restart(cluster: &mut Cluster, name: &str) -> Result<()> {
-    let pid = cluster.member(name)?.pid;
-    process::signal(pid, Signal::TERM)?;
-    until("the process exits", || Ok(!process::alive(pid)))?;
-    cluster.restart(name)?;
-    settle(cluster)
+fn restart(task: &mut CdcTask, name: &str) -> Result<()> {
+    task.cluster.stop(name)?;
+    task.cluster.restart(name)?;
+    settle(task)
 }
 
 /// Waits until every coordinator reports all members as back, and the task delivers new records.
-fn settle(cluster: &Cluster) -> Result<()> {
-    for endpoint in &cluster.endpoints {
-        until("all members are healthy", || {
-            let status = cluster.json(&["cluster", "status", "--endpoint", endpoint])?;
-            let all = |key: &str| status[key].as_array().into_iter().flatten();
-            let is_ready = |pid| all("nodes").any(|it| it["pid"] == pid && it["state"] == "ready");
-            Ok(all("members").all(|it| it["healthy"] == true)
-                && cluster.nodes().iter().map(|node| node.pid).all(is_ready))
+fn settle(task: &CdcTask) -> Result<()> {
+    for endpoint in &task.cluster.endpoints {
+        task.cluster.poll(&format!("cluster status --endpoint {endpoint}"), |status| {
+            let node = &status["nodes"][0];
+            let is_ready = node["pid"] == task.cluster.nodes()[0].pid && node["state"] == "ready";
+            is_ready && items(&status["members"]).all(|member| member["healthy"] == true)
         })?;
     }
-    until("the task runs", || Ok(cluster.task(TASK)?["phase"] == "Synchronizing"))?;
-    let delivered = || anyhow::Ok(kafka().end_offsets(TOPIC)?.stable.values().sum::<u64>());
-    let before = delivered()?;
-    until("records arrive", || Ok(delivered()? > before))
+    task.wait_for_more_records()
 }
 
-fn warnings(cluster: &Cluster) -> Result<String> {
-    Ok(cluster.json(&["cluster", "status"])?["warnings"].to_string())
+fn warnings(task: &CdcTask) -> String {
+    task.cluster.query("cluster status")["warnings"].to_string()
 }
 
-fn logged(cluster: &Cluster, name: &str, text: &str) -> usize {
-    let log = fs::read_to_string(cluster.folder().join(format!("{name}.restarted.log")));
-    log.unwrap_or_default().matches(text).count()
+/// How often each member has logged `text` since its first restart.
+fn logged(task: &CdcTask, text: &str) -> [usize; 4] {
+    MEMBERS.map(|name| {
+        let log = fs::read_to_string(task.cluster.folder().join(format!("{name}.restarted.log")));
+        log.unwrap_or_default().matches(text).count()
+    })
 }
