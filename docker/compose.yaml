@@ -1,4 +1,4 @@
-# A secure Tidewire cluster with PostgreSQL, Kafka, Prometheus and Grafana. See docs/guides/compose.md.
+# A secure Tidewire cluster with PostgreSQL, Kafka, Prometheus and Grafana. See docs/guides/containers.md.
 #   docker compose -f docker/compose.yaml up --build --wait
 name: tidewire
 

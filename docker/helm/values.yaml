@@ -47,7 +47,7 @@ coordinator:
     className: ""
   # Whether pods on separate machines are `required` or only `preferred`.
   antiAffinity: required
-  # Runs one idle pod instead of the coordinators, in which to restore a backup. See docs/guides/kubernetes.md.
+  # Runs one idle pod instead of the coordinators, in which to restore a backup. See docs/guides/containers.md.
   restoring: false
   resources:
     requests: {cpu: 250m, memory: 256Mi}

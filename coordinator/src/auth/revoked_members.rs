@@ -45,7 +45,7 @@ pub(super) fn check(
     };
     let remedy = format!(
         "disable its service; to admit it again, replace its certificate{data}: see \
-         docs/guides/enrollment.md#revoke-a-member"
+         docs/guides/tls.md#revoke-a-member"
     );
     Err(error::revoked(&object, &message, &remedy))
 }

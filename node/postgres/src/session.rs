@@ -7,7 +7,8 @@ use tidewire_shared::spec::Flavor;
 
 use crate::tls::TlsPolicy;
 
-/// Pins the text form of values (docs/formats.md) and turns silent row filtering by RLS into an error.
+/// Pins the text form of values (docs/formats/README.md) and turns silent row filtering by RLS
+/// into an error.
 ///
 /// `client_encoding` is not here because it travels as a startup parameter of its own.
 pub const PINNED: &str = "-c DateStyle=ISO -c IntervalStyle=postgres -c TimeZone=UTC \

@@ -64,7 +64,7 @@ pub struct PostgresTask {
     pub alerts: Vec<AlertRule>,
 }
 
-/// How records are assigned to partitions (docs/formats.md).
+/// How records are assigned to partitions (docs/formats/keys-and-partitions.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionPolicy {

@@ -1,11 +1,11 @@
-//! Intentional differences from Debezium and their reasons. The list must match docs/formats.md.
+//! Intentional differences from Debezium. The list must match docs/formats/debezium-json.md.
 
 use super::compare::Difference;
 use super::json::Json;
 
 /// An intentional kind of difference.
 pub(super) struct Rule {
-    /// The reason, worded as in docs/formats.md.
+    /// The reason, worded as in docs/formats/debezium-json.md.
     pub(super) reason: &'static str,
     pub(super) matches: fn(&Difference) -> bool,
 }
@@ -15,24 +15,25 @@ const UNAVAILABLE: &str = "__debezium_unavailable_value";
 /// About two thirds of these rules cover values that Debezium loses and Tidewire preserves.
 pub(super) const RULES: &[Rule] = &[
     Rule {
-        reason: "`ts_ms`, `ts_us`, `ts_ns` outside `source` tell when the record was written",
+        reason: "the top-level `ts_ms`, `ts_us` and `ts_ns` are the time at which Tidewire encoded \
+                 the record",
         matches: |d| is_at_path(d, &["value.ts_ms", "value.ts_us", "value.ts_ns"]),
     },
     Rule {
-        reason: "`source.version` is Tidewire's",
+        reason: "`source.version` is the version of Tidewire",
         matches: |d| is_at_path(d, &["value.source.version"]),
     },
     Rule {
-        reason: "`source.lsn` is the commit's position, and `sequence` that and the number of the \
-                 change: together the identity of the change",
+        reason: "`source.lsn` is the commit LSN, and `source.sequence` is the commit LSN and the \
+                 sequence number",
         matches: |d| is_at_path(d, &["value.source.lsn", "value.source.sequence"]),
     },
     Rule {
-        reason: "headers `__debezium.context.*` name a run of a connector, which we are not",
+        reason: "the `__debezium.context.*` headers, which identify a connector run, are omitted",
         matches: |d| d.path.starts_with("headers.__debezium.context.") && d.ours.is_none(),
     },
     Rule {
-        reason: "JsonConverter writes a column's default in place of NULL; we write null",
+        reason: "NULL stays null, where JsonConverter writes the column's default",
         matches: |d| {
             // The columns that the fixture sets to NULL, and a column missing from the before
             // image.
@@ -45,8 +46,8 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        reason: "NaN and infinities of `numeric` become null with `decimal: precise`; we write \
-                 their text",
+        reason: "with `decimal: precise`, NaN and infinite `numeric` values are text instead of \
+                 null",
         matches: |d| {
             in_row(d)
                 && debezium_is_null(d)
@@ -54,23 +55,23 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        reason: "`numeric[]` with NaN or an infinity in it becomes null; ours stays an array",
+        reason: "a `numeric[]` that contains NaN or an infinity is an array instead of null",
         matches: |d| columns(d, "public.edges", &["na"]) && debezium_is_null(d),
     },
     Rule {
-        reason: "with `replace.null.with.default: false` at the converter `source.snapshot` is null; \
-                 ours is `false` for every change",
+        reason: "`source.snapshot` is `false` for a change, where JsonConverter with \
+                 `replace.null.with.default: false` writes null",
         matches: |d| {
             is_at_path(d, &["value.source.snapshot"]) && d.variant == "texts" && debezium_is_null(d)
         },
     },
     Rule {
-        reason: "an unchanged TOAST value becomes null where the type has no text; we write the \
-                 text `__debezium_unavailable_value` all the same",
+        reason: "an unchanged TOASTed value of a type without a text encoding is \
+                 `__debezium_unavailable_value` instead of null",
         matches: |d| in_row(d) && debezium_is_null(d) && unavailable(d),
     },
     Rule {
-        reason: "arrays of more than one dimension lose their elements; ours are nested",
+        reason: "multidimensional arrays are nested, where Debezium loses their elements",
         matches: |d| {
             in_row(d)
                 && d.path.ends_with("[]")
@@ -79,17 +80,18 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        reason: "`oidvector` and `int2vector` come empty or null; ours are arrays of numbers",
+        reason: "`oidvector` and `int2vector` are arrays of numbers instead of empty or null",
         matches: |d| columns(d, "public.corpus", &["c60", "c61"]) && (in_schema(d) || numbers(d)),
     },
     Rule {
-        reason: "columns of `money[]`, `name[]`, `interval[]`, `xml[]`, `point[]`, `refcursor[]` and \
-                 `varbit[]` are left out, `bit[]` becomes null; ours are arrays of what the element \
-                 is alone",
+        reason: "`money[]`, `name[]`, `interval[]`, `xml[]`, `point[]`, `refcursor[]`, `varbit[]` \
+                 and `bit[]` are arrays, where Debezium writes null for `bit[]` and omits the \
+                 others",
         matches: |d| columns(d, "public.edges", &["ina", "pa", "xa", "ma", "naa", "ba"]),
     },
     Rule {
-        reason: "the time 24:00:00 becomes 0 in arrays and with `time: isostring`; ours stays",
+        reason: "the time 24:00:00 is preserved in arrays and with `time: isostring`, where \
+                 Debezium writes 0",
         matches: |d| {
             let zero = matches!(&d.theirs, Some(Json::Integer(0)))
                 || d.theirs.as_ref().is_some_and(|theirs| theirs.is_text("00:00:00Z"));
@@ -99,19 +101,20 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        reason: "an infinite date in an array is another number than one alone; ours is the same",
+        reason: "an infinite date has the same number inside and outside an array",
         matches: |d| columns(d, "public.edges", &["da"]),
     },
     Rule {
-        reason: "`numeric` with a negative scale gets some 65,000 zeros; ours has the scale",
+        reason: "a `numeric` with a negative scale keeps that scale, where Debezium adds about \
+                 65,000 zeros",
         matches: |d| columns(d, "public.edges", &["nn"]),
     },
     Rule {
-        reason: "`name` becomes null with `unknownTypes: false`; ours stays text",
+        reason: "with `unknownTypes: false`, a `name` value is text instead of null",
         matches: |d| columns(d, "public.corpus", &["c17"]) && debezium_is_null(d),
     },
     Rule {
-        reason: "with `time: connect` the headers of a key change are not JSON; ours have the key",
+        reason: "with `time: connect`, the headers of a key change hold the key as JSON",
         matches: |d| d.path.starts_with("headers.__debezium.") && d.variant == "doubles",
     },
 ];
@@ -170,11 +173,11 @@ fn unavailable(difference: &Difference) -> bool {
 mod tests {
     use super::*;
 
-    const PAGE: &str = include_str!("../../../docs/formats.md");
+    const PAGE: &str = include_str!("../../../docs/formats/debezium-json.md");
 
     #[test]
     fn rules_match_documentation() {
-        let (_, rest) = PAGE.split_once("\nWhere we differ, and why;").expect("the list");
+        let (_, rest) = PAGE.split_once("\n## Differences from Debezium\n").expect("the list");
         let list = rest.split("\n\n").nth(1).expect("its entries");
         let entries = list.trim_start_matches("* ").split("\n* ");
         let documented: Vec<String> =

@@ -221,7 +221,7 @@ fn differences(golden: &Value) -> (Vec<String>, usize) {
             diff("header", &header(expected), &header(actual), &mut found);
             diff("value", &expected["value"], &actual["value"], &mut found);
             // Ignore the known differences marked by `cargo x parity` and listed in
-            // docs/formats.md.
+            // docs/formats/debezium-json.md.
             let known = texts(&expected["explained"]);
             let is_known = |line: &String| {
                 known.iter().any(|path| {

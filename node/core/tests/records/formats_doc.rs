@@ -1,4 +1,4 @@
-//! Verifies that the example records in docs/formats.md match the encoder's output.
+//! Verifies that the example records in the manual match the encoder's output.
 //!
 //! Set `TIDEWIRE_WRITE_EXAMPLES=1` to regenerate them.
 
@@ -145,27 +145,28 @@ fn with_example(page: &str, name: &str, text: &str) -> String {
 
 #[test]
 fn documented_examples_match_encoder_output() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/formats.md");
-    let page = std::fs::read_to_string(&path).expect("docs/formats.md");
-    let mut expected = page.clone();
-    for (name, text) in [
-        ("dts_avro insert", dts_avro(0)),
-        ("dts_avro insert, bytes", dts_avro_hex(0)),
-        ("dts_avro update", dts_avro(1)),
-        ("dts_avro key change", dts_avro(2) + &dts_avro(3)),
-        ("dts_avro delete", dts_avro(4)),
-        ("dts_avro truncate", dts_avro(5)),
-        ("shareplex_json", json_lines(&encoded(FormatKind::ShareplexJson))),
-        ("canal_json", json_lines(&encoded(FormatKind::CanalJson))),
-        ("debezium_json", json_lines(&encoded(FormatKind::DebeziumJson))),
-        ("debezium_json with schemas", with_schemas()),
-        ("dead letter", dead_letter()),
+    let (avro, debezium) = ("formats/dts-avro.md", "formats/debezium-json.md");
+    let json = |kind| json_lines(&encoded(kind));
+    for (file, name, text) in [
+        (avro, "dts_avro insert", dts_avro(0)),
+        (avro, "dts_avro insert, bytes", dts_avro_hex(0)),
+        (avro, "dts_avro update", dts_avro(1)),
+        (avro, "dts_avro key change", dts_avro(2) + &dts_avro(3)),
+        (avro, "dts_avro delete", dts_avro(4)),
+        (avro, "dts_avro truncate", dts_avro(5)),
+        ("formats/shareplex-json.md", "shareplex_json", json(FormatKind::ShareplexJson)),
+        ("formats/canal-json.md", "canal_json", json(FormatKind::CanalJson)),
+        (debezium, "debezium_json", json(FormatKind::DebeziumJson)),
+        (debezium, "debezium_json with schemas", with_schemas()),
+        ("guides/dead-letters.md", "dead letter", dead_letter()),
     ] {
-        expected = with_example(&expected, name, &text);
-    }
-    if std::env::var_os("TIDEWIRE_WRITE_EXAMPLES").is_some() {
-        std::fs::write(&path, &expected).expect("writable");
-    } else {
-        assert!(page == expected, "run this test with TIDEWIRE_WRITE_EXAMPLES=1");
+        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(file);
+        let page = std::fs::read_to_string(&path).expect(file);
+        let expected = with_example(&page, name, &text);
+        if std::env::var_os("TIDEWIRE_WRITE_EXAMPLES").is_some() {
+            std::fs::write(&path, &expected).expect("writable");
+        } else {
+            assert!(page == expected, "{name}: run this test with TIDEWIRE_WRITE_EXAMPLES=1");
+        }
     }
 }

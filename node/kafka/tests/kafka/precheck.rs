@@ -4,12 +4,12 @@
 use tidewire_kafka::{Settings, TransactionalProducer, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
+use tidewire_shared::FaultKind;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{
     CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
     SecurityProtocol,
 };
-use tidewire_shared::{FaultKind, SecretRef};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, USER};
 

@@ -1,5 +1,5 @@
 //! Encodes dead letters for changes that the output format cannot represent. A dead letter contains
-//! the row, split across several records if necessary (docs/formats.md).
+//! the row, split across several records if necessary (docs/guides/dead-letters.md).
 
 use tidewire_shared::spec::RecordKey;
 

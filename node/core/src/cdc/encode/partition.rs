@@ -1,4 +1,4 @@
-//! Hash functions that assign records to partitions (docs/formats.md).
+//! Hash functions that assign records to partitions (docs/formats/keys-and-partitions.md).
 //!
 //! The policies compatible with Alibaba Cloud DTS use Java's `String.hashCode`. Partitioning by
 //! record key uses murmur2, like Kafka's own clients. Neither allocates.

@@ -1,4 +1,4 @@
-//! The output formats (docs/formats.md) and the traits that they implement.
+//! The output formats (docs/formats/README.md) and the traits that they implement.
 //!
 //! Each format has a writer ([`RecordFormat`]) and a reader ([`RecordReader`]). Partitioning, split
 //! updates, size limits and dead letters are common to all formats. See

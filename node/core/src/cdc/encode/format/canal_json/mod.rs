@@ -1,5 +1,5 @@
-//! Encodes Canal flat messages (docs/formats.md), with one row per message and all values as
-//! strings.
+//! Encodes Canal flat messages (docs/formats/canal-json.md), with one row per message and
+//! all values as strings.
 //!
 //! Fields follow the order of Canal's `FlatMessage`.
 

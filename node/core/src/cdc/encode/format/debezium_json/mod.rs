@@ -1,5 +1,5 @@
 //! Encodes records like Debezium's PostgreSQL connector with Kafka Connect's JsonConverter
-//! (docs/formats.md).
+//! (docs/formats/debezium-json.md).
 //!
 //! * `kind` maps logical types to encodings according to the task's options.
 //! * `value`, `temporal`, `number` and `geometry` encode individual values.

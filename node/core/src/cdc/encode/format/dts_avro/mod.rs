@@ -1,5 +1,5 @@
 //! Encodes Alibaba Cloud DTS Avro: unframed binary `Record`s of the published schema
-//! (docs/formats.md).
+//! (docs/formats/dts-avro.md).
 //!
 //! Constant fields are serialized once: the source per encoder; the object name, tags and fields
 //! per table; and the positions per transaction.

@@ -1,5 +1,5 @@
-//! Encodes the SharePlex JSON format of Alibaba Cloud DTS (docs/formats.md): `meta`, `data` and,
-//! for updates, `key`.
+//! Encodes the SharePlex JSON format of Alibaba Cloud DTS (docs/formats/shareplex-json.md): `meta`,
+//! `data` and, for updates, `key`.
 
 pub(super) mod reader;
 
