@@ -132,7 +132,7 @@ impl Postgres {
     pub fn start(options: PostgresOptions) -> Result<Self> {
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(&options.version, folder.path())?;
-        initialize(&programs, folder.path())?;
+        initialize(&programs, folder.path(), major(&options.version))?;
         let address = PostgresAddress {
             host: "127.0.0.1".to_owned(),
             port: free_port()?,
@@ -435,7 +435,7 @@ fn chown_to_server_user(folder: &Path) -> Result<()> {
 }
 
 /// Creates the data directory, owned by the server's user.
-fn initialize(programs: &Path, folder: &Path) -> Result<()> {
+fn initialize(programs: &Path, folder: &Path, major: u32) -> Result<()> {
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     let home = folder.join("home");
     fs::create_dir(&home)?;
@@ -451,6 +451,8 @@ fn initialize(programs: &Path, folder: &Path) -> Result<()> {
         .current_dir(&home)
         .args(["--username=postgres", "--auth=scram-sha-256", "--encoding=UTF8", "--no-locale"])
         .arg("--no-sync")
+        // The default of 4,096 makes every login of a debug build expensive.
+        .args((major >= 16).then_some("--set=scram_iterations=16"))
         .arg(format!("--pwfile={}", password.display()))
         .arg("-D")
         .arg(home.join("data"));
