@@ -41,8 +41,8 @@ pub fn acl_broker() -> &'static Broker {
     &SHARED
 }
 
-/// Brokers whose lease has ended.
-static IDLE: Mutex<Vec<Kafka>> = Mutex::new(Vec::new());
+/// Brokers whose lease has ended, each with its producer, if it has started one.
+static IDLE: Mutex<Vec<(Kafka, Option<Writer>)>> = Mutex::new(Vec::new());
 
 /// A handle to a Kafka cluster.
 #[derive(Clone, Debug)]
@@ -73,18 +73,20 @@ impl Broker {
 
     /// Returns a broker with default settings and no topics, which no other test uses meanwhile. The
     /// test may stop it, but must undo quotas.
+    ///
+    /// Kafka deletes a topic's committed offsets with the topic, so earlier consumer groups are empty.
+    /// A broker with an open transaction is not reused, because the abort marker would later be
+    /// written to a new topic of the same name, and shift its offsets.
     #[must_use]
     pub fn lease() -> Self {
         let idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let kafka = idle.unwrap_or_else(|| Kafka::start(KafkaOptions::default()).unwrap());
+        let idle = idle.filter(|(kafka, _)| !has_open_transaction(kafka));
+        let (kafka, writer) =
+            idle.unwrap_or_else(|| (Kafka::start(KafkaOptions::default()).unwrap(), None));
         for topic in kafka.topics().unwrap() {
             kafka.delete_topic(&topic).unwrap();
         }
-        Self::new(kafka, true)
-    }
-
-    fn new(kafka: Kafka, is_leased: bool) -> Self {
-        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased }))
+        Self(Arc::new(Handle { writer: writer.into(), kafka: Some(kafka), is_leased: true }))
     }
 
     /// Writes uncompressed records outside a transaction, and returns their offsets.
@@ -119,9 +121,14 @@ impl Broker {
     }
 }
 
+fn has_open_transaction(kafka: &Kafka) -> bool {
+    let topics = kafka.topics().unwrap();
+    topics.iter().map(|it| kafka.end_offsets(it).unwrap()).any(|ends| ends.stable != ends.written)
+}
+
 impl From<Kafka> for Broker {
     fn from(kafka: Kafka) -> Self {
-        Self::new(kafka, false)
+        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased: false }))
     }
 }
 
@@ -139,7 +146,8 @@ impl Drop for Handle {
         let is_reusable = |kafka: &mut Kafka| {
             self.is_leased && !thread::panicking() && kafka.broker_pid(0).is_some()
         };
-        let reusable = self.kafka.take_if(is_reusable);
+        let writer = self.writer.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let reusable = self.kafka.take_if(is_reusable).map(|kafka| (kafka, writer));
         IDLE.lock().unwrap_or_else(PoisonError::into_inner).extend(reusable);
     }
 }
