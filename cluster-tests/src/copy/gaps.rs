@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::Kafka;
+use tidewire_testbed::wait;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 /// Broker setting that runs the log cleaner often enough for tests.
 pub const QUICK_CLEANER: (&str, &str) = ("log.cleaner.backoff.ms", "300");
 
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(90);
 const RECORDS: usize = 40;
 /// One record in this many has a unique key and survives compaction. The rest become gaps.
 const KEEP_ONE_IN: usize = 15;
@@ -27,15 +27,16 @@ const COMPACTED: [(&str, &str); 4] = [
 ];
 
 /// Creates a topic, compacts it until every partition has offset gaps, then disables compaction.
-/// The brokers must be configured with [`QUICK_CLEANER`].
+/// Without [`QUICK_CLEANER`], that takes up to 15 s.
 ///
 /// # Errors
 /// Fails if the gaps do not appear in time.
 pub fn topic_with_gaps(kafka: &Kafka, topic: &str, partitions: u32) -> Result<()> {
     kafka.create_topic(topic, partitions, &COMPACTED)?;
     let mut writer = Writer::start(kafka, "gzip", None)?;
-    let deadline = Instant::now() + COMPACTION_TIMEOUT;
-    for round in 0_usize.. {
+    let mut round = 0;
+    wait::until(&format!("topic {topic} is compacted"), || {
+        round += 1;
         for partition in 0..partitions {
             let record = |number: usize| {
                 let key = match number % KEEP_ONE_IN {
@@ -48,14 +49,8 @@ pub fn topic_with_gaps(kafka: &Kafka, topic: &str, partitions: u32) -> Result<()
             writer.send(topic, &(0..RECORDS).map(record).collect::<Vec<_>>())?;
         }
         thread::sleep(Duration::from_secs(1));
-        if partitions_with_gaps(kafka, topic)? == partitions {
-            break;
-        }
-        ensure!(
-            Instant::now() < deadline,
-            "topic {topic} was not compacted in {COMPACTION_TIMEOUT:?}"
-        );
-    }
+        partitions_with_gaps(kafka, topic).map(|count| count == partitions)
+    })?;
     let settings = COMPACTED.map(|(name, _)| (name, None));
     kafka.alter_topic_config(topic, &settings)?;
     // Let any cleaner pass in progress finish.

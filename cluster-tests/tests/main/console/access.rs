@@ -1,14 +1,16 @@
 //! Tests who may use the console of a secure cluster, and for what.
 
-use anyhow::Result;
-use serde_json::{Value, json};
-use tidewire_browser::Browser;
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::process::{self, Process};
-use tidewire_testbed::servers::free_port;
+use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
 
-use crate::console_wizard::{ODD_TEXT, inspect};
-use crate::task_fixture::TIMEOUT;
+use tidewire_browser::Browser;
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::process::Process;
+use tidewire_testbed::servers::free_port;
+use tidewire_testbed::wait::TIMEOUT;
+
+use super::{ODD_TEXT, inspect, open};
 
 /// One request for each way to change something, or to make a node contact a server.
 const CHANGES: [(&str, &str); 15] = [
@@ -29,13 +31,8 @@ const CHANGES: [(&str, &str); 15] = [
     ("/tokens", "name=planted&role=admin"),
 ];
 
-fn start() -> Result<Cluster> {
-    let cluster = Cluster::start(ClusterOptions {
-        coordinators: 1,
-        nodes: 1,
-        secure: true,
-        ..Default::default()
-    })?;
+fn start() -> Result<TestCluster> {
+    let cluster = TestCluster::secure(1, 1);
     let documents = [
         json!({"apiVersion": "tidewire/v1", "kind": "kafka_connection", "name": "local",
             "displayName": ODD_TEXT, "brokers": format!("127.0.0.1:{}", free_port()?)}),
@@ -43,25 +40,22 @@ fn start() -> Result<Cluster> {
             "source": {"connection": "local"}, "target": {"connection": "local"},
             "topics": [{"match": ["a"], "rename": "b"}]}),
     ];
-    let file = cluster.document("all", &documents.map(|it| it.to_string()).join("\n---\n"))?;
-    cluster.cli_ok(&["apply", "-f", file.to_str().unwrap()])?;
+    let file = cluster.file(documents.map(|it| it.to_string()).join("\n---\n"));
+    cluster.run(&format!("apply -f {file}"));
     Ok(cluster)
 }
 
 /// Returns the response with its headers. curl verifies the console's certificate.
-fn curl(cluster: &Cluster, path: &str, arguments: &[&str]) -> Result<String> {
-    let mut curl = std::process::Command::new("curl");
+fn curl(cluster: &TestCluster, path: &str, arguments: &[&str]) -> Result<String> {
+    let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--include", "--noproxy", "*", "--cacert"]);
-    process::run(
-        curl.arg(cluster.ca.as_ref().unwrap())
-            .args(arguments)
-            .arg(format!("{}{path}", cluster.console)),
-    )
+    curl.arg(cluster.ca.as_ref().unwrap()).args(arguments);
+    process::run(curl.arg(format!("{}{path}", cluster.console)))
 }
 
-fn state(cluster: &Cluster) -> Result<[Value; 3]> {
-    let nodes = cluster.json(&["nodes", "list"])?;
-    Ok([cluster.task("mirror")?, cluster.json(&["secret", "list"])?, nodes[0]["state"].clone()])
+fn state(cluster: &TestCluster) -> [Value; 3] {
+    let node = cluster.query("nodes list")[0]["state"].take();
+    [cluster.query("task get mirror"), cluster.query("secret list"), node]
 }
 
 fn sign_in(browser: &Browser, token: &str) -> Result<()> {
@@ -72,7 +66,7 @@ fn sign_in(browser: &Browser, token: &str) -> Result<()> {
 #[test]
 fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
     let (cluster, browser) = (&start()?, &Browser::start()?);
-    browser.open(&format!("{}/tokens", cluster.console))?;
+    open(browser, cluster, "/tokens")?;
     sign_in(browser, "wrong")?;
     browser.wait_for("main .callout", "token")?;
     inspect(browser, "sign-in")?;
@@ -88,30 +82,33 @@ fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
     browser.click("Sign out")?;
 
     sign_in(browser, &viewer)?;
-    assert!(
-        !browser.offers("New task")?
-            && !browser.offers("Tokens")?
-            && !browser.offers("Audit log")?
-    );
+    for control in ["New task", "Tokens", "Audit log"] {
+        assert!(!browser.offers(control)?, "{control}");
+    }
     inspect(browser, "tasks-viewer")?;
     browser.click(ODD_TEXT)?;
     assert!(!browser.offers("Start")? && !browser.offers("Modify")? && !browser.offers("More")?);
-    let before = state(cluster)?;
+    let before = state(cluster);
     let post = "return (await fetch(arguments[0], {method: 'POST', body: new URLSearchParams(arguments[1])})).status";
     for (path, form) in CHANGES {
         assert_eq!(browser.run(post, &[path, form])?, 403, "{path}");
     }
-    assert_eq!(state(cluster)?, before);
+    assert_eq!(state(cluster), before);
 
-    cluster.cli_ok(&["token", "revoke", "guest"])?;
+    cluster.run("token revoke guest");
     browser.wait_for("h1", "Sign in")
 }
 
 #[test]
 fn expiring_certificate_is_shown_and_its_member_can_be_revoked() -> Result<()> {
     let (cluster, browser) = (&start()?, &Browser::start()?);
-    crate::enrollment::expire_without_ca_key(cluster, "node-1");
-    browser.open(&format!("{}/cluster", cluster.console))?;
+    // Without the key of the CA, nothing renews the certificate.
+    let data = cluster.folder().join("data").display().to_string();
+    cluster.run(&format!(
+        "cluster renew-cert --ca-dir {data}/admin {data}/tls/node-1 --valid-for 29d"
+    ));
+    fs::remove_file(format!("{data}/admin/ca.key"))?;
+    open(browser, cluster, "/cluster")?;
     sign_in(browser, cluster.token.as_ref().unwrap())?;
     browser.wait_for("#members .callout", "node node-1: the certificate is valid only until")?;
     browser.click("Certificates")?;
@@ -129,13 +126,11 @@ fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
     let (own, token) = (format!("Origin: {}", cluster.console), cluster.token.as_ref().unwrap());
     let signed_in = curl(cluster, "/sign-in", &["-H", &own, "-d", &format!("token={token}")])?;
     let cookie = signed_in.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
-    for attribute in ["HttpOnly", "SameSite=Lax", "Secure"] {
-        assert!(cookie.contains(attribute), "{cookie}");
-    }
+    assert_mentions(cookie, &["HttpOnly", "SameSite=Lax", "Secure"]);
     assert!(!signed_in.contains(token.as_str()) && signed_in.contains("default-src 'none'"));
     let cookie = cookie.split(';').next().unwrap();
 
-    let before = state(cluster)?;
+    let before = state(cluster);
     for (path, form) in CHANGES {
         for header in ["Origin: https://other.example", "Sec-Fetch-Site: same-site", "Accept: */*"]
         {
@@ -147,13 +142,12 @@ fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
         let anonymous = curl(cluster, path, &["-H", &own, "-d", form])?;
         assert!(anonymous.contains("location: /sign-in"), "{path}: {anonymous}");
     }
-    assert_eq!(state(cluster)?, before);
-    assert!(
-        curl(cluster, "/", &["-b", cookie, "-H", "Host: other.example"])?.contains("--host NAME")
-    );
+    assert_eq!(state(cluster), before);
+    let other_host = curl(cluster, "/", &["-b", cookie, "-H", "Host: other.example"])?;
+    assert_mentions(&other_host, &["--host NAME"]);
 
     curl(cluster, "/secrets", &["-b", cookie, "-H", &own, "-d", "name=own&value=x"])?;
-    assert_eq!(cluster.json(&["secret", "list"])?[0]["name"], "own");
+    assert_eq!(cluster.query("secret list")[0]["name"], "own");
     curl(cluster, "/sign-out", &["-b", cookie, "-H", &own, "-d", ""])?;
     assert!(curl(cluster, "/", &["-b", cookie])?.contains("location: /sign-in"));
     Ok(())
@@ -162,15 +156,14 @@ fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
 #[test]
 fn standalone_console_lends_no_token_and_exposes_no_plaintext() -> Result<()> {
     let cluster = start()?;
-    let exposed = cluster.cli(&["console", "--listen", "0.0.0.0:0"])?;
-    assert!(exposed.code == 2 && exposed.stderr.contains("--allow-http"), "{exposed:?}");
+    cluster.exits("console --listen 0.0.0.0:0", 2, &["--allow-http"]);
 
     // The command has the admin token in its environment.
     let address = format!("127.0.0.1:{}", free_port()?);
     let log = cluster.folder().join("console.log");
     let mut console =
         Process::spawn("console", cluster.command().args(["console", "--listen", &address]), &log)?;
-    console.wait_ready(TIMEOUT, || std::net::TcpStream::connect(&address).is_ok())?;
+    console.wait_ready(TIMEOUT, || TcpStream::connect(&address).is_ok())?;
     let page = ureq::get(format!("http://{address}/")).call()?.into_body().read_to_string()?;
     assert!(page.contains("<h1>Sign in") && !page.contains("mirror"), "{page}");
     Ok(())

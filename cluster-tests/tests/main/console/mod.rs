@@ -1,5 +1,22 @@
 //! The web console, in a browser.
 
 mod access;
+mod cutover;
 mod operations;
 mod wizard;
+
+use tidewire_browser::Browser;
+use tidewire_cluster_tests::prelude::*;
+
+/// Has markup, both kinds of quotes and Chinese text. A browser that parsed it would create a `blink`.
+const ODD_TEXT: &str = "<blink>\"订单\" & 'x'</blink>";
+
+fn open(browser: &Browser, cluster: &TestCluster, path: &str) -> Result<()> {
+    browser.open(&format!("{}{path}", cluster.console))
+}
+
+/// Checks labels and IDs, and that no text has become markup.
+fn inspect(browser: &Browser, name: &str) -> Result<()> {
+    assert_eq!(browser.run("return document.querySelector('blink')", &[])?, Value::Null, "{name}");
+    browser.inspect(name)
+}

@@ -1,61 +1,45 @@
 //! Watches and operates a running cluster in a browser.
 
-use anyhow::Result;
 use tidewire_browser::Browser;
-use tidewire_cluster_tests::{Fixture, TASK, kafka};
-use tidewire_testbed::cluster::ClusterOptions;
-use tidewire_testbed::process::{self, Signal};
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::free_port;
-use tidewire_testbed::workload;
 
-use crate::console_wizard::inspect;
-
-fn open(fixture: &Fixture<'_>, browser: &Browser, path: &str) -> Result<()> {
-    browser.open(&format!("{}{path}", fixture.cluster.console))
-}
+use super::{inspect, open};
 
 #[test]
-#[ignore = "long"]
+#[ignore = "variant of every_other_page_performs_its_actions"]
 fn open_page_follows_failovers_and_marks_stale_data() -> Result<()> {
-    let three_coordinators = ClusterOptions::default();
-    let mut fixture = Fixture::with_cluster(
-        "console_live",
-        three_coordinators,
-        kafka(),
-        &workload::TABLES,
-        workload::create_tables,
-    )?;
+    let mut task = CdcTask::named("console-live").cluster(TestCluster::start(3, 2)).start();
     let browser = &Browser::start()?;
-    open(&fixture, browser, &format!("/tasks/{TASK}"))?;
+    open(browser, &task.cluster, "/tasks/console-live")?;
     browser.run("window.isSamePage = true", &[])?;
-    let owner = fixture.cluster.owner(TASK)?;
+    let owner = task.settled_owner()?;
     browser.wait_for("#owner", &owner.name)?;
     let mut rows = 0;
-    let mut deliver = |fixture: &mut Fixture<'_>| {
-        workload::big_transaction(&mut fixture.client, rows + 1, 100)?;
+    let mut deliver = |task: &mut CdcTask| {
+        task.insert(rows + 1..=rows + 100);
         rows += 100;
         browser.wait_for("#records", &rows.to_string())
     };
 
-    process::signal(owner.pid, Signal::KILL)?;
-    let survivor = fixture.cluster.nodes().iter().find(|node| **node != owner).unwrap().clone();
+    task.cluster.kill(&owner.name)?;
+    let survivor = task.cluster.nodes().iter().find(|node| **node != owner).unwrap().clone();
     browser.wait_for("#owner", &survivor.name)?;
     browser.wait_for("#failovers", "1")?;
-    deliver(&mut fixture)?;
+    deliver(&mut task)?;
 
-    let leader = fixture.cluster.leader()?;
-    process::signal(leader.pid, Signal::KILL)?;
-    deliver(&mut fixture)?;
-    let new_leader = fixture.cluster.leader()?;
-    assert_ne!(new_leader, leader);
+    let leader = task.cluster.wait_for_leader(None)?;
+    task.cluster.kill(&leader.name)?;
+    deliver(&mut task)?;
+    let new_leader = task.cluster.wait_for_leader(Some(&leader.name))?;
 
     // With a second coordinator down, there is no quorum.
-    process::signal(new_leader.pid, Signal::KILL)?;
+    task.cluster.kill(&new_leader.name)?;
     browser.wait_for("#stale", "Stale data")?;
     browser.wait_for("#stale", "leader")?;
     inspect(browser, "task-stale")?;
-    fixture.cluster.restart(&new_leader.name)?;
-    deliver(&mut fixture)?;
+    task.cluster.restart(&new_leader.name)?;
+    deliver(&mut task)?;
     browser.until("current data", || Ok(browser.text("#stale")?.is_empty()))?;
     assert_eq!(browser.run("return window.isSamePage", &[])?, true);
 
@@ -71,7 +55,7 @@ fn open_page_follows_failovers_and_marks_stale_data() -> Result<()> {
 }
 
 /// Adds a rule whose channel leads to a closed port, and makes it fire.
-fn operate_alerts(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
+fn operate_alerts(task: &CdcTask, browser: &Browser) -> Result<()> {
     browser.click("Alerts")?;
     inspect(browser, "alerts-empty")?;
     browser.click("Channels")?;
@@ -93,13 +77,13 @@ fn operate_alerts(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
     inspect(browser, "alert-rule")?;
     browser.click("Save")?;
     browser.wait_for("#rules", "Quiet")?;
-    fixture.cluster.cli_ok(&["task", "pause", TASK, "--wait"])?;
+    task.pause();
     browser.wait_for("#rules", "Firing")?;
     inspect(browser, "alerts")?;
     browser.click("History")?;
     browser.wait_for("#messages", "Fired")?;
     inspect(browser, "alert-history")?;
-    fixture.cluster.cli_ok(&["task", "resume", TASK, "--wait"])?;
+    task.resume();
     browser.click("Rules")?;
     browser.click("Edit paused")?;
     browser.click("Delete…")?;
@@ -107,17 +91,17 @@ fn operate_alerts(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
     browser.wait_for("#rules", "No alert rules")
 }
 
-fn operate_cluster(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
-    let owner = fixture.cluster.owner(TASK)?.name;
+fn operate_cluster(task: &CdcTask, browser: &Browser) -> Result<()> {
+    let owner = task.settled_owner()?.name;
     browser.click("Cluster")?;
-    browser.wait_for(&format!("[id='node:{owner}']"), "orders/0")?;
+    browser.wait_for(&format!("[id='node:{owner}']"), "console-tour/0")?;
     inspect(browser, "cluster")?;
     browser.click(&format!("Drain {owner}"))?;
     browser.click("Drain node")?;
     browser.wait_for(&format!("[id='node:{owner}']"), "Drained")?;
     browser.click(&format!("Resume {owner}"))?;
-    fixture.cluster.wait(TASK, "caught-up", crate::task_fixture::TIMEOUT)?;
-    assert_ne!(fixture.cluster.owner(TASK)?.name, owner);
+    task.catch_up();
+    assert_ne!(task.settled_owner()?.name, owner);
 
     browser.click("Drills")?;
     inspect(browser, "drills-empty")?;
@@ -133,25 +117,29 @@ fn operate_cluster(fixture: &Fixture<'_>, browser: &Browser) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
 fn every_other_page_performs_its_actions() -> Result<()> {
-    let (mut fixture, browser) = (Fixture::start("console_tour", 2, kafka())?, &Browser::start()?);
-    let options = workload::WorkloadOptions::default();
-    let load = workload::Workload::start(&fixture.address, &options)?;
-    open(&fixture, browser, "/")?;
-    operate_alerts(&fixture, browser)?;
-    operate_cluster(&fixture, browser)?;
-    open(&fixture, browser, &format!("/tasks/{TASK}"))?;
+    let mut task = CdcTask::named("console-tour")
+        .schema(&format!(
+            "{TABLE}; CREATE TABLE lines (id int PRIMARY KEY); INSERT INTO lines VALUES (1)"
+        ))
+        .with("objects.0.tables: [public.t, public.lines]")
+        .cluster(TestCluster::start(1, 2))
+        .start();
+    task.insert(1..=10);
+    let browser = &Browser::start()?;
+    open(browser, &task.cluster, "/")?;
+    operate_alerts(&task, browser)?;
+    operate_cluster(&task, browser)?;
+    open(browser, &task.cluster, "/tasks/console-tour")?;
     inspect(browser, "task")?;
-    load.stop()?;
 
     browser.click("More")?;
     browser.click("Snapshot…")?;
     browser.select("Table", "public.lines")?;
     inspect(browser, "task-snapshot")?;
     browser.click("Start snapshot")?;
-    fixture.cluster.wait(TASK, "caught-up", crate::task_fixture::TIMEOUT)?;
-    assert!(fixture.cluster.cli_ok(&["task", "history", TASK])?.contains("public.lines"));
+    task.catch_up();
+    assert_mentions(&task.run("history"), &["public.lines"]);
     browser.click("More")?;
     browser.click("Verify…")?;
     browser.fill("Table", "lines")?;
@@ -179,13 +167,13 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     browser.wait_for("#entries tbody tr", "Refused")?;
     inspect(browser, "audit")?;
 
-    fixture.client.batch_execute("DROP TABLE lines; CREATE TABLE lines (id int PRIMARY KEY)")?;
-    open(&fixture, browser, "/")?;
+    task.sql("DROP TABLE lines; CREATE TABLE lines (id int PRIMARY KEY)");
+    open(browser, &task.cluster, "/")?;
     browser.wait_for("#tasks .error", "lines")?;
     inspect(browser, "tasks-failing")?;
-    browser.click(TASK)?;
+    browser.click(&task.name)?;
     browser.wait_for("#task-error .fix", "Copy")?;
     inspect(browser, "task-failing")?;
-    open(&fixture, browser, "/tasks/missing")?;
+    open(browser, &task.cluster, "/tasks/missing")?;
     inspect(browser, "not-found")
 }

@@ -1,30 +1,14 @@
 //! Creates, repairs and changes tasks in a browser, from an empty cluster to records in Kafka.
 
-use anyhow::Result;
-use serde_json::{Value, json};
 use tidewire_browser::{Browser, Key};
-use tidewire_cluster_tests::{kafka, postgres};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions};
-use tidewire_testbed::reader::Reader;
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::postgres::PostgresAddress;
-use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::task_fixture::TIMEOUT;
+use super::{ODD_TEXT, inspect, open};
 
-/// Has markup, both kinds of quotes and Chinese text. A browser that parsed it would create a `blink`.
-pub(crate) const ODD_TEXT: &str = "<blink>\"订单\" & 'x'</blink>";
-
-/// Checks labels and IDs, and that no text has become markup.
-pub(crate) fn inspect(browser: &Browser, name: &str) -> Result<()> {
-    assert_eq!(browser.run("return document.querySelector('blink')", &[])?, Value::Null, "{name}");
-    browser.inspect(name)
-}
-
-fn start() -> Result<(Cluster, Browser)> {
-    let cluster =
-        Cluster::start(ClusterOptions { coordinators: 1, nodes: 1, ..Default::default() })?;
-    let browser = Browser::start()?;
-    browser.open(&cluster.console)?;
+fn start() -> Result<(TestCluster, Browser)> {
+    let (cluster, browser) = (TestCluster::start(1, 1), Browser::start()?);
+    open(&browser, &cluster, "/")?;
     Ok((cluster, browser))
 }
 
@@ -119,34 +103,29 @@ fn repair_cdc_precheck(browser: &Browser, client: &mut postgres::Client) -> Resu
     inspect(browser, "wizard-precheck-passed")
 }
 
-fn after_images(cluster: &Cluster, topic: &str) -> Result<Vec<(Value, Value)>> {
-    cluster.wait("shop", "caught-up", TIMEOUT)?;
-    let values = Reader::all(kafka(), &[topic])?.into_iter().filter_map(|record| record.value);
-    let changes = values.map(|value| serde_json::from_slice::<Value>(&value).unwrap());
+fn after_images(cluster: &TestCluster, topic: &str) -> Vec<(Value, Value)> {
+    (cluster, "shop").catch_up();
+    let records = kafka().records(topic);
+    let changes = records.iter().filter(|record| record.value.is_some()).map(Record::json);
     let mut images: Vec<_> =
         changes.map(|it| (it["source"]["table"].clone(), it["after"].clone())).collect();
     images.sort_by_key(|(_, after)| after["id"].as_i64());
-    Ok(images)
+    images
 }
 
 /// Adds a table, while the task has a setting that no form shows.
-fn modify_objects(cluster: &Cluster, browser: &Browser) -> Result<()> {
+fn modify_objects(cluster: &TestCluster, browser: &Browser) -> Result<()> {
     let download = "return (await fetch('/tasks/shop/download')).text()";
-    let yaml = || Ok::<_, anyhow::Error>(browser.run(download, &[])?.as_str().unwrap().to_owned());
+    let yaml = || anyhow::Ok(browser.run(download, &[])?.as_str().unwrap().to_owned());
     let hidden = yaml()?.replace("keyChange: split", "keyChange: keep");
     browser.click("Modify")?;
-    cluster.cli_ok(&[
-        "task",
-        "apply",
-        "-f",
-        cluster.document("shop", &hidden)?.to_str().unwrap(),
-    ])?;
+    cluster.apply(hidden, "");
     browser.click("Precheck")?;
     browser.click("Apply changes")?;
     browser.wait_for("#notice", "has changed since this draft was opened")?;
 
     kafka().create_topic("console_cdc.public.lines", 1, &[])?;
-    browser.open(&format!("{}/tasks/shop", cluster.console))?;
+    open(browser, cluster, "/tasks/shop")?;
     browser.click("Modify")?;
     browser.click("Add public.lines")?;
     browser.click("Options")?;
@@ -181,7 +160,7 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     create_postgres_connection(browser, &address)?;
     create_kafka_connection(browser, "target", "events")?;
     assert_eq!(browser.value("Display name")?, ODD_TEXT);
-    assert_eq!(cluster.json(&["secret", "list"])?[0]["name"], "shop-db-password");
+    assert_eq!(cluster.query("secret list")[0]["name"], "shop-db-password");
     browser.click("Test connections")?;
     browser.wait_for("#tests", "events: connected")?;
     browser.click("Next")?;
@@ -195,7 +174,7 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     browser.wait_for("#phase", "Synchronizing")?;
     assert_eq!(browser.text("h1")?, ODD_TEXT);
 
-    cluster.wait("shop", "caught-up", TIMEOUT)?;
+    (cluster, "shop").catch_up();
     client.batch_execute(&format!(
         "INSERT INTO orders VALUES (2, 'new', 'secret'); INSERT INTO {odd_table} VALUES (3)"
     ))?;
@@ -205,21 +184,19 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
         (json!("purchases"), json!({"id": 2, "remark": "new"})),
         (json!(ODD_TEXT), json!({"id": 3})),
     ];
-    assert_eq!(after_images(cluster, "console-cdc")?, expected);
+    assert_eq!(after_images(cluster, "console-cdc"), expected);
 
     modify_objects(cluster, browser)?;
-    assert_eq!(
-        after_images(cluster, "console_cdc.public.lines")?,
-        [(json!("lines"), json!({"id": 4}))]
-    );
+    let lines = after_images(cluster, "console_cdc.public.lines");
+    assert_eq!(lines, [(json!("lines"), json!({"id": 4}))]);
 
-    browser.open(&format!("{}/connections/shop-db", cluster.console))?;
+    open(browser, cluster, "/connections/shop-db")?;
     browser.fill("User", "nobody")?;
     browser.click("Save")?;
     browser.wait_for("#outcome", "These tasks use the connection: shop")?;
     assert!(browser.offers("Save anyway")?);
 
-    browser.open(&format!("{}/tasks/shop", cluster.console))?;
+    open(browser, cluster, "/tasks/shop")?;
     browser.click("More")?;
     browser.click("Delete…")?;
     browser.wait_for("#confirmation", "slot is dropped")?;
@@ -232,22 +209,18 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     browser.wait_for("main", "no tasks yet")
 }
 
-fn copied(cluster: &Cluster) -> Result<Vec<String>> {
-    cluster.wait("mirror", "caught-up", TIMEOUT)?;
-    let records = Reader::all(kafka(), &["console-copy-to"])?.into_iter();
-    Ok(records.map(|record| String::from_utf8(record.value.unwrap()).unwrap()).collect())
+fn copied(cluster: &TestCluster) -> Vec<String> {
+    (cluster, "mirror").catch_up();
+    kafka().values("console-copy-to")
 }
 
 #[test]
-#[ignore = "long"]
 fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
-    let mut writer = Writer::start(kafka(), "none", None)?;
     for (topic, values) in
         [("console-copy-from", &["a", "b", "c"][..]), ("console-copy-to", &["old"])]
     {
         kafka().create_topic(topic, 1, &[])?;
-        writer
-            .send(topic, &values.iter().map(|it| ProducerRecord::value(*it)).collect::<Vec<_>>())?;
+        kafka().send(topic, &Vec::from_iter(values.iter().copied().map(ProducerRecord::value)));
     }
     let (cluster, browser) = &start()?;
     browser.click("Kafka → Kafka")?;
@@ -273,7 +246,7 @@ fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     browser.click("Next")?;
     browser.click("Start task")?;
     browser.wait_for("#phase", "Synchronizing")?;
-    assert_eq!(copied(cluster)?, ["old", "b", "c"]);
+    assert_eq!(copied(cluster), ["old", "b", "c"]);
     browser.click("Partitions")?;
     browser.wait_for("#partitions", "console-copy-from")?;
     inspect(browser, "task-partitions")?;
@@ -289,7 +262,7 @@ fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     browser.wait_for("#confirmation", "a second time")?;
     browser.press(&format!("mirror{}", Key::Enter))?;
     browser.click("Resume")?;
-    assert_eq!(copied(cluster)?, ["old", "b", "c", "c"]);
+    assert_eq!(copied(cluster), ["old", "b", "c", "c"]);
 
     browser.click("More")?;
     browser.click("Terminate…")?;
@@ -298,7 +271,7 @@ fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     assert!(!browser.offers("Resume")? && !browser.offers("Modify")?);
 
     // A second task of the same name would modify the first.
-    browser.open(&format!("{}/new", cluster.console))?;
+    open(browser, cluster, "/new")?;
     browser.click("Kafka → Kafka")?;
     browser.fill("Task name", "mirror")?;
     browser.click("Next")?;

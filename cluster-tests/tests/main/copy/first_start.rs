@@ -1,91 +1,123 @@
-//! Node failures during the first start of a copy task. The start offsets must be chosen only once,
-//! and existing target data deleted only once.
+//! The first start of a copy task. The start offsets must be chosen only once, and existing target
+//! data deleted only once, even if nodes fail.
 
 use std::collections::BTreeSet;
-use std::thread;
-use std::time::Duration;
+use std::ops::Range;
 
-use tidewire_cluster_tests::copy::{COPY, CopyFixture};
-use tidewire_cluster_tests::fault_target::FaultTarget as _;
-use tidewire_cluster_tests::faults::{kill_node, wait_blocked_at};
-use tidewire_testbed::process::{self, Signal};
+use jiff::{SignedDuration, Timestamp};
+use tidewire_cluster_tests::prelude::*;
 
-use crate::copy_topic_changes::{values, write};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than the timeout after which a frozen owner is replaced.
-const FREEZE_DURATION: Duration = Duration::from_secs(6);
-
-/// Starts the task without waiting for it to stream, because its owner blocks at a fault point.
-fn start_without_waiting(fixture: &CopyFixture, lines: &str) {
-    let file = fixture.cluster.document("first", &fixture.document(lines)).unwrap();
-    fixture.cluster.cli_ok(&["task", "apply", "-f", file.to_str().unwrap(), "--start"]).unwrap();
-}
+use super::{FREEZE, fill};
 
 #[test]
-#[ignore = "long"]
-fn at_least_once_keeps_start_offsets_when_first_owner_dies() {
-    let mut fixture = CopyFixture::start(1, 2).unwrap();
-    fixture.source.create_topic("orders", 1, &[]).unwrap();
-    write(&fixture.source, "orders", "before", 0..5);
-    let lines = "shards: 1\ndelivery: at_least_once\nstart: latest\nexistingData: append";
-    fixture.copy(lines).unwrap();
-    fixture.points.arm("before_flush").unwrap();
-    let mut written = write(&fixture.source, "orders", "first", 0..20);
-    let blocked = wait_blocked_at(&fixture, "before_flush").unwrap();
-    kill_node(&mut fixture, &blocked).unwrap();
-    written.extend(write(&fixture.source, "orders", "then", 0..20));
-    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
-    let copied: BTreeSet<_> = values(&fixture.target, "orders").into_iter().collect();
-    assert_eq!(copied, written.into_iter().collect());
-}
+fn honors_start_and_existing_data_options() {
+    let task = CopyTask::new(1);
+    task.source.create_topic("orders", 1, &[]).unwrap();
+    let hour_ago = Timestamp::now() - SignedDuration::from_hours(1);
+    let time_of = |number| hour_ago + SignedDuration::from_secs(number);
+    let write = |numbers: Range<i64>| {
+        let record = |number| ProducerRecord {
+            timestamp: Some(time_of(number).as_millisecond()),
+            ..ProducerRecord::value(format!("{number}"))
+        };
+        task.source.send("orders", &Vec::from_iter(numbers.map(record)));
+    };
+    write(0..10);
+    for topic in ["rewritten", "appended", "stopped"] {
+        fill(&task.target, topic, 1, 1);
+    }
+    let document = |name: &str, lines: &str| {
+        let topics = format!("topics: [{{match: [orders], rename: {name}}}]");
+        task.document(&format!("name: {name}\nshards: 1\n{topics}\n{lines}"))
+    };
+    // Each task's name, its options, and the first number that it copies.
+    let copies = [
+        ("latest", "start: latest", 10),
+        ("stamped", &format!("start.timestamp: '{}'", time_of(5)), 5),
+        ("placed", "start.offsets: {orders: {0: 7}}", 7),
+        ("rewritten", "existingData: rewrite", 0),
+        ("appended", "existingData: append\ndelivery: at_least_once", 0),
+    ];
+    let assert_copied_until = |end: i64| {
+        for (name, _, first) in copies {
+            (&task.cluster, name).catch_up();
+            let existing = (name == "appended").then(|| "appended 0".to_owned());
+            let expected = existing.into_iter().chain((first..end).map(|it| it.to_string()));
+            assert_eq!(task.target.values(name), Vec::from_iter(expected), "{name}");
+        }
+    };
+    for (name, lines, _) in copies {
+        task.cluster.apply(document(name, lines), "--start --wait");
+    }
+    write(10..12);
+    assert_copied_until(12);
 
-#[test]
-#[ignore = "long"]
-fn at_least_once_stale_first_owner_deletes_no_copied_records() {
-    let fixture = CopyFixture::start(1, 2).unwrap();
-    fixture.source.create_topic("orders", 1, &[]).unwrap();
-    fixture.target.create_topic("orders", 1, &[]).unwrap();
-    write(&fixture.target, "orders", "of the past", 0..5);
-    let written = write(&fixture.source, "orders", "wanted", 0..20);
-    fixture.points.arm("before_claim").unwrap();
-    start_without_waiting(&fixture, "shards: 1\ndelivery: at_least_once\nexistingData: rewrite");
-    let blocked = wait_blocked_at(&fixture, "before_claim").unwrap();
-    process::signal(blocked.pid, Signal::STOP).unwrap();
-    fixture.wait_settled(Some(&blocked.name), TIMEOUT).unwrap();
-    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
-    thread::sleep(FREEZE_DURATION);
-    assert_eq!(process::state_of(blocked.pid), Some('T'), "{} was not frozen", blocked.name);
-    fixture.points.release("before_claim").unwrap();
-    process::signal(blocked.pid, Signal::CONT).unwrap();
-    // Give the node time to attempt the interrupted operation.
-    thread::sleep(Duration::from_secs(4));
-    assert_eq!(values(&fixture.target, "orders"), written);
+    // The options do not apply to a resume.
+    for (name, ..) in copies {
+        (&task.cluster, name).pause();
+        (&task.cluster, name).run("resume");
+    }
+    write(12..13);
+    assert_copied_until(13);
+
+    let stopped = task.cluster.file(document("stopped", "existingData: stop"));
+    let fragments = ["topic_data", "stopped holds"];
+    task.cluster.exits(&format!("task apply -f {stopped} --start"), 5, &fragments);
 }
 
 /// The claim records the start offsets and the data to delete. Each owner is killed one step later
 /// than its predecessor.
 #[test]
-#[ignore = "long"]
 fn copy_initializes_once_despite_successive_owner_crashes() {
     let steps = ["before_claim", "after_claim", "before_end_txn", "after_end_txn"];
     // One extra node survives to run the task.
-    let fixture = CopyFixture::start(1, steps.len() + 1).unwrap();
-    fixture.source.create_topic("orders", 1, &[]).unwrap();
-    fixture.target.create_topic("orders", 1, &[]).unwrap();
-    write(&fixture.source, "orders", "before", 0..5);
-    write(&fixture.target, "orders", "of the past", 0..5);
-    steps.iter().for_each(|step| fixture.points.arm(step).unwrap());
-    start_without_waiting(&fixture, "shards: 1\nstart: latest\nexistingData: rewrite");
+    let task = CopyTask::new(steps.len() + 1);
+    fill(&task.source, "orders", 1, 5);
+    fill(&task.target, "orders", 1, 5);
+    steps.iter().for_each(|step| task.cluster.points.arm(step).unwrap());
+    task.cluster.apply(task.document("shards: 1\nstart: latest\nexistingData: rewrite"), "--start");
     let mut written = Vec::new();
     for step in steps {
-        let blocked = wait_blocked_at(&fixture, step).unwrap();
+        let blocked = faults::wait_blocked_at(&task, step).unwrap();
         if step == "after_claim" {
-            written = write(&fixture.source, "orders", "first", 0..20);
+            written = task.source.write("orders", "first", 0..20);
         }
-        process::signal(blocked.pid, Signal::KILL).unwrap();
+        task.cluster.kill(&blocked.name).unwrap();
     }
-    written.extend(write(&fixture.source, "orders", "then", 0..20));
-    fixture.cluster.wait(COPY, "caught-up", TIMEOUT).unwrap();
-    assert_eq!(values(&fixture.target, "orders"), written);
+    written.extend(task.source.write("orders", "then", 0..20));
+    task.catch_up();
+    assert_eq!(task.target.values("orders"), written);
+}
+
+#[test]
+fn at_least_once_keeps_start_offsets_when_first_owner_dies() {
+    let mut task = CopyTask::new(2);
+    fill(&task.source, "orders", 1, 5);
+    task.start("shards: 1\ndelivery: at_least_once\nstart: latest\nexistingData: append");
+    task.cluster.points.arm("before_flush").unwrap();
+    let mut written = task.source.write("orders", "first", 0..20);
+    let blocked = faults::wait_blocked_at(&task, "before_flush").unwrap();
+    faults::kill_node(&mut task, &blocked).unwrap();
+    written.extend(task.source.write("orders", "then", 0..20));
+    task.catch_up();
+    assert_eq!(BTreeSet::from_iter(task.target.values("orders")), BTreeSet::from_iter(written));
+}
+
+#[test]
+#[ignore = "variant of copy_initializes_once_despite_successive_owner_crashes"]
+fn at_least_once_stale_first_owner_deletes_no_copied_records() {
+    let task = CopyTask::new(2);
+    task.target.create_topic("orders", 1, &[]).unwrap();
+    task.target.write("orders", "of the past", 0..5);
+    let written = fill(&task.source, "orders", 1, 20);
+    task.cluster.points.arm("before_claim").unwrap();
+    let lines = "shards: 1\ndelivery: at_least_once\nexistingData: rewrite";
+    task.cluster.apply(task.document(lines), "--start");
+    let blocked = faults::wait_blocked_at(&task, "before_claim").unwrap();
+    let before_waking = || {
+        task.catch_up();
+        task.cluster.points.release("before_claim")
+    };
+    faults::freeze(&task, &blocked, FREEZE, before_waking).unwrap();
+    assert_eq!(task.target.values("orders"), written);
 }

@@ -1,25 +1,22 @@
 //! Consumer group offset synchronization, which lets consumers migrate to the target cluster.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use tidewire_cluster_tests::copy::{COPY, CopyFixture};
-use tidewire_testbed::reader::{Reader, Record};
-use tidewire_testbed::writer::{ProducerRecord, Writer};
+use tidewire_cluster_tests::prelude::*;
 
-use crate::copy_options::{apply, until};
+use super::record_in;
 
-const TOPICS: &str = "topics: [{all: true, rename: \"dr.{topic}\"}]";
-const SYNC: &str = "syncGroups: {match: [\"app-*\"], exclude: [app-out]}";
+const TOPICS: &str = "shards: 2\ntopics: [{all: true, rename: 'dr.{topic}'}]";
+const SYNC: &str = "syncGroups: {match: ['app-*'], exclude: [app-out]}";
 
 /// Writes transactions to both partitions, aborting every third. Returns the number of committed
 /// records.
-fn write(writer: &mut Writer, rounds: std::ops::Range<usize>) -> usize {
+fn write(writer: &mut Writer, rounds: Range<usize>) -> usize {
     let mut committed = 0;
     for round in rounds {
         writer.begin().unwrap();
-        let record =
-            |partition| ProducerRecord { partition, ..ProducerRecord::value(format!("{round}")) };
-        writer.send("orders", &[record(0), record(1)]).unwrap();
+        writer.send("orders", &[0, 1].map(|it| record_in(it, format!("{round}")))).unwrap();
         if round % 3 == 0 {
             writer.abort().unwrap();
         } else {
@@ -30,117 +27,96 @@ fn write(writer: &mut Writer, rounds: std::ops::Range<usize>) -> usize {
     committed
 }
 
-fn values(records: &[Record]) -> Vec<(u32, Vec<u8>)> {
-    let value = |record: &Record| (record.partition, record.value.clone().unwrap());
-    let mut values: Vec<_> = records.iter().map(value).collect();
-    values.sort();
-    values
+fn identity(record: &Record) -> (u32, String) {
+    (record.partition, record.text())
 }
 
-/// Returns, for each partition, the target offset of the first record that is not in `read`.
-fn expected_target_offsets(fixture: &CopyFixture, read: &[Record]) -> BTreeMap<u32, u64> {
-    fixture.prove(&["orders"], |topic| format!("dr.{topic}")).unwrap();
-    let mut next = fixture.target.end_offsets("dr.orders").unwrap().stable;
-    let read = values(read);
-    for copy in Reader::all(&fixture.target, &["dr.orders"]).unwrap().iter().rev() {
-        if !read.contains(&values(std::slice::from_ref(copy))[0]) {
-            next.insert(copy.partition, copy.offset);
-        }
-    }
-    next
+fn identities(records: &[Record]) -> Vec<(u32, String)> {
+    let mut identities: Vec<_> = records.iter().map(identity).collect();
+    identities.sort();
+    identities
+}
+
+fn target_offsets(task: &CopyTask, group: &str) -> BTreeMap<u32, u64> {
+    task.target.group_offsets(group, "dr.orders").unwrap()
+}
+
+/// Waits until the group is at the first record of each target partition that is not in `read`.
+#[track_caller]
+fn wait_translated(task: &CopyTask, group: &str, read: &[Record]) {
+    task.prove_renamed(&["orders"], |topic| format!("dr.{topic}"));
+    let (read, mut next) = (identities(read), task.target.end_offsets("dr.orders").unwrap().stable);
+    let unread = task.target.records("dr.orders").into_iter().rev();
+    let unread = unread.filter(|copy| !read.contains(&identity(copy)));
+    next.extend(unread.map(|copy| (copy.partition, copy.offset)));
+    until(&format!("{group} is at {next:?}"), || target_offsets(task, group) == next);
 }
 
 #[test]
-#[ignore = "long"]
 fn consumer_group_resumes_on_target_at_translated_offsets() {
-    let fixture = CopyFixture::start(1, 2).unwrap();
-    fixture.source.create_topic("orders", 2, &[]).unwrap();
-    let mut writer = Writer::start(&fixture.source, "lz4", Some("writer")).unwrap();
-    let written = write(&mut writer, 0..20);
-    let read = |group: &str, new: bool, count: usize| {
-        Reader::as_group(&fixture.source, (group, new), "orders", count).unwrap()
+    let task = &CopyTask::new(2);
+    task.source.create_topic("orders", 2, &[]).unwrap();
+    let mut writer = Writer::start(&task.source, "lz4", Some("writer")).unwrap();
+    let mut written = write(&mut writer, 0..20);
+    let read = |group: &str, is_new: bool, count: usize| {
+        Reader::as_group(&task.source, (group, is_new), "orders", count).unwrap()
     };
-    let half = read("app-half", true, 11);
-    let all = read("app-all", true, written);
+    let (mut half, all) = (read("app-half", true, 11), read("app-all", true, written));
     read("app-out", true, 3);
     read("other", true, 3);
     // Group synchronization can be enabled on a running task.
-    fixture.copy(TOPICS).unwrap();
-    apply(&fixture, "task", &fixture.document(&format!("{SYNC}\n{TOPICS}")));
-
-    let target_offsets = |group: &str| fixture.target.group_offsets(group, "dr.orders").unwrap();
-    let wait_synced = |group: &str, read: &[Record]| {
-        let next = expected_target_offsets(&fixture, read);
-        until("the group's offsets are synchronized", || target_offsets(group) == next);
-    };
-    wait_synced("app-all", &all);
-    wait_synced("app-half", &half);
+    task.start(TOPICS);
+    task.update(&format!("{SYNC}\n{TOPICS}"));
+    wait_translated(task, "app-all", &all);
+    wait_translated(task, "app-half", &half);
     for group in ["app-out", "other"] {
-        assert_eq!(target_offsets(group), BTreeMap::new(), "{group}");
+        assert_eq!(target_offsets(task, group), BTreeMap::new(), "{group}");
     }
     // The group consumes more from the source, and its target offsets advance.
-    let more = write(&mut writer, 20..30);
-    let after = read("app-half", false, 4);
-    let read_from_source = [half, after].concat();
-    wait_synced("app-half", &read_from_source);
+    written += write(&mut writer, 20..30);
+    half.extend(read("app-half", false, 4));
+    wait_translated(task, "app-half", &half);
 
     // The group migrates to the target. Across both clusters, it reads each record once.
-    let rest = written + more - read_from_source.len();
-    let moved = Reader::as_group(&fixture.target, ("app-half", false), "dr.orders", rest).unwrap();
-    let once = values(&[read_from_source, moved].concat());
-    let fresh = Reader::as_group(&fixture.source, ("other-new", true), "orders", written + more);
-    assert_eq!(once, values(&fresh.unwrap()));
+    let rest = written - half.len();
+    half.extend(Reader::as_group(&task.target, ("app-half", false), "dr.orders", rest).unwrap());
+    assert_eq!(identities(&half), identities(&task.source.records("orders")));
 
     // After the migration, commits on the source no longer change its target offsets.
-    let migrated_offsets = target_offsets("app-half");
+    let migrated = target_offsets(task, "app-half");
     read("app-half", false, 2);
-    until("the log reports that the group is active on the target", || {
-        let log = fixture.cluster.cli_ok(&["task", "logs", COPY]).unwrap();
-        log.contains("consumer group app-half is in use on the target")
-    });
-    assert_eq!(target_offsets("app-half"), migrated_offsets);
+    task.wait_for_log(&["consumer group app-half is in use on the target"]);
+    assert_eq!(target_offsets(task, "app-half"), migrated);
 
     // Records that other producers write to the target must not advance a caught-up group.
-    let done = read("app-done", true, written + more);
-    wait_synced("app-done", &done);
-    let end = target_offsets("app-done");
-    let mut other = Writer::start(&fixture.target, "lz4", None).unwrap();
-    let record =
-        |partition| ProducerRecord { partition, ..ProducerRecord::value("new".to_owned()) };
-    other.send("dr.orders", &[record(0), record(1)]).unwrap();
+    wait_translated(task, "app-done", &read("app-done", true, written));
+    let end = target_offsets(task, "app-done");
+    task.target.send("dr.orders", &[0, 1].map(|it| record_in(it, "new")));
     read("app-late", true, 3);
-    until("the next synchronization has run", || !target_offsets("app-late").is_empty());
-    assert_eq!(target_offsets("app-done"), end);
+    until("the next synchronization has run", || !target_offsets(task, "app-late").is_empty());
+    assert_eq!(target_offsets(task, "app-done"), end);
 
     // Nor may a group skip them if it drains the source only afterwards.
-    read("app-late", false, written + more - 3);
-    let unread = || {
-        let offsets = target_offsets("app-late");
-        let records = Reader::all(&fixture.target, &["dr.orders"]).unwrap().into_iter();
-        values(
-            &records
-                .filter(|it| offsets.get(&it.partition).is_none_or(|next| it.offset >= *next))
-                .collect::<Vec<_>>(),
-        )
-    };
-    until("the group has read all copied records", || unread().len() <= 2);
-    assert_eq!(unread(), [(0, b"new".to_vec()), (1, b"new".to_vec())]);
+    read("app-late", false, written - 3);
+    let unread = until("the group has read all copied records", || {
+        let (next, mut unread) =
+            (target_offsets(task, "app-late"), task.target.records("dr.orders"));
+        unread.retain(|it| Some(&it.offset) >= next.get(&it.partition));
+        (unread.len() <= 2).then_some(unread)
+    });
+    assert_eq!(identities(&unread), [0, 1].map(|it| (it, "new".to_owned())));
 }
 
 #[test]
-#[ignore = "long"]
 fn drained_group_is_translated_across_many_aborted_records() {
-    let fixture = CopyFixture::start(1, 1).unwrap();
-    fixture.source.create_topic("orders", 2, &[]).unwrap();
-    let mut writer = Writer::start(&fixture.source, "lz4", Some("writer")).unwrap();
+    let task = CopyTask::new(1);
+    task.source.create_topic("orders", 2, &[]).unwrap();
+    let mut writer = Writer::start(&task.source, "lz4", Some("writer")).unwrap();
     let written = write(&mut writer, 0..3);
     writer.begin().unwrap();
     writer.send("orders", &vec![ProducerRecord::value("aborted"); 500]).unwrap();
     writer.abort().unwrap();
-    let all = Reader::as_group(&fixture.source, ("app-all", true), "orders", written).unwrap();
-    fixture.copy(&format!("{SYNC}\n{TOPICS}")).unwrap();
-    let next = expected_target_offsets(&fixture, &all);
-    until("the group is at the end", || {
-        fixture.target.group_offsets("app-all", "dr.orders").unwrap() == next
-    });
+    let all = Reader::as_group(&task.source, ("app-all", true), "orders", written).unwrap();
+    task.start(&format!("{SYNC}\n{TOPICS}"));
+    wait_translated(&task, "app-all", &all);
 }

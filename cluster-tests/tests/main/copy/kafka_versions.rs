@@ -1,58 +1,66 @@
 //! Exactly-once delivery across node failures on older Kafka versions, starting with 2.5, the
 //! oldest that supports it.
 
-use std::thread;
-use std::time::Duration;
-
-use tidewire_cluster_tests::Fixture;
-use tidewire_cluster_tests::copy::CopyFixture;
-use tidewire_cluster_tests::faults::{kill_owner, restart_broker};
-use tidewire_testbed::cluster::ClusterOptions;
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
-fn broker(release: &'static str) -> Kafka {
-    Kafka::start(KafkaOptions::of(release)).unwrap()
+use super::fill;
+
+fn broker(release: &'static str) -> Broker {
+    Broker::start(KafkaOptions::of(release))
 }
 
 #[test]
-#[ignore = "long"]
+fn open_transaction_of_killed_owner_is_aborted_on_kafka_2_5() {
+    let mut task = CopyTask::between(Broker::lease(), broker(V2_5), TestCluster::start(1, 2));
+    fill(&task.source, "orders", 1, 5);
+    task.start("shards: 1");
+    task.catch_up();
+    task.cluster.points.arm("before_end_txn").unwrap();
+    task.source.write("orders", "orders", 5..10);
+    let blocked = faults::wait_blocked_at(&task, "before_end_txn").unwrap();
+    until("the transaction has records", || {
+        task.target.end_offsets("orders").map(|ends| ends.stable != ends.written)
+    });
+    faults::kill_node(&mut task, &blocked).unwrap();
+    assert_eq!(task.prove(&["orders"]), 10);
+}
+
+/// Copies between two brokers of a release under load, while the owner is killed and both brokers
+/// restart.
+fn check_exactly_once_copy(release: &'static str) {
+    let mut task = CopyTask::between(broker(release), broker(release), TestCluster::start(1, 2));
+    let faults = |task: &mut CopyTask| {
+        faults::kill_owner(task)?;
+        task.wait_for_more_records()?;
+        faults::restart_broker(&task.target, 0)?;
+        faults::restart_broker(&task.source, 0)
+    };
+    task.prove_under_load("delivery: exactly_once", faults).unwrap();
+}
+
+#[test]
+#[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
 fn copies_exactly_once_on_kafka_2_5() {
     check_exactly_once_copy(V2_5);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
 fn copies_exactly_once_on_kafka_2_8() {
     check_exactly_once_copy(V2_8);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
 fn copies_exactly_once_on_kafka_3_9() {
     check_exactly_once_copy(V3_9);
 }
 
-/// Copies between two brokers of the given version under load, while the owner is killed and both
-/// brokers restart.
-fn check_exactly_once_copy(release: &'static str) {
-    let options = ClusterOptions { coordinators: 1, ..ClusterOptions::default() };
-    let mut fixture = CopyFixture::between(broker(release), broker(release), options).unwrap();
-    let faults = |fixture: &mut CopyFixture| {
-        kill_owner(fixture)?;
-        thread::sleep(Duration::from_secs(2));
-        restart_broker(&fixture.target, 0)?;
-        restart_broker(&fixture.source, 0)?;
-        thread::sleep(Duration::from_secs(2));
-        Ok(())
-    };
-    fixture.prove_under_load("delivery: exactly_once", faults).unwrap();
-}
-
 #[test]
-#[ignore = "long"]
+#[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
 fn cdc_delivers_exactly_once_to_kafka_2_8() {
-    let kafka = broker(V2_8);
-    let mut fixture = Fixture::start("release_2_8", 2, &kafka).unwrap();
-    fixture.prove_under_load(kill_owner).unwrap();
+    let task = CdcTask::named("release-2-8").workload().kafka(&broker(V2_8));
+    task.cluster(TestCluster::start(1, 2)).start().prove_under_load(faults::kill_owner).unwrap();
 }

@@ -1,20 +1,94 @@
 //! Kafka to Kafka.
 
-mod acls;
+mod bad_records;
+mod blocked_topics;
 mod conflicts;
 mod cutover;
+mod cutover_guide;
 mod delivery;
+mod failback;
+mod failover;
 mod first_start;
 mod groups;
 mod kafka_versions;
 mod lifecycle;
 mod managed_kafka;
-mod migration;
+mod metadata_sync;
 mod old_brokers;
 mod options;
-mod problems;
-mod records;
 mod reshard;
 mod rewind;
+mod status;
 mod topic_changes;
 mod verify;
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::oracle::CopyProof;
+
+/// Longer than a lease, and than the timeout after which a frozen owner is replaced.
+const FREEZE: Duration = Duration::from_secs(5);
+
+/// Like [`CopyTask::new`], with three coordinators, so that the leader can fail.
+fn with_three_coordinators(nodes: usize) -> CopyTask {
+    CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(3, nodes))
+}
+
+/// Creates a topic whose first partition has the values `TOPIC 0` and so on, and returns them.
+fn fill(kafka: &Broker, topic: &str, partitions: u32, records: u32) -> Vec<String> {
+    kafka.create_topic(topic, partitions, &[]).unwrap();
+    kafka.write(topic, topic, 0..records)
+}
+
+/// Starts `task` on the topics `orders` and `clicks`, which have five records each.
+fn copy_two_topics(task: CopyTask, lines: &str) -> CopyTask {
+    fill(&task.source, "orders", 1, 5);
+    fill(&task.source, "clicks", 1, 5);
+    task.start(lines);
+    task.prove(&["orders", "clicks"]);
+    task
+}
+
+/// A document that copies the topic of the task's name from the shared broker.
+fn shared_document(name: &str, target: &Broker) -> Document {
+    Document::copy(name, &kafka().bootstrap(), &target.bootstrap())
+        .with(&format!("shards: 1\ntopics: [{{match: [{name}]}}]"))
+}
+
+/// Starts a task on the shared cluster. The test must delete it.
+#[track_caller]
+fn start_shared(name: &str, document: Document) -> (&'static TestCluster, &str) {
+    cluster().apply(document, "--start --wait");
+    (cluster(), name)
+}
+
+/// A document that registers a Kafka cluster.
+fn connection(name: &str, brokers: &str) -> Document {
+    Document::new("kafka_connection", name).with(&format!("brokers: ['{brokers}']"))
+}
+
+/// A record without a key.
+fn record_in(partition: u32, value: impl Into<Vec<u8>>) -> ProducerRecord {
+    ProducerRecord { partition, ..ProducerRecord::value(value) }
+}
+
+/// Reads as a group, which starts at the earliest record if it has no offsets, and returns the values.
+fn consume(kafka: &Broker, group: &str, topic: &str, count: usize) -> Vec<String> {
+    Reader::as_group(kafka, (group, true), topic, count).unwrap().iter().map(Record::text).collect()
+}
+
+/// Asserts that there are `count` originals, and that the copies match them.
+#[track_caller]
+fn assert_identical(originals: &[Record], copies: &[Record], count: usize) {
+    assert_eq!(originals.len(), count);
+    let mut proof = CopyProof::default();
+    proof.compare(&originals[0].topic, originals, copies);
+    assert!(proof.holds(), "{proof}");
+}
+
+/// Waits until a topic has `count` partitions. A task catches up without its empty ones.
+#[track_caller]
+fn wait_for_partitions(kafka: &Broker, topic: &str, count: usize) {
+    until(&format!("{topic} has {count} partitions"), || {
+        kafka.end_offsets(topic).map(|ends| ends.stable.len() == count)
+    });
+}

@@ -1,0 +1,42 @@
+//! Pauses, verifies and cuts over the topics of a copy task in a browser.
+
+use tidewire_browser::Browser;
+use tidewire_cluster_tests::prelude::*;
+
+use super::{inspect, open};
+
+#[test]
+fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
+    let task = CopyTask::new(1);
+    for topic in ["orders", "clicks"] {
+        task.source.create_topic(topic, 1, &[])?;
+        task.source.write(topic, topic, 0..5);
+    }
+    task.start("shards: 1");
+    task.prove(&["orders", "clicks"]);
+    let browser = &Browser::start()?;
+    let open = |tab: &str| open(browser, &task.cluster, &format!("/tasks/mirror/{tab}"));
+    open("partitions?search=clicks")?;
+    browser.click("Pause topic")?;
+    browser.wait_for("#partitions", "Paused")?;
+    inspect(browser, "topic-paused")?;
+    browser.click("Resume")?;
+    task.wait_for(|status| status["heldTopics"] == json!({}));
+
+    task.target.write("orders", "foreign", 0..1);
+    open("verify")?;
+    browser.click("Verify")?;
+    browser.wait_for("#verification", "is not in the source")?;
+    inspect(browser, "copy-verified")?;
+
+    open("cutover")?;
+    browser.fill("Topics", "clicks")?;
+    browser.click("Check")?;
+    browser.wait_for("main", "Nothing prevents the cutover")?;
+    inspect(browser, "cutover-ready")?;
+    browser.fill("Task name", task.name())?;
+    browser.click("Cut over")?;
+    browser.wait_for("#cut-over-done", &task.target.bootstrap())?;
+    assert_eq!(task.status()["heldTopics"], json!({"clicks": "cut_over"}));
+    inspect(browser, "cutover-done")
+}

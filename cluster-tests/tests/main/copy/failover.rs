@@ -1,0 +1,110 @@
+//! Each record is copied once while nodes, the leader and brokers fail, and while shards move.
+
+use std::collections::BTreeSet;
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::fault_points::FaultPoints;
+use tidewire_testbed::shards::ShardStatus;
+
+use super::{FREEZE, with_three_coordinators};
+
+/// Runs `faults` while each of two partitions per shard gets `rate` records per second, then compares
+/// source and target.
+fn survives(
+    mut task: CopyTask,
+    shards: u32,
+    rate: u32,
+    faults: impl FnOnce(&mut CopyTask) -> Result<()>,
+) {
+    let partitions = 2 * shards;
+    task.source.create_topic("orders", partitions, &[]).unwrap();
+    task.start(&format!("shards: {shards}"));
+    let load = CopyLoad::start(&task.source, "orders", partitions, rate * partitions).unwrap();
+    task.wait_for_more_records().unwrap();
+    faults(&mut task).unwrap();
+    task.wait_for_more_records().unwrap();
+    let written = load.finish().unwrap();
+    assert_eq!(task.prove(&["orders"]), written);
+}
+
+fn owners(shards: &[ShardStatus]) -> BTreeSet<&str> {
+    shards.iter().map(|shard| &*shard.node).collect()
+}
+
+/// Waits until the shards on `node` have moved, and asserts that no other shard moved or restarted.
+fn check_moved_from(task: &CopyTask, node: &str, before: &[ShardStatus]) -> Result<()> {
+    task.wait_settled(Some(node))?;
+    let after = task.shards()?;
+    assert_eq!(before.len(), after.len());
+    assert!(owners(before).contains(node), "{node} owned no shards: {before:?}");
+    for (old, new) in before.iter().zip(after) {
+        let moved = old.node == node;
+        assert_eq!(moved, new.epoch > old.epoch, "{old:?} became {new:?}");
+        assert!(moved || (new.node == old.node && new.restarts == old.restarts), "{new:?}");
+    }
+    task.wait_for_more_records()
+}
+
+#[test]
+fn mixed_workload_survives_killed_owner_and_leader() {
+    let kill_both =
+        |task: &mut CopyTask| faults::kill_owner(task).and_then(|()| faults::kill_leader(task));
+    with_three_coordinators(2).prove_under_load("shards: 2", kill_both).unwrap();
+}
+
+#[test]
+fn frozen_owner_is_fenced_at_every_fault_point() {
+    survives(CopyTask::new(2), 2, 4, |task| {
+        let points = ["before_init_producer", "after_claim", "before_end_txn", "after_end_txn"];
+        points.into_iter().try_for_each(|point| faults::freeze_at(task, point, FREEZE))
+    });
+}
+
+#[test]
+fn node_failure_or_drain_moves_only_its_shards() {
+    survives(CopyTask::new(3), 6, 4, |task| {
+        let before = task.shards()?;
+        let [killed, drained, _] = Vec::from_iter(owners(&before))[..] else {
+            panic!("all nodes must share the task: {before:?}")
+        };
+        task.cluster.kill(killed)?;
+        check_moved_from(task, killed, &before)?;
+        let before = task.shards()?;
+        task.cluster.run(&format!("nodes drain {drained}"));
+        check_moved_from(task, drained, &before)
+    });
+}
+
+/// Rebalancing starts once the cluster has been stable for 30 s, and moves one shard at a time.
+#[test]
+fn shards_rebalance_onto_new_node_under_load() {
+    survives(CopyTask::new(2), 6, 4, |task| {
+        task.cluster.add_node("added", &[])?;
+        task.wait_for(|it| {
+            items(&it["shards"]).filter(|shard| shard["node"] == "added").count() >= 2
+        });
+        task.wait_settled(None)?;
+        assert_eq!(owners(&task.shards()?).len(), 3, "every node must own a shard");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
+fn separately_read_partitions_survive_owner_kill_and_broker_restart() {
+    let env = vec![FaultPoints::flags("read_apart")];
+    let cluster = TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 2) }).unwrap();
+    survives(CopyTask::between(Broker::lease(), Broker::lease(), cluster), 2, 150, |task| {
+        let wait_for_split = |task: &CopyTask, before: usize| {
+            until("busy partitions are read separately", || {
+                let splits = task.cluster.logged("moved busy partitions to a dedicated consumer");
+                splits.map(|splits| (splits > before).then_some(splits))
+            })
+        };
+        let before = wait_for_split(task, 0);
+        faults::kill_owner(task)?;
+        wait_for_split(task, before);
+        faults::restart_broker(&task.source, 0)
+    });
+}
