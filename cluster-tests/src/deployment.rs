@@ -60,14 +60,6 @@ pub fn as_user(host: &Host, id: &str) -> Command {
     command
 }
 
-/// Repeats `attempt` until it succeeds.
-///
-/// # Errors
-/// Returns the last error after [`wait::TIMEOUT`].
-pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    wait::until("the attempt succeeds", || attempt().map(Some))
-}
-
 /// The CLI of a deployment. The function returns a `tidewire` command with admin credentials.
 #[expect(missing_debug_implementations, reason = "functions do not implement Debug")]
 pub struct Cli<'a>(pub &'a dyn Fn() -> Command);
@@ -87,10 +79,10 @@ impl Cli<'_> {
     /// # Errors
     /// Fails with the last output after [`wait::TIMEOUT`].
     pub fn wait_for(&self, arguments: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
-        retry(|| {
+        wait::until(&format!("`{arguments}` has the expected output"), || {
             let output = serde_json::from_str(&self.run(&format!("{arguments} -o json"))?)?;
-            ensure!(condition(&output), "tidewire {arguments} still returns {output}");
-            Ok(output)
+            ensure!(condition(&output), "{output}");
+            Ok(Some(output))
         })
     }
 
@@ -114,10 +106,10 @@ impl Cli<'_> {
     /// # Errors
     /// Fails after [`wait::TIMEOUT`].
     pub fn wait_for_record(&self, text: &str) -> Result<()> {
-        retry(|| {
+        wait::until(&format!("a record contains {text:?}"), || {
             let records = self.run("task tail orders")?;
-            ensure!(records.contains(text), "no record contains {text:?}: {records}");
-            Ok(())
+            ensure!(records.contains(text), "{records}");
+            Ok(true)
         })
     }
 }

@@ -4,13 +4,16 @@ use std::fs;
 use std::os::unix::fs::chown;
 use std::process::Command;
 
-use serde_json::{Map, Value};
+use serde_json::Map;
 use tidewire_cluster_tests::deployment::{
-    Cli, as_user, forward_kafka, install_binary, items, repository_path, retry,
+    Cli, as_user, forward_kafka, install_binary, repository_path,
 };
+use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::network::{Host, Network};
-use tidewire_testbed::servers::{Postgres, PostgresOptions};
-use tidewire_testbed::{process, tools};
+use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
+use tidewire_testbed::tools;
+
+use super::text;
 
 /// The user of docker/Dockerfile.
 const IMAGE_USER: u32 = 10001;
@@ -25,14 +28,14 @@ fn services() -> Map<String, Value> {
 }
 
 fn strings(array: &Value) -> impl Iterator<Item = &str> {
-    items(array).map(|item| item.as_str().unwrap())
+    items(array).map(text)
 }
 
 fn mount_volumes(network: &Network, name: &str, service: &Value) {
     for volume in items(&service["volumes"]) {
         // The source of a bind mount is absolute, so it replaces the folder.
-        let source = network.folder().join(volume["source"].as_str().unwrap());
-        let target = volume["target"].as_str().unwrap();
+        let source = network.folder().join(text(&volume["source"]));
+        let target = text(&volume["target"]);
         if volume["type"] == "volume" {
             fs::create_dir_all(&source).unwrap();
             // A new volume inherits the owner of its mount point in the image.
@@ -48,26 +51,26 @@ fn service_command(host: &Host, service: &Value) -> Command {
     command.args(["env", "--chdir", service["working_dir"].as_str().unwrap_or("/"), "tidewire"]);
     command.args(strings(&service["command"]));
     for (name, value) in service["environment"].as_object().into_iter().flatten() {
-        command.env(name, value.as_str().unwrap());
+        command.env(name, text(value));
     }
     command
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs Compose"]
 fn ports_are_on_loopback_and_mounted_files_exist() {
     for (name, service) in services() {
         for port in items(&service["ports"]) {
             assert_eq!(port["host_ip"], "127.0.0.1", "{name}");
         }
         for volume in items(&service["volumes"]).filter(|it| it["type"] == "bind") {
-            assert!(fs::exists(volume["source"].as_str().unwrap()).unwrap(), "{name}: {volume}");
+            assert!(fs::exists(text(&volume["source"])).unwrap(), "{name}: {volume}");
         }
     }
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs Compose"]
 fn services_form_a_secure_cluster_and_run_the_sample_task() {
     let services = services();
     let network = Network::new(&services.keys().collect::<Vec<_>>()).unwrap();
@@ -89,17 +92,17 @@ fn services_form_a_secure_cluster_and_run_the_sample_task() {
         .map(|(host, it)| host.spawn(&mut service_command(host, it)).unwrap())
         .collect();
 
-    let postgres = Postgres::start(PostgresOptions::default()).unwrap();
+    let postgres = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut shop = postgres.connect().unwrap();
     let password = network["init"].shell("cat /run/postgres-password/password").unwrap();
     shop.batch_execute(&format!("ALTER ROLE postgres PASSWORD '{password}'")).unwrap();
-    shop.batch_execute(include_str!("../../../docker/compose/shop.sql")).unwrap();
+    shop.batch_execute(include_str!("../../../../docker/compose/shop.sql")).unwrap();
     network["postgres"].forward(5432, postgres.address().port).unwrap();
     forward_kafka(&network).unwrap();
 
     for (host, service) in &servers {
         let check: Vec<_> = strings(&service["healthcheck"]["test"]).skip(1).collect();
-        retry(|| host.shell(&check.join(" "))).unwrap();
+        until("the health check passes", || host.shell(&check.join(" ")).map(Some));
     }
     let cli = Cli(&|| service_command(&network["cli"], &services["cli"]));
     cli.wait_for_secure_cluster(3).unwrap();

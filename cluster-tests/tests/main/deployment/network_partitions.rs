@@ -1,101 +1,88 @@
 //! Network partitions in a secure cluster whose members run on separate hosts.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use tidewire_cluster_tests::deployment::{Cli, forward_kafka, install_binary, items, retry};
-use tidewire_cluster_tests::{FixtureSource, TASK, kafka, postgres, seed};
+use tidewire_cluster_tests::deployment::{Cli, forward_kafka, install_binary};
+use tidewire_cluster_tests::prelude::*;
+use tidewire_cluster_tests::seed;
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::network::{Network, Partition};
 use tidewire_testbed::oracle::expected::keys;
-use tidewire_testbed::oracle::{Format, prove};
 use tidewire_testbed::process::Process;
-use tidewire_testbed::reader::Reader;
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
-use tidewire_testbed::task::{CopyDocument, TaskDocument};
-use tidewire_testbed::workload::{TABLES, Workload, WorkloadOptions, create_tables};
+use tidewire_testbed::workload::{TABLES, Workload, WorkloadOptions};
 
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 const NODES: [&str; 2] = ["n1", "n2"];
 const ADMIN: &str = "admin";
-const TOPIC: &str = "network_partitions";
-const TOPIC_PARTITIONS: u32 = 4;
 const DROP: &str = "drop";
 const REFUSE: &str = "reject with tcp reset";
 const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs root"]
 fn partitioned_leader_and_owner_preserve_exactly_once() {
-    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
-    let mut members = start_members(&network);
-    let mut source = FixtureSource::create(postgres(), TOPIC, &TABLES, create_tables).unwrap();
+    const NAME: &str = "network-partitions";
+    let (network, mut members) = start_members();
     let cli = Cli(&|| network[ADMIN].command("tidewire"));
-    start_task(&network, &cli, &source);
-    let options = WorkloadOptions { seed: seed(), ..WorkloadOptions::default() };
-    let load = Workload::start(&source.address, &options).unwrap();
-    wait_for_more_records(TOPIC);
+    let mut task = start_task(&network, &cli, NAME);
+    let load = start_load(&task);
+    wait_for_more_records(NAME);
 
-    partition_leader(&network, &cli);
-    partition_owner(&network, &cli);
+    partition_leader(&network, &cli, NAME);
+    partition_owner(&network, &cli, NAME);
     cli.wait_for_secure_cluster(NODES.len()).unwrap();
-    wait_for_more_records(TOPIC);
+    wait_for_more_records(NAME);
 
     load.stop().unwrap();
-    assert_exactly_once(&cli, &mut source);
+    assert_exactly_once(&cli, &mut task);
     assert!(members.iter_mut().all(Process::is_running));
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs root"]
 fn owner_without_a_route_to_postgres_or_kafka_is_replaced() {
-    const NAME: &str = "isolated_owner";
-    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
-    let _members = start_members(&network);
-    let mut source = FixtureSource::create(postgres(), NAME, &TABLES, create_tables).unwrap();
+    const NAME: &str = "isolated-owner";
+    let (network, _members) = start_members();
     let cli = Cli(&|| network[ADMIN].command("tidewire"));
-    start_task(&network, &cli, &source);
-    let (postgres_port, kafka_port) = (source.address.port, kafka().broker_ports()[0]);
+    let mut task = start_task(&network, &cli, NAME);
+    let (postgres_port, kafka_port) = (task.address.port, kafka().broker_ports()[0]);
     for port in [postgres_port, kafka_port] {
-        isolate_owner(&network, &cli, TASK, port, DROP).heal().unwrap();
+        isolate_owner(&network, &cli, NAME, port, DROP).heal().unwrap();
     }
 
-    let options = WorkloadOptions { seed: seed(), rows_per_second: 300, ..Default::default() };
-    let load = Workload::start(&source.address, &options).unwrap();
+    let load = start_load(&task);
     for verdict in [DROP, REFUSE] {
         for port in [postgres_port, kafka_port] {
             wait_for_more_records(NAME);
-            let partition = isolate_owner(&network, &cli, TASK, port, verdict);
+            let partition = isolate_owner(&network, &cli, NAME, port, verdict);
             wait_for_more_records(NAME);
             assert!(partition.heal().unwrap() > 0, "no packet was dropped");
         }
     }
     load.stop().unwrap();
-    assert_exactly_once(&cli, &mut source);
+    assert_exactly_once(&cli, &mut task);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs root"]
 fn copy_owner_without_a_route_to_source_or_target_is_replaced() {
-    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
-    let _members = start_members(&network);
+    let origin = Broker::lease();
+    let (network, _members) = start_members();
     let cli = Cli(&|| network[ADMIN].command("tidewire"));
-    let origin = Kafka::start(KafkaOptions::default()).unwrap();
     let ports = [&origin, kafka()].map(|cluster| cluster.broker_ports()[0]);
     for node in NODES {
         ports.iter().for_each(|port| network[node].forward(*port, *port).unwrap());
     }
-    cli.wait_for_secure_cluster(NODES.len()).unwrap();
     for delivery in ["exactly_once", "at_least_once"] {
         let name = &format!("isolated-{}", delivery.replace('_', "-"));
         origin.create_topic(name, 1, &[]).unwrap();
         let load = CopyLoad::start(&origin, name, 1, 200).unwrap();
         let lines = &format!("topics: [{{match: [{name}]}}]\nshards: 1\ndelivery: {delivery}");
-        let (source, target) = (&origin.bootstrap(), &kafka().bootstrap());
-        let document = CopyDocument { name, source, target, lines };
-        network[ADMIN].write("/run/task.yaml", &document.yaml()).unwrap();
-        cli.run("apply -f /run/task.yaml --start --wait --timeout 2m").unwrap();
+        apply(
+            &network,
+            &cli,
+            &Document::copy(name, &origin.bootstrap(), &kafka().bootstrap()).with(lines),
+        );
         for port in ports {
             wait_for_more_records(name);
             let partition = isolate_owner(&network, &cli, name, port, DROP);
@@ -106,7 +93,7 @@ fn copy_owner_without_a_route_to_source_or_target_is_replaced() {
         cli.run(&format!("task wait {name} --for caught-up --timeout 2m")).unwrap();
         cli.run(&format!("task pause {name}")).unwrap();
         let [originals, mut copies] = [&origin, kafka()].map(|cluster| {
-            let records = Reader::all(cluster, &[name]).unwrap().into_iter();
+            let records = cluster.records(name).into_iter();
             records.map(|record| (record.key, record.value)).collect::<Vec<_>>()
         });
         if delivery == "at_least_once" {
@@ -145,17 +132,17 @@ fn streaming_shard(cli: &Cli<'_>, task: &str, excluded: Option<&str>) -> Value {
     task.unwrap()["shards"][0].take()
 }
 
-fn assert_exactly_once(cli: &Cli<'_>, source: &mut FixtureSource) {
-    cli.run("task wait orders --for caught-up --timeout 2m").unwrap();
-    let changes = source.oracle_slot.take(&mut source.client).unwrap();
-    let keys = keys(&mut source.client, &TABLES).unwrap();
-    let records = Reader::until_end(kafka(), &[&source.name]).unwrap();
-    let proof = prove(&changes, &keys, Format::DtsAvro, TOPIC_PARTITIONS, records).unwrap();
+fn assert_exactly_once(cli: &Cli<'_>, task: &mut CdcTask) {
+    cli.run(&format!("task wait {} --for caught-up --timeout 2m", task.name)).unwrap();
+    let changes = task.oracle.as_mut().unwrap().take(&mut task.client).unwrap();
+    let expected = (changes, keys(&mut task.client, &TABLES).unwrap());
+    let proof = task.compare(&expected, &task.name, Format::DtsAvro).unwrap();
     assert!(proof.holds() && proof.records > 100, "seed {}\n{proof}", seed());
 }
 
-fn start_members(network: &Network) -> Vec<Process> {
-    install_binary(network).unwrap();
+fn start_members() -> (Network, Vec<Process>) {
+    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
+    install_binary(&network).unwrap();
     let init = "tidewire cluster init --dir cluster --nodes n1,n2 \
                     --coordinators c1=c1:7400,c2=c2:7400,c3=c3:7400
                 tidewire profile set test --from cluster/admin/profile.yaml";
@@ -168,32 +155,35 @@ fn start_members(network: &Network) -> Vec<Process> {
             .unwrap()
     };
     let coordinators = COORDINATORS.map(|name| start("coordinator", name));
-    coordinators.into_iter().chain(NODES.map(|name| start("node", name))).collect()
+    let members = coordinators.into_iter().chain(NODES.map(|name| start("node", name))).collect();
+    (network, members)
 }
 
-fn start_task(network: &Network, cli: &Cli<'_>, source: &FixtureSource) {
-    forward_kafka(network).unwrap();
-    for node in NODES {
-        network[node].forward(source.address.port, source.address.port).unwrap();
-    }
-    let topic = source.name.as_str();
-    kafka().create_topic(topic, TOPIC_PARTITIONS, &[]).unwrap();
-    let task = TaskDocument {
-        name: TASK,
-        postgres: &source.address,
-        bootstrap: &kafka().bootstrap(),
-        objects: &TABLES.map(|table| (table, topic)),
-        format: Format::DtsAvro.document(),
-        partition: "by_primary_key",
-    };
-    network[ADMIN].write("/run/task.yaml", &task.yaml()).unwrap();
+fn apply(network: &Network, cli: &Cli<'_>, document: &Document) {
+    network[ADMIN].write("/run/task.yaml", &document.to_string()).unwrap();
     cli.wait_for_secure_cluster(NODES.len()).unwrap();
     cli.run("apply -f /run/task.yaml --start --wait --timeout 2m").unwrap();
 }
 
+/// Starts a task on the network's cluster. Only `cli` reaches it; the methods of [`Task`] do not.
+fn start_task(network: &Network, cli: &Cli<'_>, name: &str) -> CdcTask {
+    let task = CdcTask::named(name).workload().create();
+    forward_kafka(network).unwrap();
+    for node in NODES {
+        network[node].forward(task.address.port, task.address.port).unwrap();
+    }
+    apply(network, cli, &task.document);
+    task
+}
+
+fn start_load(task: &CdcTask) -> Workload {
+    let options = WorkloadOptions { seed: seed(), rows_per_second: 300, ..Default::default() };
+    Workload::start(&task.address, &options).unwrap()
+}
+
 /// Separates the leader from the other coordinators. Nodes and the CLI still reach it, and must
 /// find the new leader anyway.
-fn partition_leader(network: &Network, cli: &Cli<'_>) {
+fn partition_leader(network: &Network, cli: &Cli<'_>, task: &str) {
     let before = cli.wait_for_secure_cluster(NODES.len()).unwrap();
     let leader = before["leader"].as_str().unwrap();
     let others = COORDINATORS.into_iter().filter(|name| *name != leader);
@@ -208,36 +198,31 @@ fn partition_leader(network: &Network, cli: &Cli<'_>) {
     let during = cli.wait_for("cluster status", is_replaced).unwrap();
     assert!(during["term"].as_u64() > before["term"].as_u64(), "{during}");
     wait_until_not_ready(network, leader);
-    wait_for_more_records(TOPIC);
+    wait_for_more_records(task);
     assert!(partition.heal().unwrap() > 0, "no packet was dropped");
 }
 
 /// Separates the owner from the coordinators. It still reaches PostgreSQL and Kafka, so only
 /// fencing stops it from writing.
-fn partition_owner(network: &Network, cli: &Cli<'_>) {
+fn partition_owner(network: &Network, cli: &Cli<'_>, task: &str) {
     cli.wait_for_secure_cluster(NODES.len()).unwrap();
-    let before = streaming_shard(cli, TASK, None);
+    let before = streaming_shard(cli, task, None);
     let owner = before["node"].as_str().unwrap();
     let partition = network[owner].partition(COORDINATORS.map(|name| &network[name])).unwrap();
 
-    let during = streaming_shard(cli, TASK, Some(owner));
+    let during = streaming_shard(cli, task, Some(owner));
     assert!(during["epoch"].as_u64() > before["epoch"].as_u64(), "{during}");
     wait_until_not_ready(network, owner);
-    wait_for_more_records(TOPIC);
+    wait_for_more_records(task);
     assert!(partition.heal().unwrap() > 0, "no packet was dropped");
 }
 
 fn wait_until_not_ready(network: &Network, member: &str) {
     let check = "curl --silent --include http://127.0.0.1:7480/readyz | grep '^HTTP/1.1 503'";
-    retry(|| network[member].shell(check)).unwrap();
+    until(&format!("{member} is not ready"), || network[member].shell(check).map(Some));
 }
 
 fn wait_for_more_records(topic: &str) {
-    let committed = || kafka().end_offsets(topic).unwrap().stable.values().sum::<u64>();
-    let before = committed();
-    let check = || {
-        anyhow::ensure!(committed() > before + 200, "delivery stalled near offset {before}");
-        Ok(())
-    };
-    retry(check).unwrap();
+    let before = kafka().stable_offsets(topic).unwrap();
+    until("records are delivered", || kafka().stable_offsets(topic).map(|now| now > before + 200));
 }

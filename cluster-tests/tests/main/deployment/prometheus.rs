@@ -1,44 +1,25 @@
 //! A real Prometheus scrapes a secure cluster, with the shipped rules and dashboard queries.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::process::Command;
 
-use serde_json::{Value, json};
-use tidewire_cluster_tests::{TASK, kafka};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
-use tidewire_testbed::oracle::Format;
-use tidewire_testbed::process::{self, Process, Signal};
+use tidewire_cluster_tests::deployment::repository_path;
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::cluster::Member;
+use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::free_port;
-use tidewire_testbed::task::CopyDocument;
+use tidewire_testbed::wait::TIMEOUT;
 
-use crate::source_options::until;
-use crate::target_failures::acl_broker;
-use crate::task_fixture::TIMEOUT;
-use crate::task_totals::{deliver_100_rows, start};
+use super::{http, promtool, text};
 
-const MONITORING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/monitoring");
-const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
+const DASHBOARD: &str =
+    include_str!("../../../../docker/monitoring/grafana/dashboards/tidewire.json");
+const REFERENCE: &str = include_str!("../../../../docs/reference/metrics.md");
 const COPY: &str = "scraped-copy";
-
-fn http() -> ureq::Agent {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
-    config.timeout_global(Some(TIMEOUT)).build().into()
-}
 
 fn get(server: &Member, path: &str) -> (u16, String) {
     let mut response = http().get(format!("{}{path}", server.http)).call().unwrap();
     (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
-}
-
-/// Waits until the leader exports `sample`, which is a whole line.
-pub(crate) fn wait_for_sample(cluster: &Cluster, sample: &str) {
-    until(sample, || get(&cluster.leader().unwrap(), "/metrics").1.lines().any(|it| it == sample));
-}
-
-pub(crate) fn promtool(arguments: &[&str]) -> Command {
-    let mut command = Command::new("promtool");
-    command.args(arguments).current_dir(MONITORING);
-    command
 }
 
 struct Prometheus {
@@ -47,20 +28,20 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn scraping(cluster: &Cluster) -> Self {
+    fn scraping(cluster: &TestCluster) -> Self {
         let job = |name: &str, servers: &[Member]| {
             let targets: Vec<_> = servers.iter().map(|it| it.http.replace("http://", "")).collect();
             json!({"job_name": name, "static_configs": [{"targets": targets}]})
         };
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [format!("{MONITORING}/alerts.yml")],
+            "rule_files": [repository_path("docker/monitoring/alerts.yml")],
             "scrape_configs": [
                 job("tidewire-coordinator", cluster.coordinators()),
                 job("tidewire-node", cluster.nodes()),
             ],
         });
-        let config = cluster.document("prometheus", &config.to_string()).unwrap();
+        let config = cluster.file(config);
         let address = format!("127.0.0.1:{}", free_port().unwrap());
         let mut command = Command::new("prometheus");
         command.args(["--web.listen-address", &address, "--config.file"]).arg(config);
@@ -89,44 +70,40 @@ impl Prometheus {
 }
 
 fn dashboard_queries() -> Vec<String> {
-    let text =
-        fs::read_to_string(format!("{MONITORING}/grafana/dashboards/tidewire.json")).unwrap();
-    let text = text.replace("$task", ".*").replace("$__rate_interval", "5m");
-    let dashboard: Value = serde_json::from_str(&text).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
-    let queries: Vec<_> = targets.map(|it| it["expr"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(queries.len(), text.matches("\"expr\"").count());
+    let source = DASHBOARD.replace("$task", ".*").replace("$__rate_interval", "5m");
+    let dashboard: Value = serde_json::from_str(&source).unwrap();
+    let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
+    let queries: Vec<_> = targets.map(|it| text(&it["expr"]).to_owned()).collect();
+    assert_eq!(queries.len(), source.matches("\"expr\"").count());
     queries
 }
 
 /// Asserts that `promtool` has no complaint about any server, and that together they export every
 /// metric in the reference.
-fn assert_metrics_are_complete_and_valid(cluster: &Cluster) {
-    let reference = fs::read_to_string(REFERENCE).unwrap();
+fn assert_metrics_are_complete_and_valid(cluster: &TestCluster) {
     let mut missing: Vec<_> =
-        reference.split('`').filter(|it| it.starts_with("tidewire_")).collect();
+        REFERENCE.split('`').filter(|it| it.starts_with("tidewire_")).collect();
     assert!(!missing.is_empty());
     until("every metric is exported", || {
         for server in cluster.coordinators().iter().chain(cluster.nodes()) {
             let (_, metrics) = get(server, "/metrics");
             missing.retain(|name| !metrics.contains(&format!("# TYPE {name} ")));
-            let file = File::open(cluster.document("scrape", &metrics).unwrap()).unwrap();
+            let file = File::open(cluster.file(metrics)).unwrap();
             let lint = promtool(&["check", "metrics"]).stdin(file).output().unwrap();
             assert!(lint.status.success() && lint.stderr.is_empty(), "{lint:?}");
         }
-        eprintln!("not exported yet: {missing:?}");
-        missing.is_empty()
+        ensure!(missing.is_empty(), "not exported: {missing:?}");
+        Ok(true)
     });
 }
 
 /// Kills both followers and then the leader.
-fn assert_quorum_loss_is_reported(cluster: &Cluster, prometheus: &Prometheus) {
+fn assert_quorum_loss_is_reported(cluster: &TestCluster, prometheus: &Prometheus) {
     const ALERT: &str = r#"ALERTS{alertname="TidewireQuorumLost"}"#;
     prometheus.wait_for(&format!("absent({ALERT})"));
-    let leader = cluster.leader().unwrap();
+    let leader = cluster.wait_for_leader(None).unwrap();
     for follower in cluster.coordinators().iter().filter(|it| **it != leader) {
-        process::signal(follower.pid, Signal::KILL).unwrap();
+        cluster.kill(&follower.name).unwrap();
     }
     prometheus.wait_for(&format!("{ALERT} and on () absent(tidewire_task_phase)"));
     for (server, reason) in [(&leader, "no quorum"), (&cluster.nodes()[0], "no leader")] {
@@ -134,7 +111,7 @@ fn assert_quorum_loss_is_reported(cluster: &Cluster, prometheus: &Prometheus) {
         assert_eq!(get(server, "/healthz").0, 200);
     }
     assert!(!get(&leader, "/metrics").1.contains("tidewire_task"));
-    process::signal(leader.pid, Signal::KILL).unwrap();
+    cluster.kill(&leader.name).unwrap();
     prometheus.wait_for(&format!("{ALERT} and on () absent_over_time(tidewire_raft_term[3s])"));
     prometheus.wait_for("tidewire_shard_records_total");
 }
@@ -148,32 +125,28 @@ fn every_dashboard_query_selects_the_cluster() {
 }
 
 #[test]
-#[ignore = "needs promtool"]
+#[ignore = "needs Prometheus"]
 fn promtool_accepts_the_configuration_and_the_rule_tests() {
     process::run(&mut promtool(&["check", "config", "--lint-fatal", "prometheus.yml"])).unwrap();
     process::run(&mut promtool(&["test", "rules", "alerts.test.yml"])).unwrap();
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs Prometheus"]
 fn prometheus_scrapes_a_secure_cluster() {
-    let mut fixture =
-        start("scraped", ClusterOptions { secure: true, ..ClusterOptions::default() });
-    let prometheus = Prometheus::scraping(&fixture.cluster);
+    let mut task = CdcTask::named("scraped").cluster(TestCluster::secure(3, 2)).start();
+    let cluster = &task.cluster.clone();
+    let prometheus = Prometheus::scraping(cluster);
     kafka().create_topic(COPY, 1, &[]).unwrap();
-    let (source, target) = (&kafka().bootstrap(), &acl_broker().bootstrap());
-    let lines = &format!("topics: [{{match: ['{COPY}']}}]");
-    fixture
-        .cluster
-        .apply_and_start(&CopyDocument { name: COPY, source, target, lines }.yaml())
-        .unwrap();
+    let copy = Document::copy(COPY, &kafka().bootstrap(), &acl_broker().bootstrap());
+    let copy = copy.with(&format!("topics: [{{match: [{COPY}]}}]"));
+    cluster.apply(&copy, "--start --wait");
     prometheus.wait_for("sum(tidewire_ready) == 5");
-    deliver_100_rows(&mut fixture);
-    prometheus.wait_for(&format!("tidewire_task_records_total{{task='{TASK}'}} == 100"));
+    task.insert(1..=100);
+    prometheus.wait_for("tidewire_task_records_total{task='scraped'} == 100");
     prometheus.wait_for("count(tidewire_certificate_expiry_timestamp_seconds > time()) == 10");
-    let backup = fixture.cluster.folder().join("scraped.backup");
-    fixture.cluster.cli_ok(&["cluster", "backup", backup.to_str().unwrap()]).unwrap();
-    fixture.cluster.cli_ok(&["token", "create", "expiring", "--role=viewer"]).unwrap();
+    cluster.run(&format!("cluster backup {}/scraped.backup", cluster.folder().display()));
+    cluster.run("token create expiring --role=viewer");
     for query in dashboard_queries() {
         // Grafana's variable is empty if the series have no such label.
         prometheus.wait_for(&query.replace("$cluster", ""));
@@ -182,28 +155,21 @@ fn prometheus_scrapes_a_secure_cluster() {
     prometheus.wait_for("absent(ALERTS{alertname!~'Tidewire(SlowRaftDisk|CoordinatorBusy)'})");
 
     // A failed precheck supplies the metric that exists only during an error.
-    let broken = CopyDocument { name: "broken", source, target: source, lines }.yaml();
-    let broken = fixture.cluster.document("broken", &broken).unwrap();
-    let applied = fixture
-        .cluster
-        .cli(&["apply", "-f", broken.to_str().unwrap(), "--start", "--wait"])
-        .unwrap();
-    assert_eq!(applied.code, 5, "{applied:?}");
+    let broken = cluster.file(copy.with("name: broken").brokers("target", &kafka().bootstrap()));
+    cluster.exits(&format!("apply -f {broken} --start --wait"), 5, &[]);
     // A throttled snapshot supplies the progress metrics.
-    fixture.client.batch_execute("ANALYZE t").unwrap();
-    let throttled = |yaml| format!("{yaml}\nsnapshot: {{mode: initial, rowsPerSecond: 1}}\n");
-    fixture.start_task("loading", "scraped-loading", Format::DtsAvro, throttled).unwrap();
-    assert_metrics_are_complete_and_valid(&fixture.cluster);
-    fixture.cluster.cli_ok(&["task", "delete", "loading", "--yes"]).unwrap();
+    task.sql("ANALYZE t");
+    let throttled = "snapshot: {mode: initial, rowsPerSecond: 1}";
+    task.start_sibling("scraped-loading", Format::DtsAvro, throttled).unwrap();
+    assert_metrics_are_complete_and_valid(cluster);
+    cluster.run("task delete scraped-loading --yes");
     prometheus.wait_for(
         "tidewire_task_error{task='broken'} unless on (task) tidewire_task_delay_seconds",
     );
 
-    let disconnect = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
-                      WHERE database = current_database()";
-    fixture.client.batch_execute(disconnect).unwrap();
-    prometheus.wait_for(&format!("tidewire_task_errors_total{{task='{TASK}'}} > 0"));
-    fixture.cluster.cli_ok(&["task", "delete", COPY, "--yes"]).unwrap();
+    task.kill_walsender();
+    prometheus.wait_for("tidewire_task_errors_total{task='scraped'} > 0");
+    (cluster, COPY).run("delete --yes");
     prometheus.wait_for(&format!("absent({{task='{COPY}'}}) and on () sum(up) == 5"));
-    assert_quorum_loss_is_reported(&fixture.cluster, &prometheus);
+    assert_quorum_loss_is_reported(cluster, &prometheus);
 }
