@@ -1,0 +1,75 @@
+//! Fencing of a node that is frozen until it has been replaced and then continues, and of another
+//! client that uses the task's `transactional.id`.
+
+use tidewire_cluster_tests::prelude::*;
+
+use crate::cdc::support::restarts;
+
+/// Longer than a lease.
+const FREEZE_DURATION: Duration = Duration::from_secs(6);
+
+#[test]
+#[ignore = "variant of freeze_before_commit_preserves_exactly_once"]
+fn replaced_owner_writes_nothing() {
+    let mut task = CdcTask::for_faults("zombie", 1, 2);
+    task.prove_under_load(|task| faults::freeze_owner(task, FREEZE_DURATION)).unwrap();
+}
+
+fn survives_frozen_at(point: &str) {
+    let mut task = CdcTask::for_faults(&format!("zombie-{}", point.replace('_', "-")), 1, 2);
+    task.prove_under_load(|task| faults::freeze_at(task, point, FREEZE_DURATION)).unwrap();
+}
+
+#[test]
+fn freeze_before_producer_init_preserves_exactly_once() {
+    survives_frozen_at("before_init_producer");
+}
+
+#[test]
+fn freeze_after_claim_preserves_exactly_once() {
+    survives_frozen_at("after_claim");
+}
+
+#[test]
+fn freeze_before_commit_preserves_exactly_once() {
+    survives_frozen_at("before_end_txn");
+}
+
+#[test]
+#[ignore = "variant of freeze_before_source_feedback_preserves_exactly_once"]
+fn freeze_after_commit_preserves_exactly_once() {
+    survives_frozen_at("after_end_txn");
+}
+
+#[test]
+fn freeze_before_source_feedback_preserves_exactly_once() {
+    survives_frozen_at("before_source_reply");
+}
+
+/// The foreign producer fences the task's producer and is fenced in turn when the task restarts.
+/// Its uncommitted records never become visible.
+#[test]
+fn foreign_use_of_transactional_id_preserves_exactly_once() {
+    let kafka = Broker::lease();
+    let mut task = CdcTask::named("outsider").workload().kafka(&kafka).start();
+    kafka.create_topic("outsider-own", 1, &[]).unwrap();
+    let (cluster, status) = (cluster().query("cluster status"), task.status());
+    let [cluster_id, task_id] =
+        [&cluster["clusterId"], &status["id"]].map(|it| it.as_str().unwrap());
+    let id = format!("tidewire-{cluster_id}-{task_id}-0");
+    task.prove_under_load(|task| {
+        for _ in 0..2 {
+            let before = restarts(&task.status());
+            let mut foreign = Writer::start(&kafka, "none", Some(&id))?;
+            foreign.begin()?;
+            // The send races with the task's restart, which aborts this transaction, so it may fail.
+            drop(foreign.send("outsider-own", &[ProducerRecord::value("never seen")]));
+            task.wait_for(|status| restarts(status) > before);
+            task.wait_for_more_records()?;
+            ensure!(foreign.commit().is_err(), "the task must have fenced the foreign producer");
+        }
+        Ok(())
+    })
+    .unwrap();
+    assert_eq!(kafka.records("outsider-own"), []);
+}

@@ -1,0 +1,7 @@
+//! The records that a task writes: their formats, values and partitions.
+
+mod dead_letters;
+mod dts_sdk;
+mod json_formats;
+mod partitioning;
+mod truncates;

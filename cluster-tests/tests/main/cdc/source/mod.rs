@@ -1,0 +1,12 @@
+//! The PostgreSQL source. After a failure there, the task must either recover without loss or
+//! duplicates, or fail with an error that names the cause, the object, the data at risk and the remedy.
+
+mod connections;
+mod heartbeats;
+mod managed;
+mod publication_gaps;
+mod rewind;
+mod slots;
+mod stalls;
+mod standbys;
+mod wal;

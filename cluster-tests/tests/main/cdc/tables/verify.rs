@@ -1,0 +1,168 @@
+//! Compares topics with their tables by `task verify`.
+
+use std::sync::{Mutex, PoisonError};
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::cluster::CliOutput;
+
+use crate::cdc::support::{DEBEZIUM, V17, open_transaction, while_writing};
+
+/// Stores long values of `body` out of line, so that updates do not send them.
+const TOASTED: &str = "CREATE TABLE t (id int PRIMARY KEY, note text, body text); \
+                       ALTER TABLE t ALTER body SET STORAGE EXTERNAL";
+
+/// Runs one `task verify` at a time, because the tests share a node that refuses a third.
+#[track_caller]
+fn verify(task: &CdcTask, flags: &str, code: i32, fragments: &[&str]) -> CliOutput {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    task.exits(&format!("verify {flags}"), code, fragments)
+}
+
+#[track_caller]
+fn report(task: &CdcTask, flags: &str, code: i32) -> Value {
+    serde_json::from_str(&verify(task, &format!("-o json {flags}"), code, &[]).stdout).unwrap()
+}
+
+/// Returns the tables' reports.
+#[track_caller]
+fn assert_matches(task: &CdcTask, flags: &str) -> Value {
+    let mut report = report(task, flags, 0);
+    assert_eq!(report["result"], "match", "{report}");
+    report["tables"].take()
+}
+
+#[track_caller]
+fn assert_inconclusive(task: &CdcTask, flags: &str, reason: &str) {
+    assert_mentions(&report(task, flags, 4)["tables"][0]["reasons"].to_string(), &[reason]);
+}
+
+/// Asserts that row 1 is missing, row 2 is extra and row 3 is different, and nothing else.
+#[track_caller]
+fn assert_finds_planted_rows(task: &CdcTask) {
+    let table = &report(task, "--show-keys", 1)["tables"][0];
+    let counts = ["missing", "extra", "different", "unverified"].map(|kind| table[kind].clone());
+    assert_eq!(counts, [1, 1, 1, 0], "{table}");
+    let keys = [("missing", "id=1"), ("extra", "id=2"), ("different", "id=3")];
+    assert_eq!(table["keys"], json!(keys.map(|(kind, key)| json!({"kind": kind, "key": key}))));
+    assert_eq!(table["columns"], json!(["note"]));
+}
+
+fn finds_only_planted_rows(name: &str, format: &str) -> CdcTask {
+    let task = CdcTask::named(name).schema(TOASTED).partitions(3);
+    let mut task = task.with(&format!("format: {{type: {format}}}")).start();
+    assert_eq!(assert_matches(&task, "")[0]["rows"], 0);
+    task.sql("INSERT INTO t VALUES (1, 'confidential'); DELETE FROM t");
+    task.sql("INSERT INTO t VALUES (2, 'deleted'), (3, 'old')");
+    task.catch_up();
+    let outdated =
+        kafka().records(name).into_iter().map(|Record { partition, key, value, .. }| {
+            ProducerRecord { partition, key, value, ..ProducerRecord::default() }
+        });
+    task.sql(
+        "INSERT INTO t VALUES (1, 'confidential'); DELETE FROM t WHERE id = 2;
+         UPDATE t SET note = 'new' WHERE id = 3;
+         INSERT INTO t SELECT g, 'x', repeat('a', 3000) FROM generate_series(100, 400) g",
+    );
+    // Rows from ID 100 on are inserted, updated, deleted and given new keys.
+    let mut client = task.address.connect().unwrap();
+    let write = |round| {
+        let id = 100 + round * 37 % 300;
+        let statements = format!(
+            "INSERT INTO t VALUES ({id}, 'new', repeat('b', 3000))
+               ON CONFLICT (id) DO UPDATE SET note = 'round {round}';
+             DELETE FROM t WHERE id IN ({id} + 1, {id} + 2);
+             UPDATE t SET id = {id} + 2 WHERE id = {id} + 3"
+        );
+        client.batch_execute(&statements).unwrap();
+    };
+    while_writing(write, || {
+        assert_matches(&task, "--table t");
+        // Repeating the first records undoes the later changes of rows 1 to 3.
+        kafka().send(name, &Vec::from_iter(outdated));
+        assert_finds_planted_rows(&task);
+    });
+    task
+}
+
+#[test]
+fn no_false_alarm_under_load_and_planted_rows_are_found() {
+    let task = finds_only_planted_rows("verified", "debezium_json");
+    let text = verify(&task, "", 1, &[]).stdout;
+    assert!(text.contains("differs") && !text.contains("id="), "{text}");
+    assert_eq!(cluster().logged("confidential").unwrap(), 0);
+}
+
+#[test]
+#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
+fn other_formats_are_verified() {
+    finds_only_planted_rows("verified-avro", "dts_avro");
+    finds_only_planted_rows("verified-canal", "canal_json");
+    finds_only_planted_rows("verified-shareplex", "shareplex_json");
+}
+
+#[test]
+fn applies_the_rules_of_the_task_and_explains_impossible_comparisons() {
+    let name = "verified-rules";
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, note text, hidden text);
+                  CREATE TABLE log (line text); ALTER TABLE log REPLICA IDENTITY FULL";
+    let task = CdcTask::named(name).schema(schema).with(
+        "objects.0.where: id > 5
+         objects.0.columns: {exclude: [hidden]}
+         objects.0.rename: {table: u, columns: {note: remark}}
+         objects.1: {tables: [public.log], topic: verified-rules}",
+    );
+    let mut task = task.start();
+    task.insert(1..=10);
+    task.sql("INSERT INTO log VALUES ('a'), ('a'), ('b'); DELETE FROM log WHERE line = 'b'");
+    task.sql("ALTER TABLE t ADD empty text");
+    let tables = assert_matches(&task, "");
+    assert_eq!([&tables[0]["rows"], &tables[1]["rows"]], [2, 5]);
+
+    task.sql("ALTER TABLE t ADD filled int DEFAULT 1");
+    assert_inconclusive(&task, "--table public.t", "never delivered");
+    task.sql("UPDATE t SET note = note");
+    assert_matches(&task, "");
+    let end = kafka().records(name).last().unwrap().offset;
+    kafka().delete_records(name, 0, end).unwrap();
+    assert_inconclusive(&task, "", "retention");
+
+    verify(&task, "--table absent", 3, &["table absent"]);
+    task.pause();
+    verify(&task, "", 4, &["Synchronizing"]);
+}
+
+#[test]
+fn stops_when_the_client_disconnects() {
+    let server = dedicated_postgres(V17, &[]);
+    let mut task = CdcTask::named("verified-abandoned").server(&server).start();
+    let mut writer = open_transaction(&task, "INSERT INTO t VALUES (0)");
+    // More commands than a node runs at once, each of which waits for the open transaction.
+    for _ in 0..3 {
+        verify(&task, "--timeout 3s", 6, &["not verified"]);
+    }
+    writer.batch_execute("COMMIT").unwrap();
+    task.insert(1..=2);
+    assert_eq!(assert_matches(&task, "")[0]["rows"], 3);
+}
+
+#[test]
+#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
+fn finds_three_planted_rows_among_a_million() {
+    let name = "verified-million";
+    let rows = "INSERT INTO t SELECT g, 'x' FROM generate_series(1, 1000001) g WHERE g <> 2";
+    let server = dedicated_postgres(V17, &[]);
+    let task = CdcTask::named(name).server(&server).schema(&format!("{TABLE}; {rows}"));
+    let task = task.kafka(&Broker::lease()).cluster(TestCluster::start(1, 1));
+    let task = task.with(DEBEZIUM).with("snapshot.mode: initial").start();
+    assert_inconclusive(&task, "", "snapshot has not finished");
+    task.cluster.wait(name, "caught-up", Duration::from_secs(600)).unwrap();
+    let source = json!({"db": name, "schema": "public", "table": "t"});
+    let planted =
+        [("d", "before", 1), ("c", "after", 2), ("u", "after", 3)].map(|(op, image, id)| {
+            let row = json!({"id": id, "note": "planted"});
+            ProducerRecord::value(json!({"op": op, image: row, "source": source}).to_string())
+        });
+    task.kafka.send(name, &planted);
+    assert_finds_planted_rows(&task);
+}

@@ -1,0 +1,96 @@
+//! Broker outages, rolling restarts, and too few in-sync replicas.
+
+use std::net::TcpListener;
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::KafkaOptions;
+
+use crate::cdc::support::{V17, deliver, restarts, switch_wal, while_writing};
+
+fn three_brokers() -> Broker {
+    Broker::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() })
+}
+
+#[test]
+fn broker_outage_preserves_exactly_once() {
+    let mut task = CdcTask::named("broker-killed").workload().kafka(&Broker::lease()).start();
+    task.prove_under_load(|task| faults::broker_outage(task, &task.kafka, Duration::ZERO)).unwrap();
+}
+
+#[test]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
+fn rolling_broker_restart_preserves_exactly_once() {
+    let kafka = three_brokers();
+    let mut task = CdcTask::named("brokers").workload().kafka(&kafka).start();
+    task.prove_under_load(|task| {
+        (0..3).try_for_each(|broker| {
+            faults::restart_broker(&kafka, broker)?;
+            task.wait_for_more_records()
+        })
+    })
+    .unwrap();
+}
+
+/// Also verifies `replicationFactor: 2`. With `min.insync.replicas=2`, one replica would never be
+/// writable, and three would stay writable when a broker stops.
+#[test]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
+fn task_retries_while_created_topic_is_under_min_isr() {
+    const TOPIC: &str = "replicated-made";
+    const REASON: &str = "has 1 replicas in sync, min.insync.replicas is 2";
+    let kafka = three_brokers();
+    let task =
+        CdcTask::named("replicated").kafka(&kafka).with(&format!("objects.0.topic: {TOPIC}"));
+    let create_topics = "target.createTopics: {enabled: true, partitions: 1, replicationFactor: 2}";
+    let mut task = task.with(create_topics).start();
+    kafka.alter_topic_config(TOPIC, &[("min.insync.replicas", Some("2"))]).unwrap();
+    kafka.create_topic("strict", 1, &[("min.insync.replicas", "3")]).unwrap();
+    let strict = task.document.clone().with("name: replicated-strict\nobjects.0.topic: strict");
+    assert_eq!(cluster().precheck(&strict).0, 0);
+
+    let mut client = task.address.connect().unwrap();
+    let insert = |id| client.batch_execute(&format!("INSERT INTO t VALUES ({id})")).unwrap();
+    while_writing(insert, || {
+        until("records are delivered", || kafka.stable_offsets(TOPIC).map(|count| count > 0));
+        let stopped = kafka.leader_of(TOPIC, 0).unwrap();
+        kafka.stop_broker(stopped);
+        let before = restarts(&task.wait_degraded(REASON));
+        let shortage = ["2 replicas in sync, min.insync.replicas is 3", "--under-min-isr"];
+        cluster().assert_precheck(&strict, "topic_partitions", "fail", &shortage);
+        // The positions topic stays writable, so each retry starts streaming at once. The phase
+        // `Retrying` is too brief for polling to see it.
+        task.wait_for(|status| restarts(status) > before);
+        task.wait_for_log(&[&format!("meanwhile: topic {TOPIC}: {REASON}")]);
+        kafka.restart_broker(stopped).unwrap();
+    });
+    task.catch_up();
+    let rows = task.texts("SELECT count(*)::text FROM t").concat().parse().unwrap();
+    assert!(task.ids_in(TOPIC).into_iter().eq(1..=rows), "each row must arrive once and in order");
+}
+
+/// Retained WAL grows while the target is down, so it must be monitored even when the task is not
+/// streaming.
+#[test]
+#[ignore = "variant of paused_task_reports_retained_wal_and_drops_slot_at_limit"]
+fn wal_alert_fires_while_target_is_down() {
+    let (server, webhook) =
+        (dedicated_postgres(V17, &[]), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("url: {{value: 'http://{}/'}}", webhook.local_addr().unwrap());
+    let channel = cluster().file(Document::new("webhook_channel", "unanswered").with(&url));
+    cluster().run(&format!("alert apply -f {channel}"));
+    let task = CdcTask::named("waiting").server(&server).kafka(&Broker::lease()).with(
+        "alerts: [{name: heavy, when: {walAbove: 40MiB}, to: [unanswered]}]
+         source.walBudget: {warn: 40MiB, limit: 50GiB}",
+    );
+    let mut task = task.start();
+    deliver(&mut task, 1..=1);
+    task.kafka.stop_broker(0);
+    task.insert(2..=2);
+    task.wait("Retrying");
+    switch_wal(&mut task, 4);
+    let status = task.wait_for(|status| status["alerts"][0]["state"] == "firing");
+    assert!(status["phase"] == "Retrying" && status["wal"]["state"] == "warn", "{status}");
+    assert!(status["walRetainedBytes"].as_u64() > Some(40 << 20), "{status}");
+    task.kafka.restart_broker(0).unwrap();
+    assert_eq!(task.verify_inserts(), 2);
+}
