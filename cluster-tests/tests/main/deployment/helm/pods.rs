@@ -11,7 +11,7 @@ use tidewire_testbed::process::Process;
 use super::{Pod, Release};
 use crate::deployment::text;
 
-const GUIDE: &str = "kubernetes.md";
+const GUIDE: &str = "containers.md";
 
 /// Stands in for `helm` and `kubectl -n tidewire` on the host of the first coordinator.
 const KUBECTL: &str = r#"
