@@ -87,6 +87,27 @@ async fn new_revision_is_prechecked_applied_and_attributed() {
     assert!(reported.iter().all(|line| line.text == "prechecked"), "{reported:?}");
 }
 
+/// The result of a second precheck could answer a later start, after the user has repaired the cause.
+#[tokio::test(flavor = "multi_thread")]
+async fn precheck_is_not_repeated_while_its_result_is_being_committed() {
+    let group = Group::ready(3).await;
+    let _node = group.connect_node("slow", 1).await;
+    // The results arrive together, so that rounds run while they are being committed.
+    let names: Vec<_> = (0..20).map(|number| format!("task-{number}")).collect();
+    let starts = names.iter().map(async |name| {
+        group.apply("c1", name, name).await.expect("created");
+        group.start_task("c1", name).await.expect("started");
+    });
+    futures::future::join_all(starts).await;
+    for name in names {
+        let prechecks = eventually("the task runs", async || {
+            group.task("c1", &name).await.ok().filter(|it| it.phase == "Synchronizing")?;
+            Some(lines(&group, "c1", &name).await.len()).filter(|count| *count > 0)
+        });
+        assert_eq!(prechecks.await, 1, "{name}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn precheck_treats_document_as_next_revision() {
     let group = Group::ready(1).await;

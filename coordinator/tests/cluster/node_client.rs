@@ -277,6 +277,7 @@ async fn listen(
 }
 
 /// Serves work orders. Every precheck passes, and every cleanup leaves one object behind.
+/// The node `slow` delays its first result.
 async fn work(
     mut orders: Streaming<WorkOrder>,
     done: mpsc::Sender<WorkDone>,
@@ -288,6 +289,10 @@ async fn work(
         let outcome = match order.work {
             Some(Work::Precheck(precheck)) => {
                 received += 1;
+                if node == "slow" && received == 1 {
+                    // Outlast the period in which the leader repeats no order.
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
                 send_log_line(&done, (&node, instance), received, precheck.task_id).await;
                 let item = task_pb::CheckItem {
                     name: "wal_level".to_owned(),

@@ -31,12 +31,23 @@ impl Leader {
             term.orders.remove(&done.id)
         });
         let Some(order) = order else { return Ok(()) };
+        let finished_step = match (&order.purpose, &outcome) {
+            (Purpose::Precheck(task, kind, _), Outcome::Precheck(_))
+            | (Purpose::Step(task, kind @ WorkKind::CleanUp), Outcome::CleanUp(_)) => {
+                Some((task.clone(), *kind))
+            }
+            _ => None,
+        };
         for command in self.handle_result(order.purpose, outcome)? {
             let command = Command::internal(clock::wall_ms(), command);
             // If the proposal fails, the next round reissues the work order.
             if let Err(error) = self.handle.propose(command).await {
                 tracing::warn!(%error, "could not record the result of a work order; the order will be reissued");
             }
+        }
+        // Until its result is applied the step is still due, and a round would order it again.
+        if let Some((task, kind)) = finished_step {
+            self.step_done(&task, kind);
         }
         self.wake();
         Ok(())
@@ -60,7 +71,6 @@ impl Leader {
             }
             (Outcome::Precheck(reported), Purpose::Precheck(task, kind, revision)) => {
                 let (report, clusters) = decode_report(reported)?;
-                self.step_done(&task, kind);
                 let (report, update) = self.finalize_report(&task, report, clusters);
                 if update.is_some() && self.has_other_copy_tasks(&task) {
                     // Copy tasks that are prechecked concurrently do not know each other's cluster
@@ -85,7 +95,6 @@ impl Leader {
                 None
             }
             (Outcome::CleanUp(clean_up), Purpose::Step(task, WorkKind::CleanUp)) => {
-                self.step_done(&task, WorkKind::CleanUp);
                 Some(CommandKind::RemoveTask { task, left: clean_up.left })
             }
             (Outcome::CleanUp(clean_up), Purpose::Step(task, WorkKind::Sweep)) => self

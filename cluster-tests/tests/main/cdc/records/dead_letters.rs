@@ -22,7 +22,6 @@ fn oversized_record_is_dead_lettered() {
     let mut task = with_dead_letters("records").with("limits.recordBytes: 20KiB").create();
     // The precheck requires the dead-letter topic to exist.
     assert_apply_fails(&task, &task.document, "--start --wait", &["records-dead"]);
-    task.run("delete");
     launch(&mut task, "");
     task.sql(
         "INSERT INTO t SELECT n, CASE n WHEN 3 THEN repeat('ä\"', 30000) ELSE 'n' END
