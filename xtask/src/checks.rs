@@ -61,6 +61,7 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
         ("npm", "npm"),
         ("chromedriver", "chromium-driver"),
     ])?;
+    tools::unpacked("prometheus", "prometheus")?;
     verify()?;
     if scope == TestScope::All {
         // Compiling during the cluster tests would cause timeouts.
@@ -81,11 +82,11 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     if scope == TestScope::Quick {
         return crate_result;
     }
-    // Five tests at a time keep two cores busy, and still pass on one. libtest reports each test's
+    // Six tests at a time keep two cores busy, and still pass on one. libtest reports each test's
     // time only with an unstable option, which the variable enables for the test process alone.
     let runner = "target.'cfg(all())'.runner='env RUSTC_BOOTSTRAP=1'";
     let mut clusters = vec!["test", "--workspace", "--features", FAULT_POINTS, "--config", runner];
-    clusters.extend(["--test", CLUSTER_TARGET, "--", "--test-threads=5"]);
+    clusters.extend(["--test", CLUSTER_TARGET, "--", "--test-threads=6"]);
     clusters.extend(["-Zunstable-options", "--report-time"]);
     clusters.extend(long);
     let binary = binary.to_string_lossy();

@@ -11,6 +11,7 @@ use std::process::Command;
 
 use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::tools;
 use tidewire_testbed::wait::TIMEOUT;
 
 /// An HTTP client that uses no proxy, and returns responses with any status.
@@ -20,7 +21,7 @@ fn http() -> ureq::Agent {
 }
 
 fn promtool(arguments: &[&str]) -> Command {
-    let mut command = Command::new("promtool");
+    let mut command = tools::unpacked("promtool", "prometheus").unwrap();
     command.args(arguments).current_dir(repository_path("docker/monitoring"));
     command
 }

@@ -1,13 +1,13 @@
 //! A real Prometheus scrapes a secure cluster, with the shipped rules and dashboard queries.
 
 use std::fs::File;
-use std::process::Command;
 
 use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::Member;
 use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::free_port;
+use tidewire_testbed::tools;
 use tidewire_testbed::wait::TIMEOUT;
 
 use super::{http, promtool, text};
@@ -43,7 +43,7 @@ impl Prometheus {
         });
         let config = cluster.file(config);
         let address = format!("127.0.0.1:{}", free_port().unwrap());
-        let mut command = Command::new("prometheus");
+        let mut command = tools::unpacked("prometheus", "prometheus").unwrap();
         command.args(["--web.listen-address", &address, "--config.file"]).arg(config);
         command.arg("--storage.tsdb.path").arg(cluster.folder().join("prometheus-data"));
         let log = cluster.folder().join("prometheus.log");
@@ -125,14 +125,12 @@ fn every_dashboard_query_selects_the_cluster() {
 }
 
 #[test]
-#[ignore = "needs Prometheus"]
 fn promtool_accepts_the_configuration_and_the_rule_tests() {
     process::run(&mut promtool(&["check", "config", "--lint-fatal", "prometheus.yml"])).unwrap();
     process::run(&mut promtool(&["test", "rules", "alerts.test.yml"])).unwrap();
 }
 
 #[test]
-#[ignore = "needs Prometheus"]
 fn prometheus_scrapes_a_secure_cluster() {
     let mut task = CdcTask::named("scraped").cluster(TestCluster::secure(3, 2)).start();
     let cluster = &task.cluster.clone();
