@@ -6,7 +6,7 @@
 //! * [`document`]: builds task, connection and channel documents.
 //! * [`wait`]: waits for a condition.
 //! * [`network`]: separate hosts in network namespaces, and partitions between them.
-//! * [`tools`]: external programs that long tests need.
+//! * [`tools`]: external programs that some tests need.
 //! * [`previous_release`]: the binary that upgrade tests start from.
 //! * [`corpus`]: sample values of every PostgreSQL type.
 //! * [`workload`], [`variety`]: seeded, reproducible PostgreSQL workloads.
