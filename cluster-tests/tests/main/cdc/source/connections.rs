@@ -36,6 +36,11 @@ fn restore_from_backup_is_detected_after_wal_advances() {
     let mut server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("backdated").server(&server).start();
     deliver(&mut task, 1..=100);
+    // A slot that is backed up before it has confirmed these rows would deliver them again.
+    let end = task.texts("SELECT pg_current_wal_flush_lsn()::text").concat();
+    let is_confirmed =
+        format!("SELECT (confirmed_flush_lsn >= '{end}')::text FROM pg_replication_slots");
+    until("the slot has confirmed the rows", || task.texts(&is_confirmed) == ["true"]);
     task.pause();
     server.take_snapshot().unwrap();
     task.reconnect(server.address());
