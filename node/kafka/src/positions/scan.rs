@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Instant;
 
-use tidewire_shared::{Fault, FaultKind, RetryClass};
+use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{Log, client};
 use super::{Positions, TOPIC};
@@ -41,19 +41,11 @@ impl Positions {
         deadline: Instant,
     ) -> Result<Vec<ScannedPosition>, Fault> {
         let client = &client(&self.settings, isolation)?;
-        let topics = Topics::new(&self.settings)?;
-        let requested: Vec<_> = partitions.iter().map(|partition| (TOPIC, *partition)).collect();
         // If another task has just created the topic, a busy broker can take many seconds to lead it.
-        let offsets = |at| loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let offsets = topics.offsets(&requested, at, remaining)?;
-            let mut errors = offsets.iter().filter_map(|offset| offset.as_ref().err());
-            let is_transient =
-                errors.next().is_some_and(|it| it.retry_class() != RetryClass::Permanent);
-            if !is_transient || Instant::now() >= deadline {
-                break Ok::<_, Fault>(offsets);
-            }
-        };
+        let topics = Topics::new(&self.settings)?.waiting_for_leaders();
+        let requested: Vec<_> = partitions.iter().map(|partition| (TOPIC, *partition)).collect();
+        let offsets =
+            |at| topics.offsets(&requested, at, deadline.saturating_duration_since(Instant::now()));
         let (starts, ends) =
             (offsets(OffsetSpec::Earliest)?, offsets(OffsetSpec::Latest(Isolation::Uncommitted))?);
         let mut logs = Vec::new();

@@ -106,6 +106,7 @@ pub struct Topics {
     /// Client for consumer group offsets, created on first use.
     group_client: Mutex<Option<Arc<Client>>>,
     settings: Settings,
+    leader_timeout: Duration,
 }
 
 impl Topics {
@@ -116,7 +117,8 @@ impl Topics {
     /// `Configuration`, naming the property that librdkafka rejects.
     pub fn new(settings: &Settings) -> Result<Self, Fault> {
         let client = settings.client(Kind::Producer, &settings.admin())?;
-        Ok(Self { client, group_client: Mutex::default(), settings: settings.clone() })
+        let (group_client, settings) = (Mutex::default(), settings.clone());
+        Ok(Self { client, group_client, settings, leader_timeout: offsets::LEADER_TIMEOUT })
     }
 
     /// Returns the lowest release among the brokers contacted so far.

@@ -24,7 +24,7 @@ pub enum OffsetSpec {
 }
 
 /// Time allowed for a partition's leader to become available after creation or a leader change.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout of the requests of [`Topics::all_offsets`].
@@ -38,6 +38,13 @@ const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 
 impl Topics {
+    /// Makes offset lookups wait for a partition's leader until their timeout. By default, they soon
+    /// give up on that partition, so that it does not delay the others.
+    #[must_use]
+    pub fn waiting_for_leaders(self) -> Self {
+        Self { leader_timeout: Duration::MAX, ..self }
+    }
+
     /// Returns the partitions' offsets in request order, using one request per leader (Kafka 0.10.1
     /// or later). An offset is `None` if there is no record at or after the timestamp.
     ///
@@ -119,7 +126,7 @@ impl Topics {
         isolation: Isolation,
         timeout: Duration,
     ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
-        let deadline = Instant::now() + timeout.min(LEADER_TIMEOUT);
+        let deadline = Instant::now() + timeout.min(self.leader_timeout);
         loop {
             let offsets = self.list_offsets_once(partitions, isolation, timeout);
             let is_transient = |fault: &Fault| fault.retry_class() != RetryClass::Permanent;

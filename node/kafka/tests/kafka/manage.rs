@@ -1,6 +1,7 @@
 //! Tests topic administration, offset lookup and codec detection.
 
 use std::collections::BTreeMap;
+use std::thread;
 use std::time::Instant;
 
 use tidewire_kafka::Isolation;
@@ -160,6 +161,21 @@ fn lists_offsets_and_deletes_records() {
     let lows = topics.delete_records(&below, REQUEST_TIMEOUT).expect("request");
     assert_eq!(lows, [Ok(2), Ok(0)]);
     assert_eq!(offsets(OffsetSpec::Earliest), [Some(0), Some(2)]);
+}
+
+#[test]
+fn offset_lookup_can_wait_for_a_late_leader() {
+    let (kafka, topic) = (broker(), unique_name("late"));
+    let client = || Topics::new(&source(kafka)).expect("topics");
+    let start = |topics: Topics| {
+        topics.offsets(&[(&topic, 0)], OffsetSpec::Earliest, 3 * REQUEST_TIMEOUT).expect("request")
+    };
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| start(client().waiting_for_leaders()));
+        assert!(start(client())[0].is_err() && start(client())[0].is_err());
+        kafka.create_topic(&topic, 1, &[]).expect("topic");
+        assert_eq!(waiting.join().expect("no panic"), [Ok(Some(0))]);
+    });
 }
 
 #[test]
