@@ -19,6 +19,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::servers::free_listener;
+use crate::wait;
 
 /// A failure to inject into an EndTxn request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,18 +203,11 @@ impl KafkaProxy {
     /// # Errors
     /// Fails if `limit` elapses first.
     pub fn wait_events(&self, count: usize, limit: Duration) -> Result<Vec<FaultEvent>> {
-        let end = Instant::now() + limit;
-        loop {
+        wait::within(limit, &format!("{count} failures are injected"), || {
             let events = self.events();
             let done = events.iter().filter(|event| event.forwarded_at_micros.is_some()).count();
-            if done >= count {
-                return Ok(events);
-            }
-            if Instant::now() > end {
-                bail!("only {done} of {count} failures were injected within {limit:?}");
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
+            (done >= count).then_some(events)
+        })
     }
 }
 

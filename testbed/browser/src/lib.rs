@@ -4,8 +4,8 @@
 //! then for the page to settle. This is a crate of its own so that `cargo x` does not compile it.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use fantoccini::actions::{InputSource, KeyAction, KeyActions};
@@ -17,11 +17,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::free_port;
-use tidewire_testbed::tools;
+use tidewire_testbed::{tools, wait};
 use tokio::runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Defines `control` and `defects` for the scripts below.
 const PRELUDE: &str = include_str!("prelude.js");
 /// The key under which WebDriver returns an element.
@@ -142,19 +141,8 @@ impl Browser {
 
     /// Waits until `condition` holds. Its errors count as false, because the page may be changing.
     pub fn until(&self, awaited: &str, condition: impl Fn() -> Result<bool>) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let last = condition();
-            if matches!(last, Ok(true)) {
-                return Ok(());
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "no {awaited} ({last:?}) on:\n{}",
-                self.text("body")?
-            );
-            thread::sleep(POLL_INTERVAL);
-        }
+        wait::within(TIMEOUT, &format!("the page has {awaited}"), condition)
+            .with_context(|| self.text("body").unwrap_or_default())
     }
 
     /// Runs the body of a JavaScript function in the page, and awaits its result.

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::cache::Cache;
@@ -17,6 +16,7 @@ use super::postgres::PostgresAddress;
 use super::{Kafka, free_port, maven};
 use crate::guard::Scratch;
 use crate::process::{self, Process};
+use crate::wait;
 
 /// One Debezium connector.
 #[derive(Clone, Debug)]
@@ -73,11 +73,10 @@ impl Connect {
         let mut command = worker("ConnectDistributed", &properties, folder.path())?;
         let process = Process::spawn("Kafka Connect", &mut command, &log(folder.path()))?;
         let connect = Self { process, folder };
-        let end = Instant::now() + START_TIMEOUT;
-        while let Err(error) = submit(port, connector) {
-            ensure!(Instant::now() < end, "{error:#}\n{}", connect.log());
-            thread::sleep(Duration::from_millis(500));
-        }
+        wait::within(START_TIMEOUT, "the connector is accepted", || {
+            submit(port, connector).map(Some)
+        })
+        .with_context(|| connect.log())?;
         Ok(connect)
     }
 

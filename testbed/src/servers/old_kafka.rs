@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -13,6 +13,7 @@ use super::{free_port, maven};
 use crate::guard::Scratch;
 use crate::process::Process;
 use crate::reader::{Reader, Record};
+use crate::wait;
 use crate::writer::{Writer, WriterPlan};
 
 const START_TIMEOUT: Duration = Duration::from_secs(90);
@@ -82,12 +83,9 @@ impl OldKafka {
             crate::process::run(&mut command)
         };
         command(&["--delete", "--topic", topic])?;
-        let end = Instant::now() + START_TIMEOUT;
         // A topic that is marked for deletion is still listed, with a suffix.
-        while command(&["--list"])?.lines().any(|it| it.split(' ').next() == Some(topic)) {
-            ensure!(Instant::now() < end, "timed out deleting topic {topic}");
-        }
-        Ok(())
+        let is_gone = |list: String| list.lines().all(|it| it.split(' ').next() != Some(topic));
+        wait::until(&format!("topic {topic} is deleted"), || command(&["--list"]).map(is_gone))
     }
 
     /// Starts a producer with the given compression (`none`, `gzip`, `snappy` or `lz4`).

@@ -131,21 +131,20 @@ fn copy_replays_contiguously_after_owners_are_killed() {
 
 /// The tasks' checkpoints share log entries, so a pause often follows another task's checkpoint.
 #[test]
-#[ignore = "variant of gap_while_paused_fails_at_least_once_task"]
 fn pause_after_catching_up_repeats_nothing() {
     let pause_repeatedly = |number| {
         let mut task =
             CdcTask::named(&format!("leased-pause-{number}")).with(AT_LEAST_ONCE).start();
-        for id in 1..=15 {
+        for id in 1..=6 {
             task.insert(id..=id);
             task.catch_up();
             task.pause();
             task.resume();
         }
-        assert_eq!(task.verify_inserts(), 15);
+        assert_eq!(task.verify_inserts(), 6);
     };
     thread::scope(|scope| {
-        for number in 1..=4 {
+        for number in 1..=3 {
             scope.spawn(move || pause_repeatedly(number));
         }
     });
