@@ -22,7 +22,7 @@ use crate::topics::{TopicDetails, TopicResults, Topics};
 /// Total timeout for gathering the facts.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Inspects the target cluster and the named topics in about [`TIMEOUT`]. Each fact that cannot be
+/// Inspects the target cluster and the named topics within [`TIMEOUT`]. Each fact that cannot be
 /// read holds its error.
 #[must_use]
 pub fn inspect(settings: &Settings, names: &[&str]) -> TargetPrecheck {
@@ -156,20 +156,8 @@ fn check_write_acl(topic: &DescribedTopic) -> Result<(), Fault> {
     )))
 }
 
-/// Checks that a transactional producer can start.
-///
-/// On a busy machine, a new librdkafka client occasionally never completes its initialization, although
-/// the brokers are healthy. A stalled producer is therefore replaced once, with the whole `timeout`.
-pub(crate) fn transactions(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
-    let (started, first_timeout) = (Instant::now(), timeout / 3);
-    match init_producer(settings, first_timeout) {
-        Err(_) if started.elapsed() >= first_timeout => init_producer(settings, timeout),
-        outcome => outcome,
-    }
-}
-
 /// Initialises a producer with a unique transactional ID, so that the probe fences no task.
-fn init_producer(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
+pub(crate) fn transactions(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let id = format!("tidewire-precheck-{}-{}", std::process::id(), now.as_nanos());
     TransactionalProducer::create(settings, &id)?.init(timeout)

@@ -61,8 +61,11 @@ fn c_string(text: &str) -> Result<CString, KafkaError> {
 }
 
 /// Converts a timeout to milliseconds. Never returns -1, which librdkafka treats as infinite.
+///
+/// It rounds up. With a timeout of zero, librdkafka sends its request and returns at once, so a
+/// loop that retries until a deadline would send hundreds of requests in the last millisecond.
 fn millis(timeout: Duration) -> i32 {
-    i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX)
+    i32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
 }
 
 /// Creates an error from a code, with the code's default message.

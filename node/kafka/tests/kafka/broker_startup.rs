@@ -16,7 +16,7 @@ use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};
 
 use crate::broker::{REQUEST_TIMEOUT, settings, settings_at};
 use crate::target::pins;
-use crate::wait_for;
+use crate::{wait_for, wait_until};
 
 const API_VERSIONS: i16 = 18;
 const METADATA: i16 = 3;
@@ -47,8 +47,22 @@ fn metadata(port: u16, knows_itself: bool) -> Vec<u8> {
     [brokers, number(1), number(0)].concat()
 }
 
-/// Serves one connection, returning an empty broker list for every second Metadata request.
-fn serve(mut stream: TcpStream, port: u16, requests: &AtomicU32) -> std::io::Result<()> {
+/// Decides the answer to each Metadata request: none, or whether the broker lists itself.
+type Answer = fn() -> Option<bool>;
+
+/// Starts a mock broker and returns a client of it.
+fn mock_broker(answer: Answer) -> Topics {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            thread::spawn(move || serve(stream, port, answer));
+        }
+    });
+    Topics::new(&settings_at(&format!("127.0.0.1:{port}"), 1 << 20)).expect("client")
+}
+
+fn serve(mut stream: TcpStream, port: u16, answer: Answer) -> std::io::Result<()> {
     loop {
         let mut length = [0; 4];
         stream.read_exact(&mut length)?;
@@ -57,7 +71,10 @@ fn serve(mut stream: TcpStream, port: u16, requests: &AtomicU32) -> std::io::Res
         let word = |at: usize| i16::from_be_bytes([request[at], request[at + 1]]);
         let response = match word(0) {
             API_VERSIONS => apis(word(2)),
-            METADATA => metadata(port, requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(2)),
+            METADATA => match answer() {
+                Some(knows_itself) => metadata(port, knows_itself),
+                None => continue,
+            },
             _ => return Ok(()),
         };
         let length = u32::try_from(response.len() + 4).expect("short").to_be_bytes();
@@ -68,18 +85,26 @@ fn serve(mut stream: TcpStream, port: u16, requests: &AtomicU32) -> std::io::Res
 #[test]
 fn empty_broker_list_is_retried_without_crashing() {
     static REQUESTS: AtomicU32 = AtomicU32::new(0);
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let port = listener.local_addr().expect("an address").port();
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            thread::spawn(move || serve(stream, port, &REQUESTS));
-        }
-    });
-    let topics = Topics::new(&settings_at(&format!("127.0.0.1:{port}"), 1 << 20)).expect("client");
+    let topics = mock_broker(|| Some(REQUESTS.fetch_add(1, Ordering::Relaxed).is_multiple_of(2)));
     for _ in 0..6 {
         assert_eq!(topics.count_brokers(Duration::from_secs(10)), Ok(1));
     }
     assert!(REQUESTS.load(Ordering::Relaxed) > 6, "some responses were empty");
+}
+
+#[test]
+fn slow_broker_is_not_flooded_when_a_timeout_expires() {
+    static REQUESTS: AtomicU32 = AtomicU32::new(0);
+    let topics = mock_broker(|| {
+        REQUESTS.fetch_add(1, Ordering::Relaxed);
+        None
+    });
+    wait_until("the client is connected", || REQUESTS.load(Ordering::Relaxed) > 0);
+    for _ in 0..20 {
+        topics.count_brokers(Duration::from_micros(20_900)).expect_err("no response");
+    }
+    let requests = REQUESTS.load(Ordering::Relaxed);
+    assert!((10..=60).contains(&requests), "{requests} requests for 20 calls");
 }
 
 #[test]
