@@ -167,14 +167,13 @@ fn lists_offsets_and_deletes_records() {
 fn offset_lookup_can_wait_for_a_late_leader() {
     let (kafka, topic) = (broker(), unique_name("late"));
     let client = || Topics::new(&source(kafka)).expect("topics");
-    let start = |topics: Topics| {
-        topics.offsets(&[(&topic, 0)], OffsetSpec::Earliest, 3 * REQUEST_TIMEOUT).expect("request")
-    };
+    let start =
+        |topics: Topics| topics.offsets(&[(&topic, 0)], OffsetSpec::Earliest, 3 * REQUEST_TIMEOUT);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| start(client().waiting_for_leaders()));
-        assert!(start(client())[0].is_err() && start(client())[0].is_err());
+        assert!(start(client()).is_err() && start(client()).is_err(), "the default gives up");
         kafka.create_topic(&topic, 1, &[]).expect("topic");
-        assert_eq!(waiting.join().expect("no panic"), [Ok(Some(0))]);
+        assert_eq!(waiting.join().expect("no panic"), Ok(vec![Ok(Some(0))]));
     });
 }
 

@@ -156,15 +156,15 @@ fn check_recreated_publication(name: &str, version: &str, lines: &str) {
 
 #[test]
 fn rewind_recovers_from_recreated_publication() {
-    check_recreated_publication("republished", V17, "");
+    check_recreated_publication("recreated-publication", V17, "");
 }
 
 #[test]
 #[ignore = "variant of rewind_recovers_from_recreated_publication"]
 fn rewind_recovers_on_other_postgresql_versions() {
     check_invalidated_slot("invalidated-15", V15, "", "the required WAL was removed");
-    check_recreated_publication("republished-15", V15, "");
-    check_recreated_publication("republished-18", V18, "");
+    check_recreated_publication("recreated-publication-15", V15, "");
+    check_recreated_publication("recreated-publication-18", V18, "");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn rewind_recovers_at_least_once_task() {
     check_advanced_slot("ahead-alo", AT_LEAST_ONCE);
     check_dropped_slot("regained-alo", AT_LEAST_ONCE);
     check_invalidated_slot("invalidated-alo", V15, AT_LEAST_ONCE, "the required WAL was removed");
-    check_recreated_publication("republished-alo", V17, AT_LEAST_ONCE);
+    check_recreated_publication("recreated-publication-alo", V17, AT_LEAST_ONCE);
 }
 
 #[test]
