@@ -19,8 +19,11 @@ use crate::positions;
 use crate::producer::TransactionalProducer;
 use crate::topics::{TopicDetails, TopicResults, Topics};
 
-/// Total timeout for gathering the facts.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the first response of a cluster, so that a wrong address is reported soon.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Total timeout for gathering the facts. They take dozens of round trips, and a cluster that has
+/// never run a transaction first has to create its transaction log.
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Inspects the target cluster and the named topics within [`TIMEOUT`]. Each fact that cannot be
 /// read holds its error.
@@ -57,7 +60,7 @@ fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> Targ
         Ok(topics) => topics,
         Err(fault) => return unavailable(names, &fault),
     };
-    let cluster = match describe_cluster(settings, &topics, deadline) {
+    let cluster = match describe_cluster(settings, &topics) {
         Ok(cluster) => cluster,
         Err(fault) => return unavailable(names, &fault),
     };
@@ -80,11 +83,8 @@ fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> Targ
 }
 
 /// Describes the cluster and checks that all bootstrap brokers belong to it.
-fn describe_cluster(
-    settings: &Settings,
-    topics: &Topics,
-    deadline: Instant,
-) -> Result<ClusterFacts, Fault> {
+fn describe_cluster(settings: &Settings, topics: &Topics) -> Result<ClusterFacts, Fault> {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     let cluster = topics.cluster(remaining(deadline))?;
     // An unreachable broker must not use up the time for the other checks.
     bootstrap_check::check_same_cluster(settings, &cluster, remaining(deadline) / 4)?;

@@ -1,7 +1,7 @@
 //! Precheck and rewind work orders for copy tasks.
 
 use tidewire_kafka::Settings;
-use tidewire_kafka::precheck::{TIMEOUT, inspect_copy};
+use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_node_core::copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
 use tidewire_node_core::facts::OtherTask;
 use tidewire_node_core::precheck::TopicId;
@@ -38,7 +38,7 @@ pub(crate) async fn previous_targets(
         let topics = positions.into_iter().flat_map(|position| position.topics);
         Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
     });
-    let previous = tokio::time::timeout(TIMEOUT, previous).await.ok()?;
+    let previous = tokio::time::timeout(CONNECT_TIMEOUT, previous).await.ok()?;
     previous
         .inspect_err(
             |fault| tracing::info!(%fault, "could not determine which topics have been copied"),

@@ -95,7 +95,7 @@ impl Source {
             // the task.
             settings.client(Kind::Consumer, &settings.source_reader(&SourceLimits::default()))?;
             let topics = Topics::new(&settings)?;
-            let cluster = describe_cluster(&settings, &topics, deadline)?;
+            let cluster = describe_cluster(&settings, &topics)?;
             Ok((topics, cluster))
         });
         let (topics, cluster) = match inspected {
@@ -158,7 +158,7 @@ impl Target {
         };
         let inspected = settings.and_then(|settings| {
             let topics = Topics::new(&settings)?;
-            target.cluster = Ok(describe_cluster(&settings, &topics, deadline)?);
+            target.cluster = Ok(describe_cluster(&settings, &topics)?);
             Ok((settings, topics))
         });
         match inspected {

@@ -1,6 +1,8 @@
 //! Tests each target precheck item on a real broker: its trigger, its text, and that it passes
 //! after the remedy.
 
+use std::time::Duration;
+
 use tidewire_kafka::{Settings, TransactionalProducer, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
@@ -10,6 +12,7 @@ use tidewire_shared::spec::{
     CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
     SecurityProtocol,
 };
+use tidewire_testbed::delay_proxy::DelayProxy;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, USER};
 
@@ -80,7 +83,7 @@ fn created_topic_accepts_maximum_record_size() {
     let topics = tidewire_kafka::topics::Topics::new(&settings).expect("client");
     let options = CreateTopics { partitions: 1, replication_factor: 1 };
     topics
-        .describe_or_create(&[&topic], &[&topic], options, &spec.limits, precheck::TIMEOUT)
+        .describe_or_create(&[&topic], &[&topic], options, &spec.limits, REQUEST_TIMEOUT)
         .expect("created");
     assert_eq!(non_passing(&spec), []);
 }
@@ -203,4 +206,10 @@ fn transactions_require_a_sufficient_max_timeout() {
     assert_eq!((fault.kind, fault.remedy.as_str()), (FaultKind::Configuration, remedy));
     spec.delivery = Delivery::AtLeastOnce;
     assert_eq!(non_passing(&spec), [], "at_least_once uses no transactions");
+}
+
+#[test]
+fn slow_new_cluster_passes() {
+    let (kafka, _proxy) = DelayProxy::start_kafka(Duration::from_millis(600)).expect("a broker");
+    assert_eq!(non_passing(&task(&kafka, &fresh_topic(&kafka, 1))), []);
 }
