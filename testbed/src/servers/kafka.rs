@@ -342,7 +342,7 @@ impl Kafka {
     fn relaunch(&self, broker: usize) -> Result<()> {
         self.kill_broker(broker);
         if let Some(zookeeper) = &self.plan.zookeeper {
-            zookeeper.wait_for_session_expiry();
+            zookeeper.unregister_broker();
         }
         let process = self.plan.launch(broker)?;
         *self.brokers().get_mut(broker).ok_or_else(|| anyhow!("no broker {broker}"))? =

@@ -125,13 +125,13 @@ impl OldKafka {
         self.broker = None;
     }
 
-    /// Restarts the broker after its ZooKeeper session has expired.
+    /// Kills the broker if it is running, and starts it again.
     ///
     /// # Errors
     /// Fails if the broker does not start.
     pub fn restart(&mut self) -> Result<()> {
         self.broker = None;
-        self.zookeeper.wait_for_session_expiry();
+        self.zookeeper.unregister_broker();
         self.launch()
     }
 

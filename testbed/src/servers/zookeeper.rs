@@ -4,17 +4,16 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::free_port;
-use crate::process::Process;
+use crate::process::{self, Process};
 
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// A killed broker's registration expires after this time.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Long enough for a busy machine, because old brokers do not recover from an expired session.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running ZooKeeper. It shares its jar directory with the brokers.
 #[derive(Debug)]
@@ -33,7 +32,7 @@ impl ZooKeeper {
         fs::write(
             &settings,
             format!(
-                "clientPort={port}\nclientPortAddress=127.0.0.1\ndataDir={}\ntickTime=500\n",
+                "clientPort={port}\nclientPortAddress=127.0.0.1\ndataDir={}\ntickTime=3000\n",
                 data.display()
             ),
         )?;
@@ -66,9 +65,15 @@ impl ZooKeeper {
         java(&self.libraries)
     }
 
-    /// Waits until a killed broker's session has expired, so that it can register again.
-    pub(super) fn wait_for_session_expiry(&self) {
-        thread::sleep(SESSION_TIMEOUT + Duration::from_millis(1_500));
+    /// Deletes what a killed broker's session would otherwise hold until it expires, so that the
+    /// broker can register again. It must be the cluster's only broker.
+    pub(super) fn unregister_broker(&self) {
+        for path in ["/brokers/ids/0", "/controller"] {
+            let mut shell = self.java();
+            shell.args(["org.apache.zookeeper.ZooKeeperMain", "-server", &self.address()]);
+            // A broker that shut down cleanly has deleted them itself.
+            drop(process::run(shell.args(["delete", path])));
+        }
     }
 }
 
