@@ -67,7 +67,7 @@ impl Handle {
     }
 
     async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
-        let Ok(channel) = self.dialer.channel(&voter.address) else { return false };
+        let Ok(channel) = self.channels.get(&self.dialer, &voter.address) else { return false };
         let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });
         let mut client = PeerServiceClient::new(channel);
         // Shorter than the whole pre-vote, so that a silent voter is reported.

@@ -17,6 +17,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::Dialer;
 use tokio::sync::{Mutex, RwLock, watch};
 
+use super::channels::Channels;
 use super::disk_health::DiskHealth;
 use super::identity::Identity;
 use super::network::{InstallResult, PeerContacts};
@@ -104,6 +105,7 @@ pub(crate) struct Handle {
     /// When this process last accepted an `AppendEntries` request, on the monotonic clock.
     pub(super) followed_ms: watch::Sender<Option<u64>>,
     pub(super) dialer: Dialer,
+    pub(super) channels: Channels,
     /// Held for the duration of a membership change or leadership transfer.
     pub(super) changes: Arc<Mutex<()>>,
     /// Shared by proposals in flight. A leadership transfer takes it to stop the log from growing.

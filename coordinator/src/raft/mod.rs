@@ -11,6 +11,7 @@
 //!                                        └ snapshot (state.redb)
 //! ```
 
+mod channels;
 pub(crate) mod codec;
 mod disk;
 mod disk_health;

@@ -11,6 +11,7 @@ use tidewire_coordinator_core::ClusterState;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::Dialer;
 
+use super::channels::Channels;
 use super::disk::damaged;
 use super::handle::Handle;
 use super::identity::Identity;
@@ -134,6 +135,7 @@ impl Stores {
             contacts,
             followed_ms: tokio::sync::watch::Sender::default(),
             dialer: dialer.clone(),
+            channels: Channels::default(),
             changes: Arc::default(),
             proposals: Arc::default(),
             log_health,

@@ -81,6 +81,13 @@ async fn no_quorum_error_reports_reachability() {
     })
     .await;
     assert_eq!(status.code(), Code::Unavailable);
+    // A handshake per probe would overload the coordinators whose slowness cost them their leader.
+    frozen.set_nonblocking(true).expect("nonblocking");
+    let new_connections = || frozen.incoming().map_while(Result::ok).count();
+    new_connections();
+    futures::future::join_all((0..50).map(|_| group.status(&leader))).await;
+    let connections = new_connections();
+    assert!(connections < 50, "{connections} connections for 50 requests");
     let status = group.apply(&leader, "r", "orders").await.expect_err("no quorum");
     let detail = detail_of(&status).expect("detail");
     assert!(["unavailable", "unknown_outcome"].contains(&detail.code.as_str()), "{detail:?}");

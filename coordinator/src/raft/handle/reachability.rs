@@ -121,7 +121,8 @@ impl Handle {
     }
 
     async fn verify_identity(&self, member: &MemberStatus) -> Result<Capabilities, String> {
-        let channel = self.dialer().channel(&member.address).map_err(|error| error.to_string())?;
+        let channel =
+            self.channels.get(&self.dialer, &member.address).map_err(|it| it.to_string())?;
         let found = match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
             Ok(response) => response.into_inner(),
             // Release 0.1.0 cannot identify itself.

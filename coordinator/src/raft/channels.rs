@@ -1,0 +1,33 @@
+//! Channels for probes and pre-votes.
+//!
+//! A group without a leader sends many of both. If it lost its leader because the machines are
+//! overloaded, a TLS handshake for each would keep it from electing another.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tidewire_shared::Fault;
+use tidewire_tls::Dialer;
+use tonic::transport::Channel;
+
+/// A peer's certificate is checked only when connecting, so a channel is replaced after this time.
+const MAX_AGE: Duration = Duration::from_secs(10);
+
+/// Recently created channels, by address. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Channels(Arc<Mutex<BTreeMap<String, (Channel, Instant)>>>);
+
+impl Channels {
+    /// Returns a channel to `address`, which reconnects by itself.
+    pub(super) fn get(&self, dialer: &Dialer, address: &str) -> Result<Channel, Fault> {
+        let mut channels = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        channels.retain(|_, (_, created)| created.elapsed() < MAX_AGE);
+        if let Some((channel, _)) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        let channel = dialer.channel(address)?;
+        channels.insert(address.to_owned(), (channel.clone(), Instant::now()));
+        Ok(channel)
+    }
+}
