@@ -339,7 +339,9 @@ async fn next_owner_recreates_abandoned_slot() {
     let next = source(&server, 2);
     let connection = next.connect().await.expect("connection");
     let fetch_slot = async || slot::fetch(&connection, SLOT).await.expect("fetch");
-    assert!(until(Duration::from_secs(5), async || fetch_slot().await.is_some()).await);
+    // Until it waits for the transaction, the backend still notices that its client has gone.
+    let waits = async || slot::walsender(&connection, SLOT).await == Ok(slot::Walsender::Locked);
+    assert!(until(Duration::from_secs(60), waits).await);
     creator.abort();
     assert!(creator.await.expect_err("aborted").is_cancelled());
     let left = fetch_slot().await.expect("the backend is still waiting");
