@@ -5,6 +5,7 @@ mod members;
 use std::env;
 use std::fmt::Display;
 use std::fs;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -434,6 +435,7 @@ impl Cluster {
     }
 
     /// Waits for a node or coordinator to exit, then restarts it with its original command line.
+    /// Waits until a coordinator listens or exits, because the CLI does not retry closed ports.
     ///
     /// # Errors
     /// Fails if the member does not exit or cannot be started.
@@ -441,7 +443,9 @@ impl Cluster {
         self.wait_for_exit(name)?;
         let pid = self.spawn(name, &format!("{name}.restarted.log"))?;
         self.set_pid(name, pid);
-        Ok(())
+        let Ok(address) = self.flag(name, "--listen") else { return Ok(()) };
+        let is_settled = || TcpStream::connect(&address).is_ok() || !process::alive(pid);
+        wait::until(&format!("{name} listens"), is_settled)
     }
 
     /// Waits until a member's process has exited.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::java::ClassPath;
 use crate::json_lines::JsonLines;
+use crate::wait;
 
 /// The admin client.
 #[derive(Debug)]
@@ -36,7 +37,9 @@ impl KafkaAdmin {
 
     /// Waits until the given number of brokers respond.
     pub(crate) fn wait_ready(&mut self, brokers: usize) -> Result<()> {
-        self.request(json!({"do": "await", "brokers": brokers})).map(drop)
+        // The admin client gives up after 60 s, which a broker can exceed on a busy machine.
+        let request = json!({"do": "await", "brokers": brokers});
+        wait::until("the brokers respond", || self.request(request.clone()).map(|_| true))
     }
 
     /// Creates a topic with the cluster's replication factor and waits until it is writable.
