@@ -1,8 +1,9 @@
 //! `cargo x verify`, `fix` and `test`.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Result, bail};
 use tidewire_testbed::servers::cache::Cache;
@@ -82,16 +83,27 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     if scope == TestScope::Quick {
         return crate_result;
     }
-    // Six tests at a time keep two cores busy, and still pass on one. libtest reports each test's
-    // time only with an unstable option, which the variable enables for the test process alone.
+    // libtest reports each test's time only with an unstable option, which the variable enables for
+    // the test process alone.
     let runner = "target.'cfg(all())'.runner='env RUSTC_BOOTSTRAP=1'";
     let mut clusters = vec!["test", "--workspace", "--features", FAULT_POINTS, "--config", runner];
-    clusters.extend(["--test", CLUSTER_TARGET, "--", "--test-threads=6"]);
+    clusters.extend(["--test", CLUSTER_TARGET, "--", cluster_threads()]);
     clusters.extend(["-Zunstable-options", "--report-time"]);
     clusters.extend(long);
     let binary = binary.to_string_lossy();
     cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])
         .and(crate_result)
+}
+
+/// Three cluster tests keep one core busy. More only delay each other until their timeouts expire.
+fn cluster_threads() -> &'static str {
+    let idle_seconds = || -> Option<f64> {
+        fs::read_to_string("/proc/uptime").ok()?.split_whitespace().nth(1)?.parse().ok()
+    };
+    let before = idle_seconds();
+    thread::sleep(Duration::from_secs(2));
+    let idle_cores = before.zip(idle_seconds()).map(|(before, after)| (after - before) / 2.0);
+    if idle_cores.is_some_and(|it| it < 1.3) { "--test-threads=3" } else { "--test-threads=6" }
 }
 
 /// Returns options for JVMs that live for seconds: less JIT compilation and, where the kernel
