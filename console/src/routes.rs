@@ -60,6 +60,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/topics", post(task::actions::hold_topic)),
         ("/tasks/{name}/modify", post(wizard::modify)),
         ("/tasks/{name}/snapshot", form(task::actions::snapshot)),
+        ("/tasks/{name}/repair", form(task::actions::repair)),
         ("/tasks/{name}/rewind", form(task::actions::rewind)),
         ("/tasks/{name}/terminate", form(task::actions::terminate)),
         ("/tasks/{name}/delete", form(task::actions::delete)),

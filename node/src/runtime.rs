@@ -2,6 +2,7 @@
 //! neither the routes nor the modules that choose between them.
 
 pub(crate) mod assignment;
+mod catalog;
 pub(crate) mod delivery;
 pub(crate) mod earlier_position;
 pub(crate) mod kill;

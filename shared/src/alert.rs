@@ -61,6 +61,10 @@ pub struct When {
     pub health: Vec<Health>,
     /// The task's slot retains more WAL than this. CDC tasks only.
     pub wal_above: Option<ByteSize>,
+    /// A table has a warning that its topic may not match it. CDC tasks only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub warning: bool,
     /// How long the conditions must hold continuously.
     #[serde(default, rename = "for")]
     #[schemars(transform = between((Period(0), When::MAX_DURATION)))]
@@ -80,6 +84,7 @@ impl When {
             && self.phases.is_empty()
             && self.health.is_empty()
             && self.wal_above.is_none()
+            && !self.warning
     }
 }
 
@@ -92,7 +97,9 @@ impl fmt::Display for When {
         let health = (!health.is_empty()).then(|| format!("health {}", health.join(" or ")));
         let delay = self.delay_above.map(|delay| format!("delay above {delay}"));
         let wal = self.wal_above.map(|bytes| format!("held WAL above {bytes}"));
-        let parts: Vec<String> = [phases, health, delay, wal].into_iter().flatten().collect();
+        let warning = self.warning.then(|| "a table has a warning".to_owned());
+        let parts: Vec<String> =
+            [phases, health, delay, wal, warning].into_iter().flatten().collect();
         f.write_str(&parts.join(" and "))?;
         if self.lasting.0 > 0 {
             write!(f, " for {}", self.lasting)?;
@@ -113,6 +120,7 @@ mod tests {
                 phases: vec![Phase::Synchronizing, Phase::Retrying],
                 health: Vec::new(),
                 wal_above: None,
+                warning: false,
                 lasting: Period::from_mins(1),
             },
             to: vec!["ops".parse().expect("a name")],
@@ -129,6 +137,7 @@ mod tests {
             phases: vec![Phase::Failed],
             health: Vec::new(),
             wal_above: None,
+            warning: false,
             lasting: Period::default(),
         };
         assert_eq!(broken.to_string(), "phase Failed");

@@ -32,8 +32,10 @@ pub use kafka_task::{
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
 };
-pub use postgres_task::{BadRecord, KeyChange, PartitionPolicy, PostgresTask, StartAt};
-pub use snapshot::{Snapshot, SnapshotMarker, SnapshotMode};
+pub use postgres_task::{
+    BadRecord, KeyChange, PartitionPolicy, PostgresTask, SchemaChanges, StartAt,
+};
+pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{
     AtLimit, Flavor, Heartbeat, HeartbeatMode, Managed, PostgresSource, SlotFailover, Tls, TlsMode,
     WalBudget, WalState,

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::lsn::Lsn;
+use crate::table_catalog::Catalog;
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -22,8 +23,16 @@ pub struct TablePositions {
     pub pending: BTreeSet<u32>,
     /// The progress of those pending tables whose snapshot has begun.
     pub scans: BTreeMap<u32, Scan>,
-    /// ID of the last snapshot request that was applied, so that each runs once.
+    /// ID of the last snapshot or repair request that was applied, so that each runs once.
     pub last_request: u64,
+    /// What the task remembers about each table.
+    pub catalog: Arc<Catalog>,
+    /// The latest hashes of name and topic under which a table had records and no longer has that
+    /// name, oldest first.
+    pub departed: Vec<u32>,
+    /// The decimal places of delivered `money` values. `None` for a task from release 0.2.0 or
+    /// earlier, which delivers two.
+    pub money_scale: Option<u32>,
 }
 
 /// The progress of one table's snapshot.
@@ -39,6 +48,8 @@ pub struct Scan {
     pub reread: BTreeSet<RowKey>,
     /// Number of rows read.
     pub rows: u64,
+    /// The heap pages before this one have been checked against the index.
+    pub checked_pages: u64,
 }
 
 /// The rows that a scan reads, and their order. A cursor is valid only within its range.
@@ -48,6 +59,8 @@ pub struct ScanRange {
     pub relation: u32,
     /// A hash of everything that determines the order: the key's definition, or the relation's file.
     pub order: u32,
+    /// A hash of the files that were read, or 0 if unknown. A rewrite changes it.
+    pub files: u32,
     /// The key columns. Empty for a table without a key, which is read in `ctid` order.
     pub key: Vec<String>,
     /// The largest key when the scan began, or `None` if there were no rows.

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fault::Fault;
+use crate::drift::{Drift, Repair};
+use crate::fault::{Fault, FaultKind};
 
 /// What a task is doing with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
@@ -44,6 +45,80 @@ pub struct TableReport {
     pub incomplete: bool,
     /// Set while a snapshot is queued or running, also for an unpublished table that will get one.
     pub snapshot: Option<SnapshotProgress>,
+    /// Why the topic may not match the table.
+    pub drift: Vec<Drift>,
+    /// Whether the task can repair the table.
+    pub repairable: bool,
+    /// The running or the last repair.
+    pub repair: Option<Repair>,
+    /// What the running repair is doing, for display.
+    pub repair_activity: String,
+}
+
+impl TableReport {
+    /// The report of a published table with nothing to tell.
+    #[must_use]
+    pub fn streaming(oid: u32, name: String) -> Self {
+        Self {
+            oid,
+            name,
+            state: TableState::Streaming,
+            published: true,
+            fault: None,
+            incomplete: false,
+            snapshot: None,
+            drift: Vec::new(),
+            repairable: false,
+            repair: None,
+            repair_activity: String::new(),
+        }
+    }
+
+    /// Whether a repair is queued or running.
+    #[must_use]
+    pub fn is_being_repaired(&self) -> bool {
+        self.repair.as_ref().is_some_and(|repair| repair.running)
+    }
+
+    /// Describes the table's drift, with the command that resolves it in `task`.
+    #[must_use]
+    pub fn warning(&self, task: &str) -> Option<Fault> {
+        if self.drift.is_empty() {
+            return None;
+        }
+        let table = shell_word(&self.name);
+        let dismiss = format!("`tidewire task dismiss {task} --table {table}`");
+        let can_repair = self.drift.iter().any(|drift| drift.cause.is_repairable());
+        let remedy = match self.repair.as_ref().and_then(|repair| repair.failure.as_ref()) {
+            _ if self.is_being_repaired() => "wait for the running repair".to_owned(),
+            Some(failure) if can_repair => format!(
+                "the last repair failed: {}; {}, or run {dismiss}",
+                failure.message, failure.remedy
+            ),
+            _ if can_repair && self.repairable => {
+                format!("run `tidewire task verify {task} --repair --table {table} --yes`")
+            }
+            _ if can_repair => format!(
+                "a repair needs delivery: exactly_once and a key; correct the consumers' data, \
+                 then run {dismiss}"
+            ),
+            _ => format!(
+                "load the table into a new topic with a new task, or accept this with {dismiss}"
+            ),
+        };
+        let messages: Vec<_> = self.drift.iter().map(|drift| drift.message.as_str()).collect();
+        let object = format!("table {}", self.name);
+        Some(Fault::new(FaultKind::SourceState, object, messages.join("; ")).remedy(remedy))
+    }
+}
+
+/// Quotes `text` for a POSIX shell if necessary.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.')) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// The progress of one table's snapshot.
@@ -67,14 +142,15 @@ impl SnapshotProgress {
     }
 }
 
-/// An operator's request to start or cancel snapshots. Stored with bincode, so it cannot change.
+/// An operator's request to start or cancel snapshots or repairs. Stored with bincode, so it cannot
+/// change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRequest {
     /// Greater than the ID of every earlier request for the task.
     pub id: u64,
     /// OIDs of the tables. Empty selects all.
     pub tables: Vec<u32>,
-    /// Whether to cancel the snapshots instead of starting them.
+    /// Whether to cancel them instead of starting them. Cancelling a repair dismisses the warnings.
     pub cancel: bool,
 }
 

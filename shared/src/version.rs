@@ -68,6 +68,12 @@ impl Feature {
     pub const ISOLATE_DRILL: Self = Self { version: 3, name: "the `isolate-node` drill" };
     /// The command that stores what resuming a failed task accepts.
     pub const ACKNOWLEDGEMENTS: Self = Self { version: 3, name: "storing acknowledgements" };
+    /// The command that requests a repair or dismisses warnings, and `snapshot.onDrift`.
+    pub const REPAIRS: Self = Self { version: 3, name: "repairing tables" };
+    /// The key of that name in a CDC task.
+    pub const SCHEMA_CHANGES: Self = Self { version: 3, name: "`schemaChanges`" };
+    /// The `warning` condition of an alert rule.
+    pub const WARNING_ALERTS: Self = Self { version: 3, name: "alerting on warnings" };
 }
 
 impl fmt::Display for Feature {
@@ -82,7 +88,12 @@ impl TaskSpec {
     pub fn newest_feature(&self) -> Option<Feature> {
         let source = match self {
             Self::PostgresToKafka(task) => {
-                (!task.snapshot.is_default()).then_some(Feature::SNAPSHOTS)
+                let repairs = (!task.snapshot.on_drift.is_default()).then_some(Feature::REPAIRS);
+                let announces = task.schema_changes.as_ref().map(|_| Feature::SCHEMA_CHANGES);
+                (!task.snapshot.is_default())
+                    .then_some(Feature::SNAPSHOTS)
+                    .max(repairs)
+                    .max(announces)
             }
             Self::KafkaToKafka(task) => {
                 let mut patterns =
@@ -94,7 +105,10 @@ impl TaskSpec {
             }
         };
         let selects_health = self.alerts().iter().any(|rule| !rule.when.health.is_empty());
-        let alerts = selects_health.then_some(Feature::HEALTH_ALERTS);
+        let warns = self.alerts().iter().any(|rule| rule.when.warning);
+        let alerts = selects_health
+            .then_some(Feature::HEALTH_ALERTS)
+            .max(warns.then_some(Feature::WARNING_ALERTS));
         source.max(of_kafka(&self.target().security)).max(alerts)
     }
 }

@@ -17,6 +17,8 @@ pub(crate) enum Goal {
     CaughtUp,
     /// No snapshot is pending. Only `task snapshot --wait` waits for this.
     SnapshotsDone,
+    /// The task has taken its latest snapshot or repair request.
+    RequestsApplied,
 }
 
 impl Goal {
@@ -32,6 +34,7 @@ impl fmt::Display for Goal {
             Self::Auto => f.write_str("auto"),
             Self::Phase(phase) => phase.fmt(f),
             Self::CaughtUp => f.write_str("caught-up"),
+            Self::RequestsApplied => f.write_str("up to date with its requests"),
             Self::SnapshotsDone => f.write_str("done with its snapshots"),
         }
     }

@@ -9,7 +9,7 @@ use tidewire_shared::{NodeName, TaskName};
 use super::apply::{TaskOptions, WaiveArgs};
 use super::goal::Goal;
 use super::tail::TailArgs;
-use super::verify::VerifyArgs;
+use super::verify::{DismissArgs, VerifyArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
@@ -85,6 +85,11 @@ pub(crate) enum TaskCommand {
   tidewire task snapshot orders --table customers --table sales.invoices
   tidewire task snapshot orders --cancel")]
     Snapshot(SnapshotArgs),
+    /// Remove the warnings of a running task's tables without repairing them, and cancel their repairs.
+    #[command(after_help = "Examples: one table; all tables
+  tidewire task dismiss orders --table staging
+  tidewire task dismiss orders")]
+    Dismiss(DismissArgs),
     /// Move a task, or one of its shards, to another node.
     #[command(after_help = "Examples: move a single-shard task; move shard 3 of a task
   tidewire task move orders --to node-2

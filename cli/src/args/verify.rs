@@ -1,4 +1,4 @@
-//! Arguments of `tidewire task verify`.
+//! Arguments of `tidewire task verify` and `tidewire task dismiss`.
 
 use clap::Args;
 use tidewire_shared::TaskName;
@@ -16,4 +16,20 @@ pub(crate) struct VerifyArgs {
     /// Show up to 10 keys each of missing, extra, different and unverified rows.
     #[arg(long)]
     pub(crate) show_keys: bool,
+    /// Write the records that make the topics match: the current row for each missing or different
+    /// key, and a delete for each extra one. The task continues if the command is interrupted.
+    #[arg(long, conflicts_with_all = ["topics", "show_keys"])]
+    pub(crate) repair: bool,
+    /// Repair without asking for confirmation.
+    #[arg(long, requires = "repair")]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DismissArgs {
+    /// Task name.
+    pub(crate) name: TaskName,
+    /// A table of the task, as TABLE or SCHEMA.TABLE; can be repeated. Defaults to all tables.
+    #[arg(long = "table", value_name = "TABLE")]
+    pub(crate) tables: Vec<String>,
 }

@@ -3,6 +3,7 @@
 pub(super) mod change;
 mod cutover;
 mod logs;
+mod repair;
 mod rewind;
 mod snapshot;
 mod verify;
@@ -69,10 +70,7 @@ pub(super) async fn run(
             finish(client, task, args, Phase::Terminated, format).await
         }
         TaskCommand::Delete { name, forget: false, yes } => {
-            if !yes {
-                confirm::deletion(client, &name).await?;
-            }
-            delete(&client.with_default_timeout(WORK_TIMEOUT), &name, format).await
+            delete(client, &name, yes, format).await
         }
         TaskCommand::Delete { name, forget: true, .. } => forget(client, &name, format).await,
         TaskCommand::Rewind(args) => {
@@ -81,6 +79,9 @@ pub(super) async fn run(
         }
         TaskCommand::Snapshot(args) => {
             show_state(snapshot::run(client, args, format).await?, format)
+        }
+        TaskCommand::Dismiss(args) => {
+            show_state(repair::dismiss(client, args, format).await?, format)
         }
         TaskCommand::Move(args) => show(relocate(client, args).await?, format),
         TaskCommand::Indicators { name } => {
@@ -98,6 +99,7 @@ pub(super) async fn run(
         }
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
         TaskCommand::Tail(args) => tail::run(client, args, format).await,
+        TaskCommand::Verify(args) if args.repair => repair::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
@@ -238,7 +240,16 @@ async fn forget(client: &Client, name: &TaskName, format: Format) -> Result<(), 
     })
 }
 
-async fn delete(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+async fn delete(
+    client: &Client,
+    name: &TaskName,
+    yes: bool,
+    format: Format,
+) -> Result<(), Failure> {
+    if !yes {
+        confirm::deletion(client, name).await?;
+    }
+    let client = &client.with_default_timeout(WORK_TIMEOUT);
     let response = change::request(client, name, Admin::delete_task).await?;
     let view = serde_json::json!({"name": name.as_str(), "left": response.left});
     print(format, &view, |_| match response.left.as_slice() {

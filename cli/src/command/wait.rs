@@ -44,7 +44,7 @@ pub(super) async fn until(
     let deadline = client.deadline();
     let mut catch_up = CatchUp::default();
     let mut progress = Progress::new(format);
-    let awaits_data = matches!(goal, Goal::CaughtUp | Goal::SnapshotsDone);
+    let awaits_data = matches!(goal, Goal::CaughtUp | Goal::SnapshotsDone | Goal::RequestsApplied);
     loop {
         let task = get(client, name).await?;
         let tables = if awaits_data { tables(&task)? } else { Vec::new() };
@@ -56,6 +56,9 @@ pub(super) async fn until(
                 catch_up.is_reached(client, &task, deadline).await && snapshots_done(&task, true)
             }
             Goal::SnapshotsDone => snapshots_done(&task, false),
+            Goal::RequestsApplied => {
+                reports(&task).any(|report| report.snapshot_request >= task.snapshot_request)
+            }
         };
         if reached {
             return Ok(task);
@@ -169,6 +172,11 @@ fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
         warn(format, &text.replace('\n', ", "));
     }
     Ok(())
+}
+
+/// Checks that the task is running, or will be without the user's help.
+pub(super) fn check_active(name: &TaskName, task: &pb::Task) -> Result<(), Failure> {
+    terminal_failure(task)?.or_else(|| inactive_error(name, task)).map_or(Ok(()), Err)
 }
 
 /// Returns an error if the task has failed, failed its precheck or been terminated.

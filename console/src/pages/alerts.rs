@@ -121,7 +121,9 @@ fn rule_fields(rule: &str, channels: Vec<(String, String)>, task: &Status) -> Ve
         key("when.health", "Health", Control::Keywords),
         key("when.phase", "Phase", Control::Keywords),
     ];
-    let conditions = limits.into_iter().chain((!task.is_copy()).then_some(wal)).chain(states);
+    let warning = key("when.warning", "A table has a warning", Control::Checkbox);
+    let for_cdc = [wal, warning].into_iter().filter(|_| !task.is_copy());
+    let conditions = limits.into_iter().chain(for_cdc).chain(states);
     let to = key("to", "Channels", Control::AnyOf(channels)).required();
     vec![
         group("", [key("name", "Name", Control::Text).required()]),

@@ -39,6 +39,7 @@ pub use state::invariant::{Violation, check, check_step};
 pub use state::node::{DrainCause, Node, NodeRegistration};
 pub use state::outcome::{Outcome, Rejection, RejectionCode};
 pub use state::query::secrets::SecretUsers;
+pub use state::query::snapshot_request::TableWork;
 pub use state::registered::Registered;
 pub use state::request::RequestId;
 pub use state::task::action::{TaskAction, allowed_actions};

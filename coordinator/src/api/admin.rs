@@ -44,6 +44,7 @@ leader_service! {
         Read tail_task(TailTaskRequest) -> TailTaskResponse = tail::read;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
         Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
+        Write repair_task(pb::RepairTaskRequest) -> pb::RepairTaskResponse = snapshot::repair;
         Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;
         Write forget_leftovers(pb::TaskRequest) -> pb::ForgetLeftoversResponse =
             lifecycle::forget_leftovers;

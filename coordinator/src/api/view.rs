@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, Task, allowed_actions,
-    immutable_keys, node_state, phase_of, settled_phase,
+    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, TableWork, Task,
+    allowed_actions, immutable_keys, node_state, phase_of, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
@@ -166,7 +166,7 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
     let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
     let others = [
         ("modify", settled != Phase::Terminated),
-        ("snapshot", task.check_snapshot_request().is_ok()),
+        ("snapshot", task.check_table_request(TableWork::Snapshot, false).is_ok()),
         ("verify", if is_copy { task.has_run() } else { phase == Phase::Synchronizing }),
         (
             "rewind",

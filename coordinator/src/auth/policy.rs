@@ -33,7 +33,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 
     (OPERATOR, ADMIN_SERVICE, &[
         "ApplyDocuments", "ApplyTask", "StartTask", "PauseTask", "ResumeTask", "TerminateTask",
-        "DeleteTask", "RewindTask", "SnapshotTask", "MoveTask", "ForgetLeftovers",
+        "DeleteTask", "RewindTask", "SnapshotTask", "RepairTask", "MoveTask", "ForgetLeftovers",
         "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
         "DeleteChannel", "DrainNode", "ResumeNode", "PauseTopics", "ResumeTopics", "CutOverTask",
         // These return rows, or send secrets to a host that the caller chooses.

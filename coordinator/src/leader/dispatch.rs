@@ -10,7 +10,7 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, TaskId};
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotRequest, TaskId};
 
 use super::observation::{wire_generation, wire_hint};
 use super::term::{Purpose, Term};
@@ -135,12 +135,8 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                     .unstarted_in_backup()
                     .map(|it| it.id().to_string())
                     .collect(),
-                snapshot_requests: state
-                    .snapshot_requests(spec.name())
-                    .iter()
-                    .cloned()
-                    .map(Into::into)
-                    .collect(),
+                snapshot_requests: requests(state.snapshot_requests(spec.name())),
+                repair_requests: requests(state.repair_requests(spec.name())),
             })
         }
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
@@ -203,4 +199,8 @@ fn send_step(
         term.observed.work_failed(task, kind, fault, now_ms);
     }
     sent
+}
+
+fn requests(stored: &[SnapshotRequest]) -> Vec<tidewire_proto::task::v1::SnapshotRequest> {
+    stored.iter().cloned().map(Into::into).collect()
 }

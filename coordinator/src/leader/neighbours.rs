@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
 use tidewire_shared::spec::{
-    BadRecord, Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule,
+    Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
@@ -34,6 +34,17 @@ pub(super) fn neighbours(
         }
     }
     neighbours
+}
+
+/// Returns the topics of other tasks that may write to the same topics in the target cluster.
+pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
+    let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
+    let may_share_cluster = |other: &Neighbour| {
+        let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
+        own.zip(other).is_none_or(|(own, other)| own == other)
+    };
+    let others = neighbours(state, Some(task.id()), task.spec());
+    others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
 }
 
 /// Topic names and patterns. The node decides whether two patterns really select the same topic.
@@ -178,9 +189,7 @@ fn copy_topics(rule: &TopicRule) -> Vec<String> {
 fn topics(spec: &PostgresTask) -> BTreeSet<String> {
     let mut topics: BTreeSet<String> =
         spec.objects.iter().flat_map(|rule| rule_topics(rule, &spec.source.database)).collect();
-    if let BadRecord::DeadLetter(topic) = &spec.on_bad_record {
-        topics.insert(topic.clone());
-    }
+    topics.extend(spec.auxiliary_topics().map(str::to_owned));
     topics
 }
 

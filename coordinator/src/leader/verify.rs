@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use tidewire_coordinator_core::{ClusterState, Task, phase_of};
-use tidewire_proto::node::v1::{Neighbour, Verify, VerifyStart};
+use tidewire_coordinator_core::{Task, phase_of};
+use tidewire_proto::node::v1::{Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId, TopicHold};
 
-use super::neighbours::neighbours;
+use super::neighbours::other_topics;
 use super::work::copy_shards;
 use super::{Leader, WorkError};
 use crate::clock;
@@ -41,7 +41,10 @@ impl Verification {
             ));
         };
         if report.snapshot_request < leader.handle().state().last_snapshot_request(name) {
-            return Err(refusal("cannot start while a snapshot request is pending", wait));
+            return Err(refusal(
+                "cannot start while a snapshot or repair request is pending",
+                wait,
+            ));
         }
         let term = leader.lock();
         let term = term.as_ref().ok_or(WorkError::NotLeader)?;
@@ -125,17 +128,6 @@ fn status(leader: &Leader, task: &Task) -> Result<(Phase, Option<ShardReport>), 
 /// caught up has nothing left to deliver before `source_lsn`.
 fn delivered_lsn(report: &ShardReport) -> u64 {
     report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
-}
-
-/// Returns the topics of other tasks that may write to the same topics in the target cluster.
-fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
-    let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
-    let may_share_cluster = |other: &Neighbour| {
-        let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
-        own.zip(other).is_none_or(|(own, other)| own == other)
-    };
-    let others = neighbours(state, Some(task.id()), task.spec());
-    others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
 }
 
 fn refusal(message: &str, remedy: impl Into<String>) -> WorkError {

@@ -72,8 +72,12 @@ fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
     }
     // Names with dots can collide, and Prometheus rejects a repeated series.
     let mut names = BTreeSet::new();
-    for table in tables {
-        let Some(progress) = table.snapshot.filter(|_| names.insert(&table.name)) else { continue };
+    let is_notable = |table: &&TableReport| table.snapshot.is_some() || !table.drift.is_empty();
+    for table in tables.iter().filter(is_notable).filter(|table| names.insert(&table.name)) {
+        for drift in &table.drift {
+            scrape.add(leader::TABLE_DRIFT, [task, &table.name, drift.cause.as_str()], true);
+        }
+        let Some(progress) = table.snapshot else { continue };
         let labels = [task, &table.name];
         scrape.add(leader::SNAPSHOT_ROWS, labels, progress.rows);
         let ratio = progress.percent().map(|percent| f64::from(percent) / 100.0);

@@ -27,6 +27,7 @@ fn failing() -> task_pb::TaskSpec {
         to: vec!["ops".to_owned()],
         repeat_ms: 0,
         wal_above_bytes: None,
+        warning: false,
         health: Vec::new(),
     };
     into_spec(task_pb::PostgresTask {

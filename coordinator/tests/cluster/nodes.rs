@@ -41,6 +41,7 @@ async fn confirm(
     seen_epoch: u64,
 ) -> ConfirmOwnershipResponse {
     let request = ConfirmOwnershipRequest {
+        with_other_topics: false,
         node: node.name.clone(),
         instance: node.instance,
         task_id: task.to_owned(),

@@ -9,15 +9,7 @@ use crate::group::{Group, free_address};
 use crate::node_client::NodeClient;
 
 fn table(oid: u32, name: &str) -> TableReport {
-    TableReport {
-        oid,
-        name: name.to_owned(),
-        state: TableState::Streaming,
-        published: true,
-        fault: None,
-        incomplete: false,
-        snapshot: None,
-    }
+    TableReport::streaming(oid, name.to_owned())
 }
 
 /// Starts the task `orders` on a node that supports the given version and reports `tables`.

@@ -6,6 +6,7 @@
 //! * [`publication_mark`]: detection of temporary gaps in a publication.
 //! * [`holder`]: ownership of replication slots.
 //! * [`schema`]: table schemas, prepared for the encoders.
+//! * [`catalog`]: what the task remembers about its tables, and how that differs from the source.
 //! * `data_type`: logical types and the parsers of their values.
 //! * [`change`], [`batch`]: row changes and the arena that holds them.
 //! * [`decode`]: parsing of the replication stream.
@@ -17,6 +18,7 @@
 //! * [`verify`]: comparison of tables with their delivered records.
 
 pub mod batch;
+pub mod catalog;
 pub mod change;
 pub(crate) mod data_type;
 pub mod decode;

@@ -2,11 +2,13 @@
 
 mod charset;
 mod listing;
+mod storage;
 mod toast;
 mod types;
 
 pub use charset::charset;
 pub use listing::list;
+pub use storage::{money_scale, row_age, storage, versions};
 pub use toast::measure_toast;
 pub use types::column_types;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 use tidewire_node_core::cdc::decode::TableLookup;
 use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::schema::POLARDB_ROWID;
+use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::time::{Instant, sleep};
@@ -42,6 +45,9 @@ const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 /// The `pg_depend` rows that tie a key to its columns date it: unlike `pg_index`, they are not
 /// updated by renames, CLUSTER or a new replica identity. The date is irrelevant if the key was
 /// created with its table, or before anything that a slot can still decode.
+///
+/// The last columns tell whether the index orders all rows (403 is the B-tree), and which schemas
+/// keep the role from comparing its values.
 const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisreplident, \
        bool_and(a.attnotnull), array_agg(a.attname::text ORDER BY k.place), i.indimmediate, \
        (SELECT d.xmin::text::oid FROM pg_depend d \
@@ -51,13 +57,17 @@ const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisr
           AND age(d.xmin) BETWEEN 0 AND (SELECT max(age(catalog_xmin)) FROM pg_replication_slots) \
           AND NOT EXISTS (SELECT FROM pg_depend t WHERE t.refclassid = d.refclassid \
             AND t.refobjid = i.indrelid AND t.classid = 'pg_type'::regclass AND t.xmin = d.xmin) \
-        LIMIT 1) \
+        LIMIT 1), x.relam = 403 AND NOT EXISTS (SELECT FROM pg_constraint o WHERE o.conrelid = i.indrelid \
+    AND o.contype = 'n' AND NOT o.convalidated AND o.conkey && array_agg(k.attnum)), \
+    ARRAY(SELECT n.nspname::text FROM pg_namespace n WHERE NOT has_schema_privilege(n.oid, 'USAGE') \
+    AND n.oid IN (SELECT typnamespace FROM pg_type WHERE oid = ANY (array_agg(a.atttypid)) \
+    UNION SELECT opcnamespace FROM pg_opclass WHERE oid = ANY (array_agg(i.indclass[k.place - 1])))) \
      FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid \
        CROSS JOIN LATERAL unnest(i.indkey::int2[]) WITH ORDINALITY AS k(attnum, place) \
        JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = k.attnum \
      WHERE i.indrelid = ANY ($1::oid[]) AND i.indisunique AND i.indisvalid AND k.attnum > 0 \
        AND i.indpred IS NULL AND i.indexprs IS NULL AND k.place <= i.indnkeyatts \
-     GROUP BY i.indrelid, i.indexrelid, x.relname, i.indisprimary, i.indisreplident, i.indimmediate \
+     GROUP BY i.indrelid, i.indexrelid, x.relname, x.relam, i.indisprimary, i.indisreplident, i.indimmediate \
      HAVING bool_and(a.attname::text <> $2) ORDER BY 1, 2";
 
 fn tables_query(version_num: u32, condition: &str) -> String {
@@ -72,13 +82,15 @@ fn tables_query(version_num: u32, condition: &str) -> String {
            pg_get_userbyid(c.relowner)::text, \
            EXISTS (SELECT FROM pg_roles o WHERE o.rolsuper AND pg_has_role(c.relowner, o.oid, 'MEMBER')), \
            c.relhasindex AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid), \
-           {has_column_list}, c.relrowsecurity AND row_security_active(c.oid) \
+           {has_column_list}, c.relrowsecurity AND row_security_active(c.oid), \
+         ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped \
+         AND attacl IS NOT NULL AND has_column_privilege(c.oid, attnum, 'SELECT')) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}"
     )
 }
 
-/// Only generated columns refer to other columns. Without the table's OID, `pg_get_expr` prints a
-/// default a thousand times faster.
+/// Omits the expressions of generated columns. Printing them needs the table's OID, with which
+/// `pg_get_expr` waits for the table's lock and is a thousand times slower.
 fn columns_query(version_num: u32) -> String {
     let (generated, is_virtual) = match version_num {
         120_000.. => ("(attgenerated IN ('s', 'v')) IS TRUE", "(attgenerated = 'v') IS TRUE"),
@@ -86,8 +98,8 @@ fn columns_query(version_num: u32) -> String {
     };
     format!(
         "SELECT attrelid, attname::text, atttypid, atttypmod, attnotnull, {generated}, {is_virtual}, \
-           (SELECT pg_get_expr(d.adbin, CASE WHEN {generated} THEN d.adrelid ELSE 0 END) \
-            FROM pg_attrdef d WHERE d.adrelid = attrelid AND d.adnum = attnum), attisdropped \
+           (SELECT pg_get_expr(d.adbin, 0) \
+            FROM pg_attrdef d WHERE d.adrelid = attrelid AND d.adnum = attnum AND NOT {generated}), attisdropped \
          FROM pg_attribute WHERE attrelid = ANY ($1::oid[]) AND attnum > 0 ORDER BY attrelid, attnum"
     )
 }
@@ -188,14 +200,22 @@ async fn read(
             table.columns.push(column(&row, &types)?);
         }
     }
+    let mut unusable_schemas = HashMap::new();
     for row in snapshot.query(KEYS, &[&oids, &POLARDB_ROWID]).await.map_err(failed)? {
         let Some(table) = tables.get_mut(&row.value(0)?) else { continue };
         let key = key(&row)?;
         if is_immediate(&row)? {
+            table.unordered_keys.extend((!row.value::<bool>(8)?).then(|| key.name.clone()));
+            unusable_schemas.insert((table.oid, key.name.clone()), row.value::<Vec<String>>(9)?);
             table.unique_keys.push(key);
         } else if key.primary {
             table.deferrable_key = key.columns;
         }
+    }
+    for table in tables.values_mut() {
+        let key = scan_key(table, |_| true).map(|key| (table.oid, key.name.clone()));
+        table.unusable_key_schemas =
+            key.and_then(|key| unusable_schemas.remove(&key)).unwrap_or_default();
     }
     let mut tables: Vec<_> = tables.into_values().collect();
     tables.sort_by(|a, b| a.name.cmp(&b.name));
@@ -218,6 +238,7 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
         lost_last_index: row.value(11)?,
         has_column_list: row.value(12)?,
         row_security: row.value::<Option<bool>>(13)?.unwrap_or_default(),
+        readable_columns: row.value(14)?,
         ..TableFacts::default()
     })
 }

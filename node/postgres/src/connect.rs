@@ -19,7 +19,7 @@ use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::row::Columns;
-use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
+use crate::session::{Host, Login, PIN_FORMATS, Session};
 use crate::transport::Transport;
 use crate::wire::{Purpose, Wire};
 
@@ -68,7 +68,7 @@ impl Sql {
             .await?;
         sql.version_num = u32::try_from(row.value::<i32>(0)?).unwrap_or_default();
         sql.in_recovery = row.value(1)?;
-        sql.run(&sql.host, PIN_NLS_FORMATS).await?;
+        sql.run(&sql.host, PIN_FORMATS).await?;
         Ok(sql)
     }
 

@@ -1,19 +1,11 @@
 //! Subqueries that traverse a partition hierarchy.
 //!
-//! PostgreSQL 11 has neither `pg_partition_tree` nor `pg_partition_ancestors`, so `pg_inherits` is
+//! PostgreSQL 11 has no `pg_partition_ancestors`, so `pg_inherits` is
 //! traversed instead.
 
 /// A subquery with the column `relid`: the leaf partitions of the partitioned table whose OID is
-/// the SQL expression `root`.
-pub(crate) fn leaves(version_num: u32, root: &str) -> String {
-    if version_num >= 120_000 {
-        return format!("(SELECT relid::oid FROM pg_partition_tree({root}) WHERE isleaf)");
-    }
-    leaves_without_locks(root)
-}
-
-/// Like [`leaves`], but does not wait for locks on the partitions, as `pg_partition_tree` does.
-pub(crate) fn leaves_without_locks(root: &str) -> String {
+/// the SQL expression `root`. Unlike `pg_partition_tree`, it does not wait for their locks.
+pub(crate) fn leaves(root: &str) -> String {
     format!(
         "(WITH RECURSIVE tree (relid) AS (SELECT {root} \
            UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid) \

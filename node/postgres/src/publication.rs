@@ -81,32 +81,41 @@ pub async fn filtered_tables(
     rows.iter().map(entry).collect()
 }
 
-/// Uses a single statement for a consistent result if the publication is recreated concurrently.
-/// Column lists come from the catalog: during DROP COLUMN, the view waits and returns the new
-/// columns, which would not match the statement's snapshot.
+/// Uses a single statement for a consistent result if the publication is recreated concurrently. It
+/// computes what `pg_publication_tables` lists, without waiting for a lock on each table.
 fn fetch_statement(version_num: u32) -> String {
     let via_root = if version_num >= 130_000 { "p.pubviaroot" } else { "false" };
-    let (row_filter, columns) = if version_num >= 150_000 {
-        ("t.rowfilter", LISTED_COLUMNS)
+    let (in_schema, row_filter, columns) = if version_num >= 150_000 {
+        let schemas = "c.relnamespace IN (SELECT pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid)";
+        (schemas, "r.prqual::text", LISTED_COLUMNS)
     } else {
-        ("NULL::text", "NULL::text[]")
+        ("false", "NULL::text", "NULL::text[]")
     };
     let generated = if version_num >= 180_000 {
         "ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid \
-         AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated IN ('s', 'v') \
-         AND a.attname = ANY (t.attnames))"
+         AND NOT a.attisdropped AND a.attgenerated = 's' \
+         AND coalesce(a.attnum = ANY (r.prattrs), p.pubgencols = 's'))"
     } else {
         "'{}'::text[]"
     };
     format!(
-        "SELECT p.oid, p.pubname::text, p.puballtables, p.pubinsert, p.pubupdate, p.pubdelete, \
-         p.pubtruncate, {via_root}, t.schemaname::text, t.tablename::text, c.oid, {row_filter}, \
-         {columns}, {generated} FROM pg_publication p \
-         LEFT JOIN (pg_publication_tables t \
-           JOIN pg_namespace n ON n.nspname = t.schemaname \
-           JOIN pg_class c ON c.relname = t.tablename AND c.relnamespace = n.oid) \
-         ON t.pubname = p.pubname \
-         LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid WHERE p.pubname = $1::text::name ORDER BY 9, 10"
+        "WITH RECURSIVE member (id) AS (SELECT r.prrelid FROM pg_publication p \
+         JOIN pg_publication_rel r ON r.prpubid = p.oid WHERE p.pubname = $1::text::name \
+         UNION SELECT c.oid FROM pg_publication p JOIN pg_class c ON p.puballtables OR {in_schema} \
+         WHERE p.pubname = $1::text::name AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p' \
+         AND c.oid >= 16384), \
+         below (id) AS (SELECT inhrelid FROM member JOIN pg_partitioned_table ON partrelid = id \
+         JOIN pg_inherits ON inhparent = id \
+         UNION SELECT inhrelid FROM below JOIN pg_inherits ON inhparent = id), \
+         tree (id, is_below) AS (SELECT id, bool_or(is_below) FROM (SELECT id, false AS is_below FROM member \
+         UNION ALL SELECT id, true FROM below) AS both_kinds GROUP BY id) \
+         SELECT p.oid, p.pubname::text, p.puballtables, p.pubinsert, p.pubupdate, p.pubdelete, \
+         p.pubtruncate, {via_root}, n.nspname::text, c.relname::text, c.oid, \
+         CASE WHEN NOT {in_schema} THEN {row_filter} END, {columns}, {generated} FROM pg_publication p \
+         LEFT JOIN (tree JOIN pg_class c ON c.oid = tree.id JOIN pg_namespace n ON n.oid = c.relnamespace) \
+         ON CASE WHEN {via_root} THEN NOT tree.is_below ELSE c.relkind <> 'p' END \
+         LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
+         WHERE p.pubname = $1::text::name ORDER BY 9, 10"
     )
 }
 
@@ -158,10 +167,36 @@ pub struct Step<'a> {
 ///
 /// # Errors
 /// `SourceDenied` without ownership of the publication and tables; `SourceState` if one of them
-/// does not exist, or a publication to be created already does.
-pub async fn align(sql: &Sql, steps: &[Step<'_>]) -> Result<(), Fault> {
+/// does not exist, or a publication to be created already does; `SourceBusy` if a name no longer
+/// stands for the table that `tables` gives for it.
+pub async fn align(
+    sql: &Sql,
+    steps: &[Step<'_>],
+    tables: &[(&TableName, u32)],
+) -> Result<(), Fault> {
+    const REPLACED: &str = "SELECT FROM unnest($1::text[], $2::oid[]) AS w(name, id) \
+        WHERE to_regclass(w.name)::oid IS DISTINCT FROM w.id";
     let Some(first) = steps.first() else { return Ok(()) };
-    sql.run(&object(first.name), &statements(sql.version_num(), steps)?).await
+    let (object, statements) = (object(first.name), statements(sql.version_num(), steps)?);
+    let names = tables.iter().map(|(name, _)| quote::table(name)).collect::<Result<Vec<_>, _>>()?;
+    let oids: Vec<u32> = tables.iter().map(|(_, oid)| *oid).collect();
+    // The statements lock their tables, so the check holds until the commit.
+    let altered = async {
+        sql.run(&object, &format!("BEGIN; {statements}")).await?;
+        if sql.all(REPLACED, &[&names, &oids]).await?.is_empty() {
+            return sql.run(&object, "COMMIT").await;
+        }
+        Err(Fault::new(
+            FaultKind::SourceBusy,
+            &object,
+            "a table was replaced while it was being published",
+        ))
+    };
+    let result = altered.await;
+    if result.is_err() {
+        sql.run(&object, "ROLLBACK").await?;
+    }
+    result
 }
 
 fn statements(version_num: u32, steps: &[Step<'_>]) -> Result<String, Fault> {

@@ -12,14 +12,17 @@ use crate::tls::TlsPolicy;
 ///
 /// `client_encoding` is not here because it travels as a startup parameter of its own.
 pub const PINNED: &str = "-c DateStyle=ISO -c IntervalStyle=postgres -c TimeZone=UTC \
-    -c extra_float_digits=3 -c bytea_output=hex -c lc_monetary=C -c search_path=pg_catalog \
+    -c extra_float_digits=3 -c bytea_output=hex -c search_path=pg_catalog \
     -c row_security=off";
 
-/// Pins the date and time formats of Oracle-compatible PolarDB, which override `DateStyle`.
+/// Pins the notation of `money`, and the date and time formats of Oracle-compatible PolarDB, which
+/// override `DateStyle`.
 ///
-/// This is a statement because other servers reject these settings as startup options.
-pub(crate) const PIN_NLS_FORMATS: &str = "SELECT set_config(s.name, f.pattern, false) \
-    FROM pg_settings s JOIN (VALUES ('nls_date_format', 'YYYY-MM-DD HH24:MI:SS'), \
+/// This is a statement because other servers reject PolarDB's settings as startup options, and an
+/// option would hide the database's own `lc_monetary`.
+pub(crate) const PIN_FORMATS: &str = "SELECT set_config(s.name, f.pattern, false) \
+    FROM pg_settings s JOIN (VALUES ('lc_monetary', 'C'), \
+    ('nls_date_format', 'YYYY-MM-DD HH24:MI:SS'), \
       ('nls_timestamp_format', 'YYYY-MM-DD HH24:MI:SS.FF'), \
       ('nls_timestamp_tz_format', 'YYYY-MM-DD HH24:MI:SS.FFOF')) AS f (name, pattern) \
     ON f.name = lower(s.name)";

@@ -3,17 +3,23 @@
 //! * `reader`, `transaction`: run one short transaction per chunk.
 //! * `plan`: reads the table definition that the queries depend on.
 //! * `key_range`, `page_range`: build the queries for tables with and without a key.
+//! * `index_check`: proves that an index finds every row before a scan follows it.
+//! * `lookup`: reads the rows of given keys for a repair.
 //! * `activity`: finds the transactions and locks that a table has to wait for.
 
 mod activity;
+mod index_check;
 mod key_range;
+mod lookup;
 mod page_range;
 mod plan;
 mod reader;
 mod transaction;
 
 pub use activity::{
-    Writer, end_predecessor_reads, estimate_rows, fence, has_rows, lock_faults, open_writers,
-    visibility,
+    Writer, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence, has_rows,
+    lock_faults, open_writers, visibility,
 };
+pub use lookup::{Lookup, LookupKey, LookupResult};
+pub use plan::ScanOrder;
 pub use reader::TableReader;

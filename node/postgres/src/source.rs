@@ -145,6 +145,22 @@ impl Source {
             .await
     }
 
+    /// Returns an error if the first host says that it is shutting down. Any other failure is none.
+    ///
+    /// # Errors
+    /// `SourceUnreachable`.
+    pub async fn check_not_stopping(&self) -> Result<(), Fault> {
+        let Some(host) = self.hosts.first() else { return Ok(()) };
+        let probe = async {
+            Wire::is_rejecting(&self.login, host, Transport::open(host, &self.login.tls).await?)
+                .await
+        };
+        match timeout(CONNECT_TIMEOUT, probe).await {
+            Ok(Ok(true)) => Err(connection_error(&host.to_string(), "the server is shutting down")),
+            _ => Ok(()),
+        }
+    }
+
     /// Opens an ordinary session on the first host that accepts writes.
     pub(crate) async fn open_wire(&self) -> Result<Wire, Fault> {
         self.first_writable(|host, transport| Wire::open(&self.login, host, transport, false)).await

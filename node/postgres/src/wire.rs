@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
-use crate::session::{Host, Login, PIN_NLS_FORMATS, Session};
+use crate::session::{Host, Login, PIN_FORMATS, Session};
 use crate::transport::Transport;
 
 /// Maximum size of a message other than a row.
@@ -78,7 +78,29 @@ impl Wire {
         transport: Transport,
         purpose: Purpose,
     ) -> Result<Self, Fault> {
-        let mut wire = Self {
+        let mut wire = Self::new(login, host, transport);
+        wire.pid = login::log_in(&mut wire, login, purpose).await?;
+        Ok(wire)
+    }
+
+    /// Whether the server answers a startup message by saying that it accepts no connections now. Like
+    /// `pg_isready`, this does not log in.
+    pub(crate) async fn is_rejecting(
+        login: &Login,
+        host: &Host,
+        transport: Transport,
+    ) -> Result<bool, Fault> {
+        const CANNOT_CONNECT_NOW: &str = "57P03";
+        let mut wire = Self::new(login, host, transport);
+        login::send_startup(&mut wire, login, Purpose::Sql).await?;
+        let Received::Message(Message::ErrorResponse(body)) = wire.receive().await? else {
+            return Ok(false);
+        };
+        Ok(ServerError::from_response(&body).code == CANNOT_CONNECT_NOW)
+    }
+
+    fn new(login: &Login, host: &Host, transport: Transport) -> Self {
+        Self {
             transport,
             inbox: BytesMut::new(),
             host: host.to_string(),
@@ -87,9 +109,7 @@ impl Wire {
             raw_text: false,
             pid: 0,
             in_recovery: false,
-        };
-        wire.pid = login::log_in(&mut wire, login, purpose).await?;
-        Ok(wire)
+        }
     }
 
     /// Logs in, as a walsender if `replication` is set, and pins the text form of values.
@@ -102,7 +122,7 @@ impl Wire {
         let purpose = if replication { Purpose::Replication } else { Purpose::Rows };
         let mut wire = Self::log_in(login, host, transport, purpose).await?;
         let host = host.to_string();
-        wire.query(&host, PIN_NLS_FORMATS).await?;
+        wire.query(&host, PIN_FORMATS).await?;
         let state = "SELECT pg_is_in_recovery(), current_setting('server_encoding')";
         let row = wire.query(&host, state).await?.pop().unwrap_or_default();
         let column = |index: usize| row.get(index).and_then(Option::as_deref);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidewire_kafka::{Headers, Record};
+use tidewire_node_core::cdc::catalog::SchemaChange;
 use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Record as Encoded};
 use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
 use tidewire_node_core::cdc::snapshot::awaits_reconnect;
@@ -57,6 +58,7 @@ pub(crate) struct PostgresBatchWriter {
     /// while it is valid, the coordinators receive a position every few seconds.
     unpersisted: VecDeque<(u64, Lsn)>,
     persisted: Lsn,
+    schema_topic: Option<usize>,
 }
 
 #[derive(Default)]
@@ -83,6 +85,8 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) atomic: bool,
     /// The LSN that has already been confirmed to the source as persisted.
     pub(crate) persisted: Lsn,
+    /// The index of the topic for schema changes.
+    pub(crate) schema_topic: Option<usize>,
 }
 
 impl PostgresBatchWriter {
@@ -106,6 +110,7 @@ impl PostgresBatchWriter {
             server_end: Lsn::ZERO,
             unpersisted: VecDeque::new(),
             persisted: parts.persisted,
+            schema_topic: parts.schema_topic,
         }
     }
 
@@ -143,6 +148,7 @@ impl PostgresBatchWriter {
     fn accept(&mut self, batch: &EncodedBatch, writer: &mut Writer) -> Result<bool, Fault> {
         let end = &batch.end;
         self.progress.advance_slot_restart(self.source_end.borrow().slot_restart);
+        self.progress.advance_catalog_xmin(end.catalog_xmin);
         let has_advanced = end.lsn > self.received || end.filtered > 0;
         self.received = self.received.max(end.lsn);
         self.server_end = self.server_end.max(end.server_wal_end);
@@ -166,7 +172,8 @@ impl PostgresBatchWriter {
             }
             return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));
         }
-        self.pending.has_snapshot_rows |= records > 0 && batch.tables.is_some();
+        self.pending.has_snapshot_rows |=
+            batch.records.first().is_some_and(|it| it.identity.xid == 0);
         // Attribute the records to the first LSN; the WAL after it produced none.
         let mut records = records;
         for end in [end.taken, end.lsn] {
@@ -237,6 +244,16 @@ impl BatchWriter for PostgresBatchWriter {
         batch: Box<EncodedBatch>,
         writer: &mut Writer,
     ) -> Result<BatchOutcome, Fault> {
+        for (SchemaChange { key, value }, topic) in
+            batch.schema_changes.iter().zip(self.schema_topic.into_iter().cycle())
+        {
+            let record = Record {
+                key: Some(key.as_bytes()),
+                value: Some(value.as_bytes()),
+                ..Record::default()
+            };
+            writer.send(&Outgoing { topic, record })?;
+        }
         for record in &batch.records {
             self.send(&batch, record, writer)?;
         }

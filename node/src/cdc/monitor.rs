@@ -1,10 +1,14 @@
 //! Monitors the publication and the source's WAL. Stops the pipeline when it detects a change that
 //! invalidates what startup verified.
 
+mod catalog;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::facts::{MismatchedPartition, SlotFacts};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::precheck::{
@@ -20,18 +24,22 @@ use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
 use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass};
 use tokio::sync::{Notify, watch};
 
+use self::catalog::CatalogMonitor;
 use super::publication::SourceObjects;
-use super::snapshot::TableStatus;
+use super::snapshot::{MergerLink, TableStatus};
 use super::wal;
 use crate::clock::now_ms;
 use crate::fault_point;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
+use crate::runtime::target::blocking;
 
 /// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the publication and its tables are checked.
 const OBJECTS_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long new tables wait for a stream that has not reached its start.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the stream may stay at one LSN while the WAL advances. It is long because the server
 /// sends nothing while it decodes a transaction without published changes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
@@ -68,6 +76,9 @@ pub(crate) struct SourceMonitor {
     pub(crate) budget: WalBudget,
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
+    pub(crate) target: Settings,
+    /// The `catalog_xmin` of the position that the pipeline starts from.
+    pub(crate) catalog_xmin: u32,
     pub(crate) tables: TableStatus,
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
@@ -79,7 +90,7 @@ pub(crate) struct SourceMonitor {
 impl SourceMonitor {
     /// Polls until the pipeline stops. Reconnects after connection errors, because the
     /// replication stream detects a source outage itself.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, link: MergerLink) {
         let kill = self.kill.clone();
         let _guard = kill.guard("watch-source");
         let mut tracker = WalTracker {
@@ -92,7 +103,7 @@ impl SourceMonitor {
         };
         tokio::select! {
             () = self.monitor_wal(&mut tracker) => {}
-            () = self.monitor_objects() => {}
+            () = self.monitor_objects(link) => {}
             () = kill.tripped() => {}
         }
         if tracker.wal == WalState::Limit && self.budget.at_limit == AtLimit::DropSlot {
@@ -116,6 +127,13 @@ impl SourceMonitor {
                 }
                 Err(_) => {}
             }
+            // A server that shuts down ends the other sessions, and then waits until the stream has
+            // been read and confirmed, which a rate limit or the target can delay indefinitely.
+            if result.is_err()
+                && let Err(fault) = self.source.check_not_stopping().await
+            {
+                return self.kill.trip(fault);
+            }
             if self.trip_if_permanent(result.map(drop), &mut sql) {
                 return;
             }
@@ -125,16 +143,23 @@ impl SourceMonitor {
 
     /// Polls the publication and tables on a separate connection, so that table locks cannot delay
     /// polling of the WAL end.
-    async fn monitor_objects(&self) {
+    async fn monitor_objects(&self, link: MergerLink) {
         let mut tracker =
             ObjectTracker { published: self.objects.start_lsn(), ..ObjectTracker::default() };
-        let mut sql = None;
+        let (mut sql, mut catalog, started) =
+            (None, CatalogMonitor::new(self, link), Instant::now());
         loop {
+            catalog.poll(&mut sql).await;
             let result = self.poll_objects(&mut sql, &mut tracker).await;
             if self.trip_if_permanent(result, &mut sql) {
                 return;
             }
             tokio::time::sleep(fault_point::interval(OBJECTS_POLL_INTERVAL)).await;
+            // A job that keeps replacing tables must leave the stream time to advance.
+            let start = self.objects.start_lsn();
+            tracker.may_rebuild |= self.feedback.flushed() > start
+                || self.feedback.waits_at().is_some_and(|at| at >= start)
+                || started.elapsed() >= REBUILD_TIMEOUT;
         }
     }
 
@@ -216,27 +241,25 @@ impl SourceMonitor {
         let departed = self.objects.compare(sql, tracker.published, end).await?;
         tracker.published = end;
         let appeared = self.objects.find_new_tables(sql).await?;
-        // Startup knows only the table that now has the name, so deliver the old table's pending
-        // changes first.
+        // Startup knows a table only by its new name, so deliver its pending changes first.
         let flushed = self.feedback.flushed();
-        let recreated = appeared.recreated.into_iter().chain(departed.renamed).filter(|table| {
-            let detected_at = *tracker.recreated.entry(table.clone()).or_insert(end);
-            flushed >= detected_at
-        });
-        let recreated: Vec<String> = recreated.collect();
+        let is_delivered =
+            |table: &String| flushed >= *tracker.renamed.entry(table.clone()).or_insert(end);
+        let renamed: Vec<String> = departed.renamed.into_iter().filter(is_delivered).collect();
         let reshaped = self.objects.tables_with_stale_filters(sql).await?;
-        let publishable = self.recheck_deferred(sql, tracker).await?;
+        let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.log_table_warnings(sql, tracker, departed.dropped).await?;
         self.log_warnings(sql, tracker).await?;
         for (tables, reason) in [
             (departed.attached, "tables were attached as partitions of another table"),
-            (appeared.tables, "new tables match the task"),
+            (self.created_topics().await, "the topics of waiting tables exist"),
+            (appeared, "new tables match the task"),
             (publishable, "waiting tables can be published"),
-            (recreated, "replicated tables were recreated or renamed"),
+            (renamed, "replicated tables were renamed"),
             (reshaped, "the publication entries of some tables need updating"),
         ] {
-            if !tables.is_empty() {
+            if !tables.is_empty() && tracker.may_rebuild {
                 tracing::info!(?tables, "{reason}");
                 self.kill.rebuild();
             }
@@ -244,15 +267,36 @@ impl SourceMonitor {
         Ok(())
     }
 
-    /// Reports why tables still cannot be published, and returns the others.
+    /// Returns the topics that were missing at startup and exist now.
+    async fn created_topics(&self) -> Vec<String> {
+        let missing: Vec<_> = self.objects.missing_topics.keys().cloned().collect();
+        if missing.is_empty() {
+            return missing;
+        }
+        let settings = self.target.clone();
+        let described = blocking(move || {
+            Topics::new(&settings)?.describe(
+                &Vec::from_iter(missing.iter().map(String::as_str)),
+                OBJECTS_POLL_INTERVAL,
+            )
+        });
+        let described = described.await.unwrap_or_default().into_iter();
+        described.filter(|(_, topic)| matches!(topic, Ok(Some(_)))).map(|(name, _)| name).collect()
+    }
+
+    /// Reports why tables still have to wait, and returns those that can be published.
     async fn recheck_deferred(
         &self,
         sql: &mut Sql,
         tracker: &mut ObjectTracker,
+        dropped: &[TableName],
     ) -> Result<Vec<String>, Fault> {
-        let waiting = self.objects.still_deferred(sql).await?;
+        let mut waiting = self.objects.still_deferred(sql).await?;
         let mut publishable = self.objects.deferred();
         publishable.retain(|table| waiting.iter().all(|it| it.oid != table.oid));
+        waiting.extend(
+            self.objects.without_topic().into_iter().filter(|it| !dropped.contains(&it.name)),
+        );
         for UnpublishedTable { fault, .. } in
             waiting.iter().filter(|it| !tracker.waiting.contains(it))
         {
@@ -446,8 +490,10 @@ struct ObjectTracker {
     published: Lsn,
     /// The tables that could not be published at the last check.
     waiting: Vec<UnpublishedTable>,
-    /// Recreated or renamed tables, each with the WAL end at which it was first detected.
-    recreated: BTreeMap<String, Lsn>,
+    /// Renamed tables, each with the WAL end at which it was first detected.
+    renamed: BTreeMap<String, Lsn>,
+    /// Whether the pipeline has run long enough to be rebuilt.
+    may_rebuild: bool,
     /// Tables for which a replica identity warning has been logged.
     identity_warned: BTreeSet<TableName>,
     /// Dropped tables that have been logged.

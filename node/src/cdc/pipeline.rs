@@ -27,6 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::delivery::PostgresBatchWriter;
 use super::monitor::SourceMonitor;
 use super::snapshot::{MergerLink, Snapshots};
+use super::state::CdcState;
 use crate::runtime::delivery::Delivery;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
@@ -45,6 +46,7 @@ const CHANNEL_CAPACITY: usize = 1;
 /// The components of a PostgreSQL pipeline.
 pub(crate) struct PostgresParts {
     pub(crate) source: Source,
+    pub(crate) state: CdcState,
     pub(crate) reader: StreamReader,
     pub(crate) snapshots: Snapshots,
     pub(crate) decoder: Decoder,
@@ -73,7 +75,7 @@ pub(crate) fn build_postgres(
     let (sender, batches) = mpsc::channel(CHANNEL_CAPACITY);
     let delivery_done = spawn_delivery(parts.delivery, batches)?;
     spawn_thread("watch-target", move || parts.target_monitor.run())?;
-    actix_rt::spawn(parts.source_monitor.run());
+
     let produce = StageActor::start("produce", source, &kill, ProduceStage { delivery: sender });
     let encode = EncodeStage {
         encoder: parts.encoder,
@@ -82,10 +84,13 @@ pub(crate) fn build_postgres(
         next: produce,
     };
     let encode = StageActor::start("encode", codec, &kill, encode);
-    let decode = DecodeStage::new(parts.decoder, catalog, changes, encode, log);
+    let decode =
+        DecodeStage::new(parts.decoder, catalog, changes, encode, (log, parts.state, kill.clone()));
     let view = decode.merger_view();
     let decode = StageActor::start("decode", codec, &kill, decode);
-    source.spawn(parts.snapshots.run(MergerLink { events: decode.clone(), view }, kill.clone()));
+    let link = MergerLink { events: decode.clone(), view };
+    actix_rt::spawn(parts.source_monitor.run(link.clone()));
+    source.spawn(parts.snapshots.run(link, kill.clone()));
     SourceActor::start(source, &kill, parts.reader, decode);
     let _heartbeat = parts.heartbeat;
     Ok(Pipeline {

@@ -2,6 +2,7 @@
 //! publication gaps: periods in which a table was missing from a publication.
 
 mod change;
+mod concurrent;
 mod current;
 mod deferred;
 mod partial;
@@ -43,6 +44,10 @@ pub(crate) struct SourceObjects {
     tables: TaskTables,
     /// Tables that are excluded from `tables` until they can be published.
     deferred: DeferredTables,
+    /// The tables that patterns matched when `tables` was resolved.
+    matched: BTreeMap<TableName, ListedTable>,
+    /// The topics whose tables wait, each with the reason.
+    pub(crate) missing_topics: BTreeMap<String, Fault>,
     /// The unique keys of the published tables when the stream started, by OID.
     keys: HashMap<u32, Vec<UniqueKey>>,
     /// The main publication, followed by the insert-only publication if there is one.
@@ -53,15 +58,6 @@ pub(crate) struct SourceObjects {
     acknowledged: Vec<Acknowledgement>,
     /// Pending task log lines about changes.
     log_lines: Vec<String>,
-}
-
-/// Tables that match the task but are not replicated yet.
-#[derive(Debug, Default)]
-pub(crate) struct NewTables {
-    /// Tables that can be added immediately.
-    pub(crate) tables: Vec<String>,
-    /// Tables that replace a dropped table of the same name, whose changes may still be in flight.
-    pub(crate) recreated: Vec<String>,
 }
 
 /// A publication of a shard.
@@ -89,6 +85,8 @@ impl SourceObjects {
             heartbeat: source.heartbeat.target_table(),
             tables,
             deferred: DeferredTables::default(),
+            matched: BTreeMap::new(),
+            missing_topics: BTreeMap::new(),
             keys: HashMap::new(),
             publications: [name, inserts]
                 .map(|name| Publication { name, plan: plan.clone(), observed: None, mark: None })
@@ -130,6 +128,11 @@ impl SourceObjects {
         let listed = self.list(sql).await?;
         self.tables = TaskTables::resolve(&self.rules, &self.database, &listed)?;
         self.tables.remove(|name| self.deferred.has_name(name));
+        let is_matched = |it: &&ListedTable| {
+            self.tables.rule(&it.name).is_some() && !self.tables.names_explicitly(&it.name)
+        };
+        self.matched =
+            listed.iter().filter(is_matched).map(|it| (it.name.clone(), it.clone())).collect();
         let plans = if self.managed {
             let facts = self.filtered_table_facts(sql).await?;
             PublicationPlans::managed(&self.tables, &listed, &facts, sql.version_num())
@@ -189,11 +192,11 @@ impl SourceObjects {
 
     /// Finds tables that newly match a pattern, and named tables that did not exist at startup but
     /// do now.
-    pub(crate) async fn find_new_tables(&self, sql: &mut Sql) -> Result<NewTables, Fault> {
+    pub(crate) async fn find_new_tables(&self, sql: &mut Sql) -> Result<Vec<String>, Fault> {
         let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
         let absent: Vec<_> = planned.filter(|it| self.managed && it.oid == 0).collect();
         if absent.is_empty() && !objects::has_patterns(&self.rules) {
-            return Ok(NewTables::default());
+            return Ok(Vec::new());
         }
         let listed = self.list(sql).await?;
         let now = objects::resolve(&self.rules, &self.database, &listed);
@@ -202,7 +205,8 @@ impl SourceObjects {
         let returned = absent.into_iter().filter(|it| listed.iter().any(|now| now.name == it.name));
         let mut tables: Vec<_> = new.map(|table| table.name.to_string()).collect();
         tables.extend(returned.map(|table| table.name.to_string()));
-        Ok(NewTables { tables, recreated: self.recreated_tables(&listed) })
+        tables.extend(self.recreated_tables(&listed));
+        Ok(tables)
     }
 
     /// Returns pattern-matched tables whose OID differs from that of the published table with the
@@ -405,7 +409,7 @@ impl SourceObjects {
         for publication in &mut self.publications {
             publication.observed = publication::fetch(sql, &publication.name).await?;
         }
-        Ok(())
+        self.absorb_concurrent_ddl(sql).await
     }
 
     /// Aligns the managed publications with the task's current tables by adding and removing
@@ -462,7 +466,16 @@ impl SourceObjects {
             self.defer_tables(sql, to_defer).await?;
             return Box::pin(self.align(sql)).await;
         }
-        self.apply(sql, &changes).await?;
+        if let Err(fault) = self.apply(sql, &changes).await {
+            let before = self.matched.len();
+            self.refresh(sql).await?;
+            // Each attempt has fewer tables, so this ends however fast they are replaced.
+            return if self.matched.len() < before {
+                Box::pin(self.align(sql)).await
+            } else {
+                Err(fault)
+            };
+        }
         let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
         let absent = planned.filter(|table| table.named && table.oid == 0);
         let log_lines = absent.map(|table| {
@@ -514,8 +527,7 @@ impl SourceObjects {
                 tracing::info!(publication = change.name, %table, "removing a table from the publication");
             }
         }
-        let steps: Vec<_> = changes.iter().map(Change::step).collect();
-        publication::align(sql, &steps).await?;
+        self.alter(sql, changes).await?;
         let at = server::facts(sql).await?.flush_lsn;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
         let added: Vec<_> = changes.iter().flat_map(Change::added).map(|it| &it.name).collect();
@@ -558,14 +570,21 @@ impl SourceObjects {
         self.publications.iter().map(|publication| publication.name.as_str()).collect()
     }
 
-    /// Returns the task's published tables.
+    /// Returns the task's published tables that have a topic.
     pub(crate) fn task_tables(&self) -> Vec<TaskTable> {
         let published = self.observed().flat_map(|observed| &observed.tables);
         let tables = published.filter_map(|table| {
             let rule = self.tables.rule(&table.name)?;
-            let topic = self.tables.topics().get(usize::from(rule.topic))?.clone();
+            let topic = self.tables.topic_of(rule).to_owned();
             let (name, inserts) = (table.name.clone(), rule.operations.insert);
-            Some(TaskTable { oid: table.oid, name, topic, inserts })
+            let keys = self.keys.get(&table.oid).cloned().unwrap_or_default();
+            (!self.missing_topics.contains_key(&topic)).then_some(TaskTable {
+                oid: table.oid,
+                name,
+                topic,
+                inserts,
+                keys,
+            })
         });
         tables.collect()
     }

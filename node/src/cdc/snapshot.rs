@@ -1,4 +1,4 @@
-//! Runs the source side of snapshots, and reports the state of each table.
+//! Runs the source side of snapshots and repairs, and reports the state of each table.
 //!
 //! `tidewire_node_core::cdc::snapshot` merges the rows into the stream and explains the method.
 //! An error here never stops the pipeline: the table waits and is tried again.
@@ -11,18 +11,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::Recipient;
+use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::schema::TableRule;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_postgres::snapshot::Writer;
 use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::spec::{Limits, TableName};
+use tidewire_shared::spec::{Limits, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use status::TableStatus;
 
 use super::pipeline::DecodeInput;
+use super::publication::SourceObjects;
+use super::state::{CdcState, Neighbours};
 use crate::runtime::kill::KillSwitch;
+use crate::runtime::meter::Meter;
 use crate::runtime::stage::{Batch, forward};
 
 /// How often a condition at the source is checked while a table waits for it.
@@ -35,7 +40,12 @@ const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the snapshots of one pipeline need.
 pub(crate) struct Snapshots {
     pub(crate) source: Source,
-    pub(crate) publications: Vec<String>,
+    pub(crate) objects: SourceObjects,
+    pub(crate) task: PostgresTask,
+    pub(crate) target: Settings,
+    pub(crate) state: CdcState,
+    pub(crate) neighbours: Neighbours,
+    pub(crate) meter: Meter,
     pub(crate) owner: Owner,
     /// The rates at which rows are read.
     pub(crate) limits: Limits,
@@ -55,45 +65,64 @@ pub(crate) struct MergerLink {
 }
 
 impl MergerLink {
-    async fn send(&self, event: ReaderEvent) {
+    pub(super) async fn send(&self, event: ReaderEvent) {
         forward(&self.events, DecodeInput::Snapshot(event)).await;
     }
 
-    fn view(&self) -> MergerView {
+    pub(super) fn view(&self) -> MergerView {
         self.view.borrow().clone()
     }
 
     /// Waits until the view changes, but no longer than the poll interval.
     async fn changed(&mut self) {
+        self.changed_within(POLL_INTERVAL).await;
+    }
+
+    async fn changed_within(&mut self, limit: Duration) {
         // Without a sender, the pipeline is stopping.
-        if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, self.view.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(limit, self.view.changed()).await {
             std::future::pending().await
+        }
+    }
+
+    /// Waits until the view satisfies `condition`.
+    async fn until(&mut self, condition: impl Fn(&MergerView) -> bool) {
+        while !condition(&self.view()) {
+            self.changed().await;
         }
     }
 }
 
 impl Snapshots {
-    /// Works until no table is joining or pending, then waits for the pipeline to stop.
+    /// Works until the pipeline stops.
     pub(crate) async fn run(self, link: MergerLink, kill: KillSwitch) {
         let _guard = kill.guard("snapshot");
         let work = async {
-            tokio::join!(join::run(&self, &link), read::run(&self, link.clone()));
-            std::future::pending::<()>().await;
+            tokio::join!(join::run(&self, &link), Box::pin(read::run(&self, link.clone())))
         };
         tokio::select! {
-            () = work => {}
+            _ = work => {}
             () = kill.tripped() => {}
         }
     }
 
-    /// Requests a heartbeat if the stream is idle before `fence`. The server flushes the WAL of open
-    /// transactions only with a later commit.
     fn flush_wal(&self, fence: Lsn) {
-        if let Some(request) = &self.heartbeat_request
-            && self.feedback.waits_at().is_some_and(|at| at < fence)
-        {
-            request.notify_one();
-        }
+        flush_wal(&self.feedback, self.heartbeat_request.as_deref(), fence);
+    }
+
+    /// Returns the rule of a published table.
+    fn rule(&self, table: u32) -> Option<&TableRule> {
+        self.objects.tables().rule(&self.status.table(table)?.name)
+    }
+}
+
+/// Requests a heartbeat if the stream is idle before `fence`. The server flushes the WAL of open
+/// transactions only with a later commit.
+pub(super) fn flush_wal(feedback: &Feedback, heartbeat_request: Option<&Notify>, fence: Lsn) {
+    if let Some(request) = heartbeat_request
+        && feedback.waits_at().is_some_and(|at| at < fence)
+    {
+        request.notify_one();
     }
 }
 

@@ -4,25 +4,27 @@ mod parts;
 mod primary;
 mod rewind;
 mod source;
+mod topics;
 
 use tidewire_kafka::Idempotence;
-use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::encode::DeadLetterTopic;
 use tidewire_node_core::cdc::schema::TaskTables;
-use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, TopicPin, accepted_changes};
+use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::spec::{BadRecord, PostgresTask, TopicChange};
+use tidewire_shared::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
 
 use super::pipeline::PostgresParts;
+use super::state::{CdcState, Neighbours};
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::target::TargetSide;
 use parts::PipelineBuilder;
 use source::SourceSide;
 use tidewire_postgres::Source;
+use topics::TargetTopics;
 
 pub(crate) use rewind::rewind;
 
@@ -35,14 +37,17 @@ pub(crate) struct PostgresStartup<'a> {
     tables: TaskTables,
     /// Task log lines about changes to the target.
     log_lines: Vec<String>,
+    state: CdcState,
+    neighbours: Neighbours,
 }
 
 impl<'a> PostgresStartup<'a> {
     pub(crate) fn new(
         task: &'a PostgresTask,
         assignment: &Assignment,
-        cluster: &ClusterId,
-        node: &NodeName,
+        (cluster, node): (&ClusterId, &NodeName),
+        state: CdcState,
+        neighbours: Neighbours,
     ) -> Result<Self, Fault> {
         Ok(Self {
             task,
@@ -50,13 +55,9 @@ impl<'a> PostgresStartup<'a> {
             target: target(task, assignment, cluster, node)?,
             tables: TaskTables::default(),
             log_lines: Vec::new(),
+            state,
+            neighbours,
         })
-    }
-
-    /// Returns whether a topic matches its pin, or differs in a way that the task accepts.
-    fn matches_pin(&self, pin: &TopicPin, topic: &TopicFacts) -> bool {
-        let difference = pin.difference((topic.id, topic.partitions));
-        difference.is_none_or(|difference| difference.is_accepted(policy(self.task)))
     }
 }
 
@@ -108,56 +109,14 @@ impl RouteStartup for PostgresStartup<'_> {
     /// configured to.
     async fn verify_topics(
         &mut self,
-        _known: Option<PgPosition>,
+        known: Option<PgPosition>,
     ) -> Result<Fact<PgPosition>, Fault> {
         let mut tables = self.source.resolve().await?;
-        if let BadRecord::DeadLetter(topic) = &self.task.on_bad_record {
-            tables.add_topic(topic)?;
-        }
-        let needed = tables.topics().to_vec();
-        let pinned = self.target.pins.iter().map(|pin| pin.name.clone());
-        let mut names = needed.clone();
-        names.extend(pinned.filter(|name| !needed.contains(name)));
-        let (settings, creation) = (self.target.settings.clone(), self.task.target.create_topics);
-        // A deleted topic that the task has written to is recreated only if the task accepts topic
-        // changes.
-        let recreate = self.task.target.on_topic_change == TopicChange::Accept;
-        let is_pinned = |name: &String| self.target.pins.iter().any(|pin| pin.name == *name);
-        let creatable = needed.iter().filter(|name| recreate || !is_pinned(name));
-        let creatable: Vec<String> = creatable.cloned().collect();
-        let (owned_names, pins) = (names.clone(), self.target.pins.clone());
-        let (recheck, limits) = (needed.clone(), self.task.limits);
-        let responses = blocking(move || {
-            let names: Vec<&str> = owned_names.iter().map(String::as_str).collect();
-            let creatable: Vec<&str> = creatable.iter().map(String::as_str).collect();
-            let topics = Topics::new(&settings)?;
-            let describe = || match creation {
-                Some(form) => {
-                    topics.describe_or_create(&names, &creatable, form, &limits, REQUEST_TIMEOUT)
-                }
-                None => topics.describe(&names, REQUEST_TIMEOUT),
-            };
-            // A broker that has just started may have stale topic metadata.
-            topics.retry_if_stale(describe, |responses| may_be_stale(responses, &recheck, &pins))
-        })
-        .await?;
-        let mut described = Vec::with_capacity(responses.len());
-        for (name, response) in responses {
-            if needed.contains(&name) {
-                described.push((name, response?));
-            } else if let Ok(Some(facts)) = response
-                && self
-                    .target
-                    .pins
-                    .iter()
-                    .any(|pin| pin.name == name && self.matches_pin(pin, &facts))
-            {
-                // No table is routed to this topic now, but the WAL may still hold changes of one
-                // that was.
-                tables.add_topic(&name)?;
-                described.push((name, Some(facts)));
-            }
-        }
+        let streamed = self.state.lock().streamed_topics.clone();
+        let TargetTopics { described, missing } =
+            topics::resolve(self.task, &self.target, &mut tables, streamed, known.is_some())
+                .await?;
+        self.source.set_missing_topics(missing);
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
         }
@@ -198,11 +157,12 @@ impl RouteStartup for PostgresStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        let Self { task, source, target, tables, log_lines: _ } = self;
+        let Self { task, source, target, tables, state, neighbours, log_lines: _ } = self;
         let stream = source.stream(&start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
-        let parts = PipelineBuilder { task, tables, start, meter }.build(target, stream, lease)?;
+        let parts = PipelineBuilder { task, tables, start, meter, state, neighbours }
+            .build(target, stream, lease)?;
         let suffix = match incarnation {
             0 => String::new(),
             times => format!(", incarnation {times} of the source after a rewind"),
@@ -212,49 +172,7 @@ impl RouteStartup for PostgresStartup<'_> {
     }
 }
 
-/// A topic name and the broker's description of that topic.
-type TopicResponse = (String, Result<Option<TopicFacts>, Fault>);
-
-/// Returns whether the broker reports a pinned topic as missing or with too few partitions. Ignores
-/// topics that are no longer `needed`, which may have been deleted on purpose.
-fn may_be_stale(responses: &[TopicResponse], needed: &[String], pins: &[TopicPin]) -> bool {
-    let is_incomplete = |pin: &TopicPin, described: &Option<TopicFacts>| {
-        described.as_ref().is_none_or(|facts| facts.partitions < pin.partitions)
-    };
-    responses.iter().filter(|(name, _)| needed.contains(name)).any(|(name, response)| {
-        let pin = pins.iter().find(|pin| pin.name == *name);
-        pin.zip(response.as_ref().ok())
-            .is_some_and(|(pin, described)| is_incomplete(pin, described))
-    })
-}
-
 /// Returns which target topic changes the task tolerates.
 fn policy(task: &PostgresTask) -> PinPolicy {
     PinPolicy::Keyed(task.target.on_topic_change)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_needed_topics_are_rechecked() {
-        let facts = |partitions| TopicFacts {
-            name: "t".into(),
-            id: (1, 2),
-            partitions,
-            cleanup_policy: "delete".into(),
-            max_message_bytes: 1 << 20,
-            min_insync_replicas: 1,
-            replication_factor: 1,
-            unclean_elections: false,
-        };
-        let pins = [TopicPin { name: "t".into(), id: (1, 2), partitions: 3 }];
-        let needed = ["t".to_owned()];
-        let recheck =
-            |described, needed| may_be_stale(&[("t".to_owned(), Ok(described))], needed, &pins);
-        assert!(recheck(None, &needed) && recheck(Some(facts(2)), &needed));
-        assert!(!recheck(Some(facts(3)), &needed));
-        assert!(!recheck(None, &[]), "an unused topic may be deleted");
-    }
 }

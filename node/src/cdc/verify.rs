@@ -6,22 +6,28 @@
 //! 4. Wait until the task has delivered everything that the scans saw.
 //! 5. Read the topic up to its end, and compare.
 //!
-//! The comparison itself is in [`tidewire_node_core::cdc::verify`].
+//! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
 
+mod repair;
 mod scan;
 mod spill;
 mod target;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::schema::TableRule;
-use tidewire_node_core::cdc::verify::{Caveat, Collector, Fold, Mismatch, Tally, Verdict};
+use tidewire_node_core::cdc::facts::ChildTable;
+use tidewire_node_core::cdc::schema::{Relation, TableRule};
+use tidewire_node_core::cdc::verify::{
+    Caveat, Collector, Difference, Fold, Mismatch, Tally, Verdict,
+};
+use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::open_writers;
-use tidewire_postgres::{Source, Sql, Writable, slot};
+use tidewire_postgres::{Source, Sql, Writable, catalog, slot};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::fault::for_task;
@@ -32,6 +38,7 @@ use super::publication::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
+pub(crate) use repair::{Differences, RepairComparison, RepairInput, RepairOutcomes};
 use spill::Spill;
 use target::Window;
 
@@ -56,8 +63,19 @@ pub(crate) fn start(
         let mut objects = SourceObjects::new(&task, &shard);
         objects.resolve(&mut sql).await?;
         let request = order.request.take().unwrap_or_default();
+        let money_scale = Some(catalog::money_scale(&mut sql).await?);
         let (task, sql) = (&task, Some(sql));
-        let mut run = Run { verification, task, order, request, source, sql, objects };
+        let mut run = Run {
+            verification,
+            task,
+            order,
+            request,
+            source,
+            sql,
+            objects,
+            money_scale,
+            repairs: false,
+        };
         Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
             FaultKind::TargetDenied => {
                 fault.remedy("grant the task's user Describe and Read on its target topics")
@@ -89,6 +107,10 @@ struct Run<'a> {
     /// Reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
     objects: SourceObjects,
+    /// The decimal places with which `money` is encoded. A verification uses the database's, so that it
+    /// notices a task that does not.
+    money_scale: Option<u32>,
+    repairs: bool,
 }
 
 /// A table to compare.
@@ -99,7 +121,9 @@ struct Table {
     index: Option<usize>,
     caveats: Vec<Caveat>,
     /// Why the table cannot be compared at all.
-    obstacle: Option<(String, String)>,
+    obstacle: Option<Fault>,
+    /// The table as it was scanned.
+    relation: Option<Arc<Relation>>,
 }
 
 impl Run<'_> {
@@ -112,7 +136,8 @@ impl Run<'_> {
             if tables.iter().any(|table| table.obstacle.is_none()) {
                 self.wait_for_delivery().await?;
                 let window = Window::open(settings, &topics, &topic)?;
-                tallies = self.compare(&topic, &window, &mut tables).await?;
+                self.note_child_tables(&mut tables).await?;
+                tallies = self.compare(&topic, &window, &mut tables, &mut |_, _| Ok(())).await?;
             }
             for table in tables {
                 let tally = table.index.and_then(|index| tallies.get(index)).cloned();
@@ -169,7 +194,10 @@ impl Run<'_> {
             oid: oid.unwrap_or_default(),
             index: None,
             caveats: caveats.into_iter().flatten().collect(),
-            obstacle: obstacle.map(|(why, remedy)| (why.to_owned(), remedy.to_owned())),
+            obstacle: obstacle.map(|(why, remedy)| {
+                Fault::new(FaultKind::SourceState, format!("table {name}"), why).remedy(remedy)
+            }),
+            relation: None,
         }
     }
 
@@ -178,18 +206,37 @@ impl Run<'_> {
         others.any(|other| other.matches(topic))
     }
 
-    /// Compares the tables of one topic. Returns their tallies by [`Table::index`].
+    /// Marks the tables on which a query also returns rows that this verification does not compare.
+    async fn note_child_tables(&mut self, tables: &mut [Table]) -> Result<(), Fault> {
+        let (sql, requested) = (self.source.reconnect(&mut self.sql).await?, &self.request.tables);
+        let is_compared = |child: &ChildTable| {
+            child.logged
+                && self.objects.tables().rule(&child.name).is_some()
+                && (requested.is_empty() || requested.contains(&child.name.to_string()))
+        };
+        for table in tables {
+            let children = uncaptured_children(sql, std::slice::from_ref(&table.name)).await?;
+            table.caveats.extend((!children.iter().all(is_compared)).then_some(Caveat::ChildRows));
+        }
+        Ok(())
+    }
+
+    /// Compares the tables of one topic. Returns their tallies by [`Table::index`]. For a repair,
+    /// passes each difference to `accept`, with its table.
     async fn compare(
         &mut self,
         topic: &str,
         window: &Window<'_>,
         tables: &mut [Table],
+        accept: &mut dyn FnMut(&Table, Difference) -> Result<(), Fault>,
     ) -> Result<Vec<Tally>, Fault> {
         let all = self.objects.tables();
         let in_topic = all.iter().filter(|(_, it)| all.topics()[usize::from(it.topic)] == topic);
         let exclusive = in_topic.count() == 1 && !self.has_other_task(topic);
-        let mut collector =
-            Collector::new(self.task.format.kind, self.request.show_keys, exclusive);
+        let mut collector = match self.repairs {
+            true => Collector::for_repair(self.task.format.kind, exclusive),
+            false => Collector::new(self.task.format.kind, self.request.show_keys, exclusive),
+        };
         let mut spill = Spill::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
             if !self.wait_for_writers(table).await? {
@@ -201,7 +248,7 @@ impl Run<'_> {
                 {
                     return Err(fault);
                 }
-                table.obstacle = Some((fault.to_string(), fault.remedy));
+                table.obstacle = Some(fault);
             }
         }
         if tables.iter().all(|table| table.obstacle.is_some()) {
@@ -213,14 +260,21 @@ impl Run<'_> {
             collector.add_record(record, &mut entries);
             entries.drain(..).try_for_each(|entry| spill.push(&entry))
         })?;
-        for table in tables {
+        for table in tables.iter_mut() {
             table.caveats.extend(trimmed.then_some(Caveat::Retention));
         }
         let mut fold = Fold::new(collector);
         let progress =
             |percent| self.verification.progress(format!("comparing topic {topic}: {percent}%"));
+        let mut accept = |difference: Difference| match tables
+            .iter()
+            .find(|it| it.index == Some(difference.table))
+        {
+            Some(table) => accept(table, difference),
+            None => Ok(()),
+        };
         loop {
-            spill.pass(&mut fold, FOLD_BYTES_MAX, &progress)?;
+            spill.pass(&mut fold, FOLD_BYTES_MAX, &progress, &mut accept)?;
             if let Some(tallies) = fold.finish_pass() {
                 return Ok(tallies);
             }
@@ -259,7 +313,11 @@ impl Run<'_> {
             source: table.name.to_string(),
             topic: topic.to_owned(),
             verdict: pb::Verdict::Inconclusive.into(),
-            reasons: table.obstacle.iter().map(|(why, remedy)| reason((why, remedy))).collect(),
+            reasons: table
+                .obstacle
+                .iter()
+                .map(|it| reason((&it.to_string(), &it.remedy)))
+                .collect(),
             ..pb::Comparison::default()
         };
         let Some(mut tally) = tally.filter(|_| table.obstacle.is_none()) else { return result };

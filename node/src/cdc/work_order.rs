@@ -6,12 +6,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::facts::SlotOwner;
+use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_source, check_target, identifier,
 };
+use tidewire_node_core::cdc::publish::has_replica_identity;
 use tidewire_node_core::facts::OtherTask;
 use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
@@ -20,7 +21,7 @@ use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::{BadRecord, Delivery, Managed, PostgresTask, TableName};
+use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, TaskSpec};
 
 use super::publication::SourceObjects;
@@ -74,7 +75,7 @@ pub(crate) async fn precheck(
     let (cluster, names) = (origin.cluster, SourceNames::new(spec, shard));
     let running = positions_in.map(|_| previous.unwrap_or(spec));
     let listed = list_tables(cluster, spec, shard, running).await;
-    let tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
+    let mut tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
     let heartbeat = spec.source.heartbeat.target_table();
     let source_facts = async {
@@ -97,7 +98,10 @@ pub(crate) async fn precheck(
         })
     });
     let (source_facts, target_facts) = tokio::join!(source_facts, target_facts);
-    let target_facts = target_facts?;
+    let mut target_facts = target_facts?;
+    if let Ok(source) = &source_facts {
+        omit_irrelevant_tables(&mut tables, (spec, running), source, &mut target_facts);
+    }
     let mut items = check_source(&SourceInput {
         spec,
         tables: &tables,
@@ -173,13 +177,44 @@ async fn list_tables(
     })
 }
 
-/// Returns the topics that a task writes to, including its dead-letter topic.
+/// Omits the matched tables that were dropped during the precheck, and those that the `running` spec
+/// already selects and that cannot stop the task: their topic is missing, or another client has
+/// published them without a replica identity.
+fn omit_irrelevant_tables(
+    tables: &mut Vec<ResolvedTable>,
+    (spec, running): (&PostgresTask, Option<&PostgresTask>),
+    source: &SourcePrecheck,
+    target: &mut TargetPrecheck,
+) {
+    let facts: HashMap<_, _> = source.tables.iter().map(|table| (&table.name, table)).collect();
+    let missing = target
+        .topics
+        .iter()
+        .filter(|(_, topic)| matches!(topic, Ok(None)) && spec.target.create_topics.is_none());
+    let missing: BTreeSet<_> = missing.map(|(name, _)| name.clone()).collect();
+    tables.retain(|table| {
+        let rule = &spec.objects[table.rule];
+        let is_running = running.is_some_and(|it| {
+            it.objects
+                .iter()
+                .any(|old| (&old.patterns, &old.topic) == (&rule.patterns, &rule.topic))
+        });
+        let waits = |facts: &TableFacts| {
+            missing.contains(&table.topic)
+                || (spec.source.publication != Managed::Managed && !has_replica_identity(facts))
+        };
+        rule.tables.contains(&table.name)
+            || facts.get(&table.name).is_some_and(|it| !(is_running && waits(it)))
+    });
+    let needed = topics(spec, tables);
+    target.topics.retain(|(name, _)| needed.contains(name));
+    target.writable.retain(|(name, _)| needed.contains(name));
+}
+
+/// Returns the topics that a task writes to, including those for dead letters and schema changes.
 fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<String> {
-    let mut topics: BTreeSet<String> = tables.iter().map(|table| table.topic.clone()).collect();
-    if let BadRecord::DeadLetter(topic) = &spec.on_bad_record {
-        topics.insert(topic.clone());
-    }
-    topics
+    let topics = tables.iter().map(|table| table.topic.as_str()).chain(spec.auxiliary_topics());
+    topics.map(str::to_owned).collect()
 }
 
 /// Returns an owner with the maximum epoch, which may terminate any session of the shard.

@@ -31,6 +31,8 @@ pub(crate) struct Assignment {
     pub(crate) stores_acknowledgements: bool,
     /// Requests to start or cancel snapshots, oldest first.
     pub(crate) snapshot_requests: Vec<SnapshotRequest>,
+    /// Requests to repair tables or dismiss their warnings, oldest first.
+    pub(crate) repair_requests: Vec<SnapshotRequest>,
     /// Source topics that the shard keeps but does not read.
     pub(crate) paused_topics: Vec<String>,
     /// Source topics that `spec` excludes because they are cut over.

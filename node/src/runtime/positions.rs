@@ -1,15 +1,19 @@
 //! Encodes, decodes and writes position records, and reports their location to the coordinators.
 
+use std::sync::Arc;
+
 use prost::Message;
-use tidewire_kafka::{Sent, TopicHandle, TransactionalProducer};
+use tidewire_kafka::positions::catalog_key;
+use tidewire_kafka::{Record, Sent, TopicHandle, TransactionalProducer};
 use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition, TopicPin};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{
-    ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TaskName,
+    Catalog, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TaskName,
 };
 
+use super::catalog::{CatalogLog, inline_records};
 use super::meter::Meter;
 use crate::clock::now_ms;
 
@@ -24,6 +28,11 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// Takes the position from the record. Returns `None` if the record belongs to another task
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
+
+    /// Returns the table catalog, which [`Self::put`] leaves out.
+    fn catalog(&self) -> Option<&Arc<Catalog>> {
+        None
+    }
 }
 
 impl StoredPosition for PgPosition {
@@ -33,6 +42,10 @@ impl StoredPosition for PgPosition {
 
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {
         record.postgres.take().map(Self::try_from)
+    }
+
+    fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.tables.as_ref().map(|tables| &tables.catalog)
     }
 }
 
@@ -53,7 +66,7 @@ pub(crate) fn report<P: StoredPosition>(
     meter: &Meter,
 ) -> PositionHint {
     let hint = PositionHint { topic_id: (0, 0), partition: 0, offset: 0, serial: entry.serial };
-    let record = record(entry, (task, node), meter.as_of()).encode_to_vec();
+    let record = standalone_record(entry, (task, node), meter.as_of());
     meter.update(|report| {
         report.record = record;
         report.position = Some(hint);
@@ -72,18 +85,45 @@ pub(crate) struct PositionWriter {
     pub(crate) task: TaskName,
     pub(crate) node: NodeName,
     pub(crate) lineage: Option<pb::Lineage>,
+    pub(crate) catalog: CatalogLog,
 }
 
 impl PositionWriter {
-    /// Adds a position record to the open transaction. See [`Meter::as_of`] for `as_of`.
+    /// Adds a position record and the changes to its catalog to the open transaction. See
+    /// [`Meter::as_of`] for `as_of`.
     pub(crate) fn send<P: StoredPosition>(
-        &self,
+        &mut self,
         producer: &mut TransactionalProducer,
         entry: &PositionEntry<P>,
         as_of: Option<i64>,
     ) -> Result<(), Fault> {
+        for (oid, table) in
+            entry.position.catalog().map(|it| self.catalog.update(it)).unwrap_or_default()
+        {
+            let key = catalog_key(&self.key, oid);
+            let value = table.map(|table| {
+                pb::PositionRecord {
+                    table: Some(table),
+                    task_name: self.task.to_string(),
+                    ..Default::default()
+                }
+                .encode_to_vec()
+            });
+            let record = Record {
+                partition: self.partition,
+                key: Some(key.as_bytes()),
+                value: value.as_deref(),
+                ..Record::default()
+            };
+            producer.send_waiting(&self.topic, &record, ENQUEUE_TIMEOUT)?;
+        }
         let record = record(entry, (&self.task, &self.node), as_of);
-        let value = pb::PositionRecord { lineage: self.lineage, ..record }.encode_to_vec();
+        let value = pb::PositionRecord {
+            lineage: self.lineage,
+            catalog_ranges: self.catalog.ranges(),
+            ..record
+        }
+        .encode_to_vec();
         let key = Some(self.key.as_bytes());
         while producer.send_marked(&self.topic, self.partition, key, &value)? == Sent::Full {
             if !producer.wait_for_capacity(ENQUEUE_TIMEOUT)? {
@@ -99,18 +139,36 @@ impl PositionWriter {
 
     /// Returns the location of the position record with this serial after its commit.
     pub(crate) fn committed_hint(
-        &self,
+        &mut self,
         producer: &TransactionalProducer,
         serial: u64,
     ) -> Option<PositionHint> {
         let (topic_id, partition) = (self.topic_id, self.partition);
         let offset = producer.marked_offset()?;
+        self.catalog.committed(offset);
         Some(PositionHint { topic_id, partition, offset, serial })
     }
 }
 
+/// Encodes the position record of an at_least_once task, which includes its catalog.
+pub(crate) fn standalone_record<P: StoredPosition>(
+    entry: &PositionEntry<P>,
+    names: (&TaskName, &NodeName),
+    as_of: Option<i64>,
+) -> Vec<u8> {
+    let mut record = record(entry, names, as_of);
+    if let Some((tables, catalog)) = tables_of(&mut record).zip(entry.position.catalog()) {
+        tables.catalog = inline_records(catalog);
+    }
+    record.encode_to_vec()
+}
+
+pub(crate) fn tables_of(record: &mut pb::PositionRecord) -> Option<&mut pb::TablePositions> {
+    record.postgres.as_mut()?.tables.as_mut()
+}
+
 /// Builds a position record. `as_of` is the source time up to which the target is complete.
-pub(crate) fn record<P: StoredPosition>(
+fn record<P: StoredPosition>(
     entry: &PositionEntry<P>,
     (task, node): (&TaskName, &NodeName),
     as_of: Option<i64>,
@@ -127,6 +185,8 @@ pub(crate) fn record<P: StoredPosition>(
         kafka: None,
         lineage: None,
         as_of_ms: as_of.unwrap_or_default(),
+        catalog_ranges: Vec::new(),
+        table: None,
     };
     entry.position.put(&mut record);
     record

@@ -23,10 +23,13 @@ use tidewire_shared::{
 use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
+use super::catalog::CatalogLog;
 use super::kill::KillSwitch;
 use super::meter::Meter;
 use super::monitor::TargetMonitor;
-use super::positions::{PositionWriter, StoredPosition, entry, record, report as report_position};
+use super::positions::{
+    PositionWriter, StoredPosition, entry, report as report_position, standalone_record, tables_of,
+};
 use super::sink::{FencedSink, LeasedSink, Sink};
 use crate::lease::Lease;
 
@@ -55,6 +58,7 @@ pub(crate) struct TargetSide {
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<Positions>,
     read: Option<PositionRead>,
+    catalog: CatalogLog,
 }
 
 /// A topic to write to.
@@ -86,6 +90,7 @@ impl TargetSide {
             idempotence: Idempotence::On,
             positions: None,
             read: None,
+            catalog: CatalogLog::default(),
         })
     }
 
@@ -123,18 +128,29 @@ impl TargetSide {
     ) -> Result<Option<PositionEntry<P>>, Fault> {
         let (settings, key, ordinal) = (self.settings.clone(), self.key.clone(), self.ordinal);
         let cached = self.positions.clone();
-        let (positions, read) = blocking(move || {
+        let (positions, read, ranges) = blocking(move || {
             let positions = match cached {
                 Some(positions) => positions,
                 None => Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?,
             };
             let partition = positions.partition_of(ordinal);
-            let read = positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
-            Ok((positions, read))
+            let mut read =
+                positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
+            let mut ranges =
+                read.record.iter().flat_map(|it| it.catalog_ranges.clone()).collect::<Vec<_>>();
+            positions::close_catalog_ranges(&mut ranges, read.offset.unwrap_or_default());
+            if let Some(tables) = read.record.as_mut().and_then(tables_of) {
+                tables.catalog =
+                    positions.read_catalog(&key, partition, &ranges, positions::READ_TIMEOUT)?;
+            }
+            Ok((positions, read, ranges))
         })
         .await?;
         self.as_of = read.record.as_ref().and_then(as_of);
-        let latest = read.record.clone().map(|record| entry(record, &self.key)).transpose()?;
+        let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
+        let catalog =
+            latest.as_ref().and_then(|it| it.position.catalog()).cloned().unwrap_or_default();
+        self.catalog = CatalogLog::new(catalog, ranges, read.end);
         self.positions = Some(positions);
         self.read = Some(read);
         self.pin(latest.as_ref());
@@ -186,14 +202,18 @@ impl TargetSide {
         claim: PositionEntry<P>,
     ) -> Result<EndReport, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let (writer, as_of) = (self.writer(&mut producer)?, self.as_of);
-        let (producer, end) = blocking(move || {
+        let (mut writer, as_of) = (self.writer(&mut producer)?, self.as_of);
+        let (producer, end, catalog) = blocking(move || {
             producer.begin()?;
             writer.send(&mut producer, &claim, as_of)?;
             let end = producer.commit(REQUEST_TIMEOUT);
-            Ok((producer, end))
+            writer.committed_hint(&producer, claim.serial);
+            Ok((producer, end, writer.catalog))
         })
         .await?;
+        if end.outcome.is_ok() {
+            self.catalog = catalog;
+        }
         self.producer = Some(producer);
         Ok(end)
     }
@@ -248,7 +268,7 @@ impl TargetSide {
             Delivery::ExactlyOnce => self.commit_rewind(rewound).await.map(|()| None),
             Delivery::AtLeastOnce => {
                 let serial = rewound.serial;
-                let record = record(&rewound, (&self.task, &self.node), None).encode_to_vec();
+                let record = standalone_record(&rewound, (&self.task, &self.node), None);
                 Ok(Some(Rewound { shard: shard.index, serial, record, lsn: 0 }))
             }
         }
@@ -286,6 +306,7 @@ impl TargetSide {
             node: self.node.clone(),
             // A rewind keeps the lineage, so that the next start still checks it.
             lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
+            catalog: self.catalog.clone(),
         })
     }
 
@@ -343,7 +364,7 @@ impl TargetSide {
         meter: &Meter,
     ) -> Result<FencedSink, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let positions = self.writer(&mut producer)?;
+        let mut positions = self.writer(&mut producer)?;
         let claimed = positions.committed_hint(&producer, serial);
         meter.update(|report| report.position = claimed.or(report.position));
         let topics = topics.iter().map(|topic| match topic.compression {

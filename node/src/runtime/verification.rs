@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tidewire_proto::node::v1::Verify;
 use tidewire_proto::verify::v1::{Comparison, VerifyTaskResponse};
 use tidewire_shared::{Fault, FaultKind, Lsn};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// A verification that has not been polled for this long has lost its leader or its client.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,6 +36,18 @@ pub(crate) fn start(
         Fault::new(FaultKind::TargetBusy, "verification", "the node is already running two")
             .remedy("wait for another `tidewire task verify` command to finish")
     })?;
+    let verification = spawn(permit, compare)?;
+    let mut running = lock(&RUNNING);
+    running.retain(|_, other| other.check().is_ok());
+    running.insert(id, verification);
+    Ok(VerifyTaskResponse::default())
+}
+
+/// Runs `compare` on a new thread that holds `permit`, for as long as the result is kept alive.
+pub(crate) fn spawn(
+    permit: SemaphorePermit<'static>,
+    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
+) -> Result<Verification, Fault> {
     let verification = Verification(Arc::new(Mutex::new(State {
         update: VerifyTaskResponse::default(),
         fault: None,
@@ -51,23 +63,19 @@ pub(crate) fn start(
         (state.update.done, state.fault) = (true, result.err());
     };
     std::thread::Builder::new().name("verify".to_owned()).spawn(run).map_err(internal)?;
-    let mut running = lock(&RUNNING);
-    running.retain(|_, other| other.check().is_ok());
-    running.insert(id, verification);
-    Ok(VerifyTaskResponse::default())
+    Ok(verification)
 }
 
 /// Answers the leader's poll or cancellation.
 pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
     let mut running = lock(&RUNNING);
     let verification = running.remove(&order.id).ok_or_else(abandoned)?;
-    let mut state = lock(&verification.0);
     if order.cancel {
-        state.abandoned_at = Instant::now();
+        verification.cancel();
         return Ok(VerifyTaskResponse::default());
     }
-    (state.delivered, state.abandoned_at) =
-        (Lsn(order.delivered_lsn), Instant::now() + POLL_TIMEOUT);
+    verification.keep_alive(Lsn(order.delivered_lsn));
+    let mut state = lock(&verification.0);
     if !state.update.done {
         // The thread holds the only other reference until it ends.
         if Arc::strong_count(&verification.0) == 1 {
@@ -81,6 +89,18 @@ pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
 }
 
 impl Verification {
+    /// Tells the comparison how far the task has delivered. Returns what it is doing.
+    pub(crate) fn keep_alive(&self, delivered: Lsn) -> String {
+        let mut state = lock(&self.0);
+        (state.delivered, state.abandoned_at) = (delivered, Instant::now() + POLL_TIMEOUT);
+        state.update.activity.clone()
+    }
+
+    /// Makes the comparison stop at its next check.
+    pub(crate) fn cancel(&self) {
+        lock(&self.0).abandoned_at = Instant::now();
+    }
+
     /// Fails if the verification was cancelled or is no longer polled.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         if Instant::now() < lock(&self.0).abandoned_at { Ok(()) } else { Err(abandoned()) }

@@ -22,6 +22,7 @@ pub(crate) fn stopped_assignment(
         acknowledged: Vec::new(),
         stores_acknowledgements: false,
         snapshot_requests: Vec::new(),
+        repair_requests: Vec::new(),
         paused_topics: Vec::new(),
         cut_over_topics: Vec::new(),
         lineage: None,

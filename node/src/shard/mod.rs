@@ -57,6 +57,7 @@ impl Command {
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
             snapshot_requests: assign.snapshot_requests.into_iter().map(Into::into).collect(),
+            repair_requests: assign.repair_requests.into_iter().map(Into::into).collect(),
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))
     }

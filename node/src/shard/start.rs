@@ -18,6 +18,7 @@ use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
 use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
 use crate::cdc::startup::{PostgresStartup, warm_up};
+use crate::cdc::state::{CdcState, Neighbours};
 use crate::copy::pipeline::{CopyParts, build_copy};
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
@@ -53,7 +54,7 @@ pub(super) async fn start(
     assignment: &Assignment,
     context: &NodeContext,
     meter: &Meter,
-    copy: &CopyState,
+    (copy, cdc): (&CopyState, &CdcState),
     is_retry: bool,
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
@@ -61,7 +62,12 @@ pub(super) async fn start(
     // Box the large startup future so that its memory is freed while the pipeline runs.
     match &assignment.spec {
         TaskSpec::PostgresToKafka(task) => {
-            let route = PostgresStartup::new(task, assignment, &cluster, node)?;
+            let neighbours = Neighbours {
+                leader: context.leader.clone(),
+                request: ownership_request(assignment, context),
+            };
+            let route =
+                PostgresStartup::new(task, assignment, (&cluster, node), cdc.clone(), neighbours)?;
             let driver = StartupDriver { assignment, context, lease, route };
             Box::pin(driver.run(meter, is_retry)).await.map(Parts::Postgres)
         }
@@ -239,17 +245,11 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
 
     /// Returns the shard's current epoch if this assignment has been superseded.
     async fn superseding_epoch(&self, seen_epoch: Epoch) -> Result<Option<Epoch>, Fault> {
+        let request = ownership_request(self.assignment, self.context);
         let response = self
             .context
             .leader
-            .confirm(ConfirmOwnershipRequest {
-                node: self.context.node.to_string(),
-                instance: self.context.instance,
-                task_id: self.assignment.shard.task.to_string(),
-                shard: self.assignment.shard.index,
-                epoch: self.assignment.epoch.0,
-                seen_epoch: seen_epoch.0,
-            })
+            .confirm(ConfirmOwnershipRequest { seen_epoch: seen_epoch.0, ..request })
             .await?;
         Ok((!response.current).then_some(Epoch(response.current_epoch)))
     }
@@ -265,6 +265,17 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             Stop::NotOwner(_) => StartError::Superseded,
             Stop::Fault(fault) => StartError::Fault(fault),
         }
+    }
+}
+
+fn ownership_request(assignment: &Assignment, context: &NodeContext) -> ConfirmOwnershipRequest {
+    ConfirmOwnershipRequest {
+        node: context.node.to_string(),
+        instance: context.instance,
+        task_id: assignment.shard.task.to_string(),
+        shard: assignment.shard.index,
+        epoch: assignment.epoch.0,
+        ..ConfirmOwnershipRequest::default()
     }
 }
 
@@ -343,6 +354,7 @@ mod tests {
             publications: std::sync::Arc::default(),
             slot_restart: Lsn::ZERO,
             tables: None,
+            catalog_xmin: 0,
         };
         let stored = PositionEntry {
             serial: 9,

@@ -12,6 +12,7 @@ use super::ReportBoard;
 use super::backoff::Backoff;
 use super::start::{self, Parts};
 use crate::arbiters::Arbiters;
+use crate::cdc::state::CdcState;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
 use crate::copy::state::CopyState;
@@ -52,6 +53,8 @@ pub(crate) struct Supervisor {
     meter: Meter,
     /// Stays empty unless this is a copy shard.
     copy: CopyState,
+    /// Stays empty unless this is a CDC shard.
+    cdc: CdcState,
 }
 
 /// How one attempt ended.
@@ -79,7 +82,7 @@ impl Supervisor {
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
         let meter = Meter::new(assignment.spec.name().clone(), report, log);
         let copy = CopyState::new(&assignment);
-        Self { assignment, context, stop, meter, copy }
+        Self { assignment, context, stop, meter, copy, cdc: CdcState::default() }
     }
 
     pub(crate) fn meter(&self) -> &Meter {
@@ -168,8 +171,13 @@ impl Supervisor {
 
     /// Runs the startup sequence and then the pipeline, once.
     async fn attempt(&self, is_retry: bool) -> AttemptOutcome {
-        let start =
-            start::start(&self.assignment, &self.context, &self.meter, &self.copy, is_retry);
+        let start = start::start(
+            &self.assignment,
+            &self.context,
+            &self.meter,
+            (&self.copy, &self.cdc),
+            is_retry,
+        );
         let started = tokio::select! {
             // A shard that was revoked before it started must not fence its next owner.
             biased;

@@ -13,6 +13,7 @@ mod report;
 mod rewind;
 mod spec;
 mod status;
+mod table_catalog;
 mod table_position;
 
 pub use mapping::{Decoder, Mapped};

@@ -22,7 +22,8 @@ map_message!(TopicProblem => pb::TopicProblem {
     topic where non_empty, partition, blocked, fault where present,
 });
 map_message!(TableReport => pb::TableReport {
-    oid, name where non_empty, state, published, fault, incomplete, snapshot,
+    oid, name where non_empty, state, published, fault, incomplete, snapshot, drift, repairable, repair,
+    repair_activity,
 });
 map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming]);
 map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });

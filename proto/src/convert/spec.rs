@@ -11,10 +11,10 @@ use tidewire_shared::spec::{
     AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics,
     DebeziumOptions, DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat,
     HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
-    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, Operations,
+    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, OnDrift, Operations,
     PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
-    SaslPassword, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode,
-    StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
+    SaslPassword, SchemaChanges, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker,
+    SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
     TimestampUnit, Tls, TlsMode, TopicChange, TopicRegex, TopicRule, WalBudget,
 };
 use tidewire_shared::{
@@ -78,8 +78,8 @@ map_message!(Limits => pb::Limits {
 });
 map_message!(AlertRule => pb::AlertRule {
     name, delay_above as delay_above_ms, phases, health, wal_above as wal_above_bytes,
-    lasting as for_ms, to, repeat as repeat_ms,
-} shape { name, when: When { delay_above, phases, health, wal_above, lasting }, to, repeat });
+    warning, lasting as for_ms, to, repeat as repeat_ms,
+} shape { name, when: When { delay_above, phases, health, wal_above, warning, lasting }, to, repeat });
 map_value!(Phase => String,
     |phase| phase.to_string(),
     |text, decoder| decoder.check(text.parse()).or(Some(Self::NotStarted))
@@ -117,9 +117,11 @@ map_message!(PostgresTask => pb::PostgresTask {
     name, display_name, source, target, objects, format, partition, key_change, delivery, atomic,
     start as start_lsn = StartAt::Now,
     on_bad_record as dead_letter_topic = BadRecord::Stop,
-    snapshot, retry, limits, alerts,
+    snapshot, schema_changes, retry, limits, alerts,
 });
-map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker });
+map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift });
+map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
+map_message!(SchemaChanges => pb::SchemaChanges { topic });
 map_enum!(SnapshotMode => pb::SnapshotMode, [Initial, NewTables, Never]);
 map_enum!(SnapshotMarker => pb::SnapshotMarker, [Auto, Insert, Init]);
 map_enum!(PartitionPolicy => pb::PartitionPolicy,

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 
-use super::ConvertError;
+use super::{ConvertError, required};
 use crate::position::v1 as pb;
 
+/// Omits the catalog, which is stored in a way that depends on the delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
         let previous = std::iter::once(&0).chain(tables.known.keys());
@@ -18,6 +19,9 @@ impl From<&TablePositions> for pb::TablePositions {
             pending: tables.pending.iter().copied().collect(),
             scans: tables.scans.iter().map(|(oid, it)| encode_scan(*oid, it.clone())).collect(),
             last_request: tables.last_request,
+            catalog: Vec::new(),
+            departed: tables.departed.clone(),
+            money_scale: tables.money_scale,
         }
     }
 }
@@ -35,6 +39,10 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             let problem = "has mismatched array lengths or out-of-range values";
             return Err(ConvertError::new("known", problem));
         }
+        let catalog = tables
+            .catalog
+            .into_iter()
+            .map(|it| Ok((it.table, Arc::new(required("catalog", it.entry)?))));
         Ok(Self {
             known: Arc::new(oids.into_iter().zip(tables.destinations).collect()),
             joining: tables.joining.iter().map(|it| (it.table, Lsn(it.reconnect_lsn))).collect(),
@@ -42,6 +50,9 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             pending: tables.pending.into_iter().collect(),
             scans: tables.scans.into_iter().map(|it| (it.table, decode_scan(it))).collect(),
             last_request: tables.last_request,
+            catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
+            departed: tables.departed,
+            money_scale: tables.money_scale,
         })
     }
 }
@@ -56,12 +67,14 @@ fn encode_scan(table: u32, scan: Scan) -> pb::Scan {
         table,
         relation: scan.range.relation,
         order: scan.range.order,
+        files: scan.range.files,
         key: scan.range.key,
         upper: scan.range.upper.map(key),
         cursor: scan.cursor.map(key),
         scanned: scan.scanned,
         reread: scan.reread.into_iter().map(key).collect(),
         rows: scan.rows,
+        checked_pages: scan.checked_pages,
     }
 }
 
@@ -71,6 +84,7 @@ fn decode_scan(scan: pb::Scan) -> Scan {
         range: ScanRange {
             relation: scan.relation,
             order: scan.order,
+            files: scan.files,
             key: scan.key,
             upper: scan.upper.map(key),
         },
@@ -78,5 +92,6 @@ fn decode_scan(scan: pb::Scan) -> Scan {
         scanned: scan.scanned,
         reread: scan.reread.into_iter().map(key).collect(),
         rows: scan.rows,
+        checked_pages: scan.checked_pages,
     }
 }

@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
+use tidewire_shared::table_catalog::{
+    ColumnDefinition, LayoutColumn, RecordLayout, TableDefinition, TypeFacts, UniqueKey,
+};
 use tidewire_shared::{
-    CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, PartitionPosition, PgPosition,
-    PublicationMark, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
+    CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, InTransaction, KafkaPosition, Lsn,
+    PartitionPosition, PgPosition, PublicationMark, Repair, RepairFailure, RowKey, Scan, ScanRange,
+    ShardId, TablePositions, TopicPosition,
 };
 
 fn common_fields() -> PositionRecord {
@@ -53,6 +57,7 @@ fn released_postgres_position_is_read_whole() {
         }]),
         slot_restart: Lsn(0x1_0000_1000),
         tables: None,
+        catalog_xmin: 0,
     };
     let expected = PositionRecord { postgres: Some(position.clone().into()), ..common_fields() };
     let stored = read("0.1.0/position-postgres.binpb", &expected).postgres.expect("position");
@@ -103,11 +108,18 @@ fn snapshot_state_is_read_whole() {
     let key = |text: &str| RowKey(vec![text.into(), vec![0xE9]]);
     let columns = vec!["shop".into(), "id".into()];
     let scan = Scan {
-        range: ScanRange { relation: 16_411, order: 77, key: columns, upper: Some(key("z")) },
+        range: ScanRange {
+            relation: 16_411,
+            order: 77,
+            files: 0,
+            key: columns,
+            upper: Some(key("z")),
+        },
         cursor: Some(key("m")),
         scanned: true,
         reread: [key("a"), key("b")].into(),
         rows: 12_345,
+        checked_pages: 0,
     };
     let tables = TablePositions {
         known: Arc::new([(16_400, 1), (16_410, 2), (16_420, 3)].into()),
@@ -116,9 +128,71 @@ fn snapshot_state_is_read_whole() {
         pending: [16_410, 16_420].into(),
         scans: [(16_410, scan)].into(),
         last_request: 1_790_000_000_123,
+        ..TablePositions::default()
     };
     let postgres = Some(v1::PgPosition { tables: Some((&tables).into()), ..Default::default() });
     let record = PositionRecord { postgres, ..common_fields() };
     let stored = read("0.2.0/position-snapshot.binpb", &record).postgres.expect("position");
     assert_eq!(PgPosition::try_from(stored).expect("valid").tables.as_deref(), Some(&tables));
+}
+
+#[test]
+fn catalog_record_is_read_whole() {
+    let names = |name: &str| vec![name.to_owned()];
+    let base = TypeFacts {
+        oid: 16_390,
+        name: "_mood".into(),
+        schema: "public".into(),
+        kind: 'b',
+        element: 16_391,
+        element_kind: 'e',
+        element_name: "mood".into(),
+        inner_arrays: 1,
+        domain_modifier: Some(-1),
+        labels: names("sad"),
+    };
+    let (name, base) = ("id".to_owned(), Some(base));
+    let column = ColumnDefinition { number: 2, name, type_oid: 16_392, base, is_delivered: true };
+    let failure = Some(RepairFailure { message: "has no key".into(), remedy: "add one".into() });
+    let entry = CatalogEntry {
+        keys: vec![UniqueKey {
+            name: "t_pkey".into(),
+            primary: true,
+            replica_identity: true,
+            not_null: true,
+            columns: names("id"),
+            created_by: Some(900),
+        }],
+        definition: Some(TableDefinition {
+            name: "public.t".into(),
+            columns: vec![column],
+            files: [(16_410, 16_500)].into(),
+            money_scale: Some(0),
+        }),
+        layout: Some(RecordLayout {
+            schema: "shop".into(),
+            table: "t".into(),
+            destination: 7,
+            columns: vec![LayoutColumn {
+                name: "id".into(),
+                type_name: "_mood".into(),
+                type_modifier: -1,
+            }],
+            key: names("id"),
+        }),
+        has_records: true,
+        first_xid: Some(901),
+        occupied: [16_410].into(),
+        dropped_columns: ["old".into()].into(),
+        is_truncated: true,
+        sent_columns: names("id"),
+        drift: vec![Drift { cause: DriftCause::PartitionRemoved, message: "lost t_1".into() }],
+        repair: Some(Repair { running: true, outdated: true, written: 3, deleted: 4, failure }),
+    };
+    let record = PositionRecord {
+        table: Some(v1::CatalogRecord::new(16_400, &entry)),
+        ..PositionRecord::default()
+    };
+    let stored = read("0.3.0/position-catalog.binpb", &record).table.and_then(|it| it.entry);
+    assert_eq!(CatalogEntry::from(stored.expect("an entry")), entry);
 }

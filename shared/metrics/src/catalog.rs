@@ -128,6 +128,9 @@ catalog! {
         /// Number of tables that are `waiting`, `snapshotting` or `streaming`. Only for PostgreSQL
         /// sources, while live nodes report them.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
+        /// 1 for each cause of a warning that the table's topic may not match it, until the table is
+        /// repaired or the warning is dismissed. Only while a live node reports the task's tables.
+        TABLE_DRIFT: GAUGE "tidewire_task_table_drift" [task, table, cause];
         /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for Kafka
         /// sources, while live nodes report them.
         TASK_TOPIC_PROBLEMS: GAUGE "tidewire_task_topic_problems" [task, problem];

@@ -36,6 +36,7 @@ pub fn postgres_task() -> PostgresTask {
         atomic: false,
         start: Default::default(),
         snapshot: Default::default(),
+        schema_changes: None,
         on_bad_record: Default::default(),
         retry: Default::default(),
         limits: Default::default(),

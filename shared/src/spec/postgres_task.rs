@@ -49,6 +49,9 @@ pub struct PostgresTask {
     #[serde(default, skip_serializing_if = "Snapshot::is_default")]
     #[schemars(!skip_serializing_if)]
     pub snapshot: Snapshot,
+    /// Announces each change to the columns, key or name with which a table is delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_changes: Option<SchemaChanges>,
     /// How to handle a record that cannot be written.
     #[serde(default)]
     pub on_bad_record: BadRecord,
@@ -62,6 +65,26 @@ pub struct PostgresTask {
     #[serde(default)]
     #[schemars(length(max = AlertRule::MAX_PER_TASK))]
     pub alerts: Vec<AlertRule>,
+}
+
+impl PostgresTask {
+    /// The topics that the task writes to besides those of its tables.
+    pub fn auxiliary_topics(&self) -> impl Iterator<Item = &str> {
+        let dead_letters = match &self.on_bad_record {
+            BadRecord::Stop => None,
+            BadRecord::DeadLetter(topic) => Some(topic.as_str()),
+        };
+        dead_letters.into_iter().chain(self.schema_changes.iter().map(|it| it.topic.as_str()))
+    }
+}
+
+/// Where a task announces schema changes (docs/guides/schema-changes.md).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SchemaChanges {
+    /// The topic, which gets one JSON record per change. No table may use it.
+    #[schemars(with = "Topic")]
+    pub topic: String,
 }
 
 /// How records are assigned to partitions (docs/formats/keys-and-partitions.md).

@@ -14,6 +14,10 @@ pub struct Snapshot {
     pub rows_per_second: Option<u64>,
     /// How snapshot records are marked.
     pub marker: SnapshotMarker,
+    /// What happens when a table changes in a way that the WAL does not carry.
+    #[serde(skip_serializing_if = "OnDrift::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub on_drift: OnDrift,
 }
 
 impl Snapshot {
@@ -48,4 +52,23 @@ pub enum SnapshotMarker {
     Insert,
     /// `INIT`. Only for `dts_avro` and `canal_json`.
     Init,
+}
+
+/// What happens when a table changes in a way that the WAL does not carry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OnDrift {
+    /// The table gets a warning until it is repaired or the warning is dismissed.
+    #[default]
+    Warn,
+    /// The task also repairs a table that has a key. Requires `exactly_once`.
+    Repair,
+}
+
+impl OnDrift {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }

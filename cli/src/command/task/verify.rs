@@ -15,7 +15,7 @@ use crate::output::{Format, print, progress};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
-    let VerifyArgs { name, tables, topics, show_keys } = args;
+    let VerifyArgs { name, tables, topics, show_keys, .. } = args;
     let object = format!("task {name}");
     let request = VerifyTaskRequest { name: name.to_string(), tables, topics, show_keys };
     let comparisons = tokio::select! {
@@ -47,8 +47,7 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
             Exit::Failed,
             "differs",
             format!(
-                "{}`tidewire task snapshot {name}` delivers missing and different rows again; \
-                 extra rows must be deleted by the consumer",
+                "{}`tidewire task verify {name} --repair` writes the records that make the topics match",
                 if show_keys { "" } else { "list keys with --show-keys; " }
             ),
         ),

@@ -103,17 +103,13 @@ mod tests {
 
     fn table(oid: u32, rows: u64, estimate: u64) -> TableReport {
         TableReport {
-            oid,
-            name: format!("public.t{oid}"),
             state: TableState::Snapshotting,
-            published: true,
-            fault: None,
-            incomplete: false,
             snapshot: Some(SnapshotProgress {
                 rows,
                 estimated_rows: Some(estimate),
                 remaining_ms: None,
             }),
+            ..TableReport::streaming(oid, format!("public.t{oid}"))
         }
     }
 

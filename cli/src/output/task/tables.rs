@@ -3,7 +3,8 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{Fault, Phase, SnapshotProgress, TableReport, TableState};
+use tidewire_shared::table_report::shell_word;
+use tidewire_shared::{Drift, Fault, Phase, SnapshotProgress, TableReport, TableState};
 
 use super::fault_lines;
 use crate::output::{Table, duration, or_dash};
@@ -18,10 +19,20 @@ pub(super) struct TableView {
     state: &'static str,
     /// Why the table cannot be published or read right now.
     error: Option<Fault>,
-    /// Set if the target is missing rows of the table and no snapshot is pending.
+    /// Set if the table has `drift`, or the target is missing rows and no snapshot is pending.
     warning: Option<String>,
     /// Null unless a snapshot is queued or running.
     snapshot: Option<SnapshotView>,
+    drift: Vec<Drift>,
+    /// Null unless a repair is queued or running.
+    repair: Option<RepairProgress>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct RepairProgress {
+    written: u64,
+    deleted: u64,
+    activity: String,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -54,13 +65,31 @@ impl TableView {
             };
             format!("some existing rows were not delivered; {remedy}")
         });
-        let TableReport { name, state, fault, snapshot, .. } = table;
+        let warning =
+            table.warning(task).map(|it| format!("{}; {}", it.message, it.remedy)).or(warning);
+        let TableReport {
+            name,
+            state,
+            fault,
+            snapshot,
+            drift,
+            repair,
+            repair_activity: activity,
+            ..
+        } = table;
+        let repair = repair.filter(|it| it.running).map(|it| RepairProgress {
+            written: it.written,
+            deleted: it.deleted,
+            activity,
+        });
         Self {
             name,
             state: state.as_str(),
             error: fault,
             warning,
             snapshot: snapshot.map(Into::into),
+            drift,
+            repair,
         }
     }
 
@@ -69,19 +98,11 @@ impl TableView {
         match self {
             _ if self.state == TableState::Snapshotting.as_str() => Some(0),
             Self { error: Some(_), .. } => Some(1),
-            Self { warning: Some(_), .. } => Some(2),
+            Self { warning: Some(_), .. } | Self { repair: Some(_), .. } => Some(2),
             _ if self.state == TableState::Waiting.as_str() || self.snapshot.is_some() => Some(3),
             _ => None,
         }
     }
-}
-
-/// Quotes `text` for a POSIX shell if necessary.
-fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.')) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that
@@ -136,13 +157,17 @@ pub(super) fn render(tables: &[TableView], task: &str) -> Option<String> {
     if omitted > 0 {
         text.push_str(&format!("\nand {omitted} more; see `tidewire task get {task} -o json`"));
     }
-    for TableView { name, error, warning, .. } in shown {
+    for TableView { name, error, warning, repair, .. } in shown {
         if let Some(fault) = error {
             let object = match fault.object.contains(name) {
                 true => fault.object.clone(),
                 false => format!("table {name}: {}", fault.object),
             };
             text.push_str(&format!("\n\n{}", fault_lines(&Fault { object, ..fault.clone() })));
+        }
+        if let Some(RepairProgress { written, deleted, activity }) = repair {
+            let activity = if activity.is_empty() { "queued" } else { activity };
+            text.push_str(&format!("\n\nrepair of table {name}: {activity}; {written} rows and {deleted} deletes written"));
         }
         if let Some(warning) = warning {
             text.push_str(&format!("\n\nwarning: table {name}: {warning}"));
@@ -160,7 +185,8 @@ fn summary(tables: &[TableView]) -> String {
     let states = TableState::ALL.map(|it| count(it.as_str(), &|table| table.state == it.as_str()));
     let problems = [
         count("with an error", &|table| table.error.is_some()),
-        count("incomplete", &|table| table.warning.is_some()),
+        count("incomplete", &|table| table.warning.is_some() && table.drift.is_empty()),
+        count("with a warning", &|table| !table.drift.is_empty()),
     ];
     let states = states.into_iter().flatten().collect::<Vec<_>>().join(", ");
     match problems.into_iter().flatten().collect::<Vec<_>>().join(", ") {

@@ -104,6 +104,42 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
     recorded(&format!("{}/tables", page.url))
 }
 
+/// Repairs one table or all, or dismisses their warnings.
+pub(crate) async fn repair(cx: Arc<Context>) -> Page {
+    cx.require("RepairTask")?;
+    let page = Header::fetch(&cx).await?;
+    let (table, dismiss) = (cx.params.get("table"), cx.params.has("dismiss"));
+    let (action, effects) = match dismiss {
+        true => (
+            "Dismiss warnings",
+            [
+                "The warnings are removed, and running repairs are cancelled.",
+                "Nothing is written, so any differences stay in the topics.",
+            ],
+        ),
+        false => (
+            "Repair",
+            [
+                "The task reads the tables and their topics completely, while changes keep flowing.",
+                "It writes the current row for each missing or different key, and a delete for each extra one.",
+            ],
+        ),
+    };
+    let tables_url = format!("{}/tables", page.url);
+    let subject = if table.is_empty() { "all tables" } else { table };
+    let confirmation = Confirmation::new(&cx, action, &tables_url)
+        .subject(subject.to_owned())
+        .repeating(["table", "dismiss"]);
+    if !confirmation.is_given() {
+        return confirmation.ask(effects);
+    }
+    let tables = Vec::from_iter((!table.is_empty()).then(|| table.to_owned()));
+    let request =
+        pb::RepairTaskRequest { request_id: request_id(), name: cx.name(), tables, dismiss };
+    cx.worker().call(&page.object(), request, Admin::repair_task).await?;
+    recorded(&tables_url)
+}
+
 #[derive(Template)]
 #[template(path = "task/rewind.html")]
 struct Rewind<'a> {

@@ -25,7 +25,10 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
         _ if table.fault.is_some() => Some(0),
         TableState::Snapshotting => Some(1),
         TableState::Waiting => Some(2),
-        TableState::Streaming => (table.incomplete || table.snapshot.is_some()).then_some(3),
+        TableState::Streaming => {
+            let has_work = table.snapshot.is_some() || table.is_being_repaired();
+            (table.incomplete || !table.drift.is_empty() || has_work).then_some(3)
+        }
     }
 }
 

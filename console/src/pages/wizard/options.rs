@@ -42,12 +42,17 @@ fn groups(draft: &Draft) -> Vec<Group> {
 
 /// Returns the main groups and the advanced one.
 fn cdc(is_new: bool) -> (Vec<Group>, Group) {
-    let records =
-        [field("format.type", "Format", Cards), field("partition", "Partition policy", Cards)];
+    let records = [
+        field("format.type", "Format", Cards),
+        field("partition", "Partition policy", Cards),
+        field("schemaChanges.topic", "Topic for schema changes", Text)
+            .help("Leave empty to announce none."),
+    ];
     let start = [
         field("snapshot.mode", "Snapshot of existing rows", Cards),
         field("start", "Start position", Select),
         field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
+        field("snapshot.onDrift", "When a table changes outside the WAL", Select),
     ];
     let existing = [
         field("source.slot.name", "Existing replication slot", Text)

@@ -1,6 +1,8 @@
 //! Writes the audit log and task histories, which cover client requests and the cluster's own
 //! actions on tasks.
 
+use std::collections::BTreeMap;
+
 use tidewire_shared::{Acknowledgement, TaskId, TopicHold};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
@@ -56,6 +58,7 @@ fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &C
         | CommandKind::RecordMove { task, .. }
         | CommandKind::Reshard { task }
         | CommandKind::RequestSnapshot { task, .. }
+        | CommandKind::RequestRepair { task, .. }
         | CommandKind::HoldTopics { task, .. }
         | CommandKind::Waive { task, .. } => task,
         CommandKind::TaskFailed { shard, .. }
@@ -166,12 +169,12 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         CommandKind::Reshard { task: id } => (task(id), describe_reshard(state, id)),
         CommandKind::RequestSnapshot { task: id, tables, cancel } => {
             let verb = if *cancel { "cancel snapshot of" } else { "snapshot" };
-            let tables = match tables.is_empty() {
-                true => "all tables".to_owned(),
-                false => bounded_list(tables.values(), ", "),
-            };
-            (task(id), format!("{verb} {tables}"))
+            (task(id), describe_tables(verb, tables))
         }
+        CommandKind::RequestRepair { task: id, tables, dismiss } => (
+            task(id),
+            describe_tables(if *dismiss { "dismiss warnings of" } else { "repair" }, tables),
+        ),
         CommandKind::HoldTopics { task: id, topics, hold, notes } => {
             let (verb, topics) = (hold_verb(*hold), bounded_list(topics.iter(), ", "));
             let separator = if notes.is_empty() { "" } else { ": " };
@@ -222,5 +225,12 @@ fn hold_verb(hold: Option<TopicHold>) -> &'static str {
         Some(TopicHold::Paused) => "pause topics",
         Some(TopicHold::CuttingOver) => "begin cutover of",
         Some(TopicHold::CutOver) => "complete cutover of",
+    }
+}
+
+fn describe_tables(verb: &str, tables: &BTreeMap<u32, String>) -> String {
+    match tables.is_empty() {
+        true => format!("{verb} all tables"),
+        false => format!("{verb} {}", bounded_list(tables.values(), ", ")),
     }
 }

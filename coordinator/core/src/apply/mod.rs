@@ -26,6 +26,7 @@ use self::task::{
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
 use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::query::snapshot_request::TableWork;
 use crate::state::task::shard::{Assignment, SpecRevisions};
 
 /// Applies one command from the Raft log.
@@ -129,7 +130,10 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::ResealSecrets { secrets } => Ok(vault::reseal(state, secrets)),
         CommandKind::RecordDrill { drill } => drill::record(state, drill),
         CommandKind::RequestSnapshot { task, tables, cancel } => {
-            snapshot_request::apply(state, task, tables, *cancel, at_ms)
+            snapshot_request::apply(state, TableWork::Snapshot, task, tables, *cancel, at_ms)
+        }
+        CommandKind::RequestRepair { task, tables, dismiss } => {
+            snapshot_request::apply(state, TableWork::Repair, task, tables, *dismiss, at_ms)
         }
         CommandKind::HoldTopics { task, topics, hold, .. } => {
             topic_holds::apply(state, task, topics, *hold, at_ms)

@@ -82,6 +82,17 @@ impl Observed {
         self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))
     }
 
+    /// Returns the warning of one table, and counts the others that have one.
+    #[must_use]
+    pub fn table_warning(&self, task: &Task, now_ms: u64) -> Option<Fault> {
+        let mut tables = self.tables(task, now_ms).iter().filter(|table| !table.drift.is_empty());
+        let mut warning = tables.next()?.warning(task.name().as_str())?;
+        if let others @ 1.. = tables.count() {
+            warning.message = format!("{} ({} tables have warnings)", warning.message, others + 1);
+        }
+        Some(warning)
+    }
+
     fn topic_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
         let blocked: Vec<_> = self.topic_problems(task, now_ms).filter(|it| it.blocked).collect();
         let mut fault = blocked.first()?.fault.clone();

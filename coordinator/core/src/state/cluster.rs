@@ -50,6 +50,8 @@ pub struct ClusterState {
     pub(crate) topic_holds: BTreeMap<TaskName, TopicHolds>,
     pub(crate) revocations: Revocations,
     pub(crate) last_backup_ms: Option<i64>,
+    /// Like `snapshot_requests`, with IDs from the same sequence.
+    pub(crate) repair_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
 }
 
 impl ClusterState {

@@ -386,6 +386,15 @@ pub enum CommandKind {
         /// What resuming accepts.
         acknowledgement: Acknowledgement,
     },
+    /// Repairs tables of a running CDC task, or dismisses their warnings.
+    RequestRepair {
+        /// The task.
+        task: TaskId,
+        /// The tables by OID, with their names for the audit log. Empty selects all.
+        tables: BTreeMap<u32, String>,
+        /// Whether to remove the warnings and cancel the repairs instead.
+        dismiss: bool,
+    },
 }
 
 /// The position of one shard, as its owner reported it.

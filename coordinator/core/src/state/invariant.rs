@@ -160,7 +160,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Violation>
 }
 
 fn check_snapshot_requests(found: &mut Violations, state: &ClusterState) {
-    for (name, requests) in &state.snapshot_requests {
+    for (name, requests) in state.snapshot_requests.iter().chain(&state.repair_requests) {
         let ordered = requests.is_sorted_by(|a, b| a.id < b.id);
         found.require(state.task_named(name).is_some() && ordered, "INV-24", || {
             format!("task {name}")

@@ -144,6 +144,8 @@ struct ClusterStateV5 {
     revocations: Revocations,
     #[serde(skip)]
     last_backup_ms: Option<i64>,
+    #[serde(skip)]
+    repair_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
 }
 
 #[derive(Serialize, Deserialize)]

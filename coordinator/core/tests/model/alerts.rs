@@ -42,6 +42,7 @@ fn rule(delay_above: Option<u64>, phases: &[Phase], lasting: u64, repeat: u64) -
             phases: phases.to_vec(),
             health: Vec::new(),
             wal_above: None,
+            warning: false,
             lasting: Period::from_secs(lasting),
         },
         to: vec!["ops".parse().expect("a name")],

@@ -97,6 +97,7 @@ pub(crate) fn alerting(name: &str, channels: &[String]) -> Arc<TaskSpec> {
             phases: vec![Phase::Failed],
             health: Vec::new(),
             wal_above: None,
+            warning: false,
             lasting: Period(0),
         },
         to: vec![channel.parse().expect("a channel name")],
@@ -124,13 +125,10 @@ pub(crate) fn channel(name: &str, secret: &str) -> Channel {
 pub(crate) fn waiting_table(name: &str, published: bool, kind: FaultKind) -> TableReport {
     let fault = Fault::new(kind, "role tidewire", "is blocked").remedy("repair <task>");
     TableReport {
-        oid: 1,
-        name: name.to_owned(),
         state: TableState::Waiting,
         published,
         fault: Some(fault),
-        incomplete: false,
-        snapshot: None,
+        ..TableReport::streaming(1, name.to_owned())
     }
 }
 

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::Caller;
 use crate::formation::supported_version;
-use crate::leader::{Leader, OpenError, SessionKey};
+use crate::leader::{Leader, OpenError, SessionKey, other_topics};
 use crate::raft::{ProposeError, ReadError};
 use crate::startup::ApiContext;
 use crate::{clock, error};
@@ -193,6 +193,7 @@ struct OwnershipQuery {
     shard: ShardId,
     epoch: Epoch,
     seen_epoch: Epoch,
+    with_other_topics: bool,
 }
 
 impl TryFrom<ConfirmOwnershipRequest> for OwnershipQuery {
@@ -205,6 +206,7 @@ impl TryFrom<ConfirmOwnershipRequest> for OwnershipQuery {
             shard: ShardId { task: parsed("task_id", &request.task_id)?, index: request.shard },
             epoch: Epoch(request.epoch),
             seen_epoch: Epoch(request.seen_epoch),
+            with_other_topics: request.with_other_topics,
         })
     }
 }
@@ -226,11 +228,17 @@ impl OwnershipQuery {
         })?;
         if self.seen_epoch > shard.epoch() {
             let current = self.raise_epoch(leader, &object).await?;
-            return Ok(ConfirmOwnershipResponse { current: false, current_epoch: current.0 });
+            return Ok(ConfirmOwnershipResponse {
+                current: false,
+                current_epoch: current.0,
+                other_topics: Vec::new(),
+            });
         }
+        let task = state.task(&self.shard.task).filter(|_| self.with_other_topics);
         Ok(ConfirmOwnershipResponse {
             current: state.owns(&self.node, self.instance, &self.shard, self.epoch),
             current_epoch: shard.epoch().0,
+            other_topics: task.map(|task| other_topics(&state, task)).unwrap_or_default(),
         })
     }
 

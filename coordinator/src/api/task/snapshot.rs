@@ -1,8 +1,10 @@
-//! The admin API handler that starts and cancels snapshots of a task's tables.
+//! The admin API handlers that start and cancel snapshots and repairs of a task's tables.
 
 use std::collections::BTreeMap;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Observed, Outcome, Task, phase_of};
+use tidewire_coordinator_core::{
+    ClusterState, CommandKind, Observed, Outcome, TableWork, Task, phase_of,
+};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Phase, TableReport};
@@ -13,63 +15,109 @@ use crate::api::context::{find_task, propose, request_id, view_task, with_term};
 use crate::leader::Leader;
 use crate::{clock, error};
 
+/// A request of either kind.
+struct TableRequest {
+    request_id: String,
+    name: String,
+    work: TableWork,
+    tables: Vec<String>,
+    cancel: bool,
+}
+
+impl TableRequest {
+    fn command(&self, task: &Task, tables: BTreeMap<u32, String>) -> CommandKind {
+        let (task, cancel) = (task.id().clone(), self.cancel);
+        match self.work {
+            TableWork::Snapshot => CommandKind::RequestSnapshot { task, tables, cancel },
+            TableWork::Repair => CommandKind::RequestRepair { task, tables, dismiss: cancel },
+        }
+    }
+}
+
 pub(crate) async fn request(
     leader: Leader,
     request: pb::SnapshotTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
-    let request_id = request_id(request.request_id)?;
+    let pb::SnapshotTaskRequest { request_id, name, tables, cancel } = request;
+    let request = TableRequest { request_id, name, work: TableWork::Snapshot, tables, cancel };
+    Ok(pb::TaskResponse { task: Some(record(&leader, request).await?.0) })
+}
+
+pub(crate) async fn repair(
+    leader: Leader,
+    request: pb::RepairTaskRequest,
+) -> Result<pb::RepairTaskResponse, Status> {
+    let pb::RepairTaskRequest { request_id, name, tables, dismiss: cancel } = request;
+    let request = TableRequest { request_id, name, work: TableWork::Repair, tables, cancel };
+    let (task, tables) = record(&leader, request).await?;
+    Ok(pb::RepairTaskResponse { task: Some(task), tables })
+}
+
+/// Stores a request. Returns the task, and the OIDs of the tables that the request names.
+async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec<u32>), Status> {
+    let request_id = request_id(request.request_id.clone())?;
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     // A retry must not look the tables up again: the first attempt has restarted the shard.
-    match state.outcome_of(&request_id) {
-        Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => {}
+    let tables = match state.outcome_of(&request_id) {
+        Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
+            .repair_requests(task.name())
+            .last()
+            .map(|it| it.tables.clone())
+            .unwrap_or_default(),
         Some(Ok(_)) => return Err(error::request_id_reused()),
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         None => {
-            let kind = command(&leader, &state, task, &request.tables, request.cancel)?;
-            propose(&leader, request_id, kind, &object).await?;
+            let tables = select(leader, &state, task, &request)?;
+            let oids = tables.keys().copied().collect();
+            propose(leader, request_id, request.command(task, tables), &object).await?;
+            oids
         }
-    }
-    Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
+    };
+    Ok((view_task(leader, task.id(), &object)?, tables))
 }
 
-/// Builds the command, with the OIDs of the named tables.
-fn command(
+/// Checks that the task accepts the request, and returns the named tables by OID.
+fn select(
     leader: &Leader,
     state: &ClusterState,
     task: &Task,
-    names: &[String],
-    cancel: bool,
-) -> Result<CommandKind, Status> {
-    let kind = |tables| CommandKind::RequestSnapshot { task: task.id().clone(), tables, cancel };
-    state.check_version(&kind(BTreeMap::new())).map_err(|it| error::rejected(&it))?;
-    match task.check_snapshot_request() {
-        Ok(()) => with_term(leader, |term| check_owner(&term.observed, task))??,
+    request: &TableRequest,
+) -> Result<BTreeMap<u32, String>, Status> {
+    let (names, work, cancel) = (&request.tables, request.work, request.cancel);
+    let feature = match work {
+        TableWork::Snapshot => Feature::SNAPSHOTS,
+        TableWork::Repair => Feature::REPAIRS,
+    };
+    state
+        .check_version(&request.command(task, BTreeMap::new()))
+        .map_err(|it| error::rejected(&it))?;
+    match task.check_table_request(work, cancel) {
+        Ok(()) => with_term(leader, |term| check_owner(&term.observed, task, feature))??,
         // The state machine refuses it too, and writes the refusal to the audit log.
         Err(_) if names.is_empty() => {}
         Err(rejection) => return Err(error::rejected(&rejection)),
     }
     if names.is_empty() {
-        return Ok(kind(BTreeMap::new()));
+        return Ok(BTreeMap::new());
     }
     let tables = with_term(leader, |term| reported_tables(&term.observed, task))??;
     let find = |name: &String| {
         find_published(&tables, name, task.name()).map(|table| (table.oid, table.name.clone()))
     };
-    names.iter().map(find).collect::<Result<_, _>>().map(kind)
+    names.iter().map(find).collect()
 }
 
 /// Refuses a request that would take the task off its node, because there may be no other.
-fn check_owner(observed: &Observed, task: &Task) -> Result<(), Status> {
+fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(), Status> {
     let mut owners = task.shards().filter_map(|(_, shard)| Some(&shard.assignment()?.node));
-    let too_old = owners.find(|node| {
-        observed.session(node).is_some() && !observed.supports(node, Some(Feature::SNAPSHOTS))
-    });
+    let too_old = owners
+        .find(|node| observed.session(node).is_some() && !observed.supports(node, Some(feature)));
     let Some(node) = too_old else { return Ok(()) };
     let name = task.name();
     Err(error::refused(
         &format!("task {name}"),
-        &format!("runs on node {node}, which does not support {}", Feature::SNAPSHOTS),
+        &format!("runs on node {node}, which does not support {feature}"),
         &format!("upgrade the node, or run `tidewire task move {name} --to NODE`"),
     ))
 }

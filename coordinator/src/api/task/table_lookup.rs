@@ -79,7 +79,6 @@ fn unpublished_table(table: &TableReport, task: &TaskName) -> Status {
 #[cfg(test)]
 mod tests {
     use tidewire_proto::convert::detail_of;
-    use tidewire_shared::TableState;
 
     use super::*;
 
@@ -94,13 +93,8 @@ mod tests {
             "public.locked",
         ];
         let table = |(name, oid): (&str, u32)| TableReport {
-            oid,
-            name: name.to_owned(),
-            state: TableState::Streaming,
             published: name != "public.locked",
-            fault: None,
-            incomplete: false,
-            snapshot: None,
+            ..TableReport::streaming(oid, name.to_owned())
         };
         let tables: Vec<_> = names.into_iter().zip(1..).map(table).collect();
         match find_published(&tables, text, &"shop".parse().expect("a name")) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Lsn, TablePositions};
 
+use super::catalog::SchemaChange;
 use super::change::{Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
 use super::schema::Relation;
 
@@ -27,6 +28,8 @@ pub struct ChangeBatch {
     pub end: BatchEnd,
     /// The state of the tables at that position, if the batch changed it.
     pub tables: Option<Arc<TablePositions>>,
+    /// The announcements of the layouts that this batch is the first to use.
+    pub schema_changes: Vec<SchemaChange>,
 }
 
 /// The stream position and counters at the end of a batch.
@@ -50,6 +53,8 @@ pub struct BatchEnd {
     /// The number of row messages in this batch that were filtered out by table, operation or row
     /// filter.
     pub filtered: u64,
+    /// A new value for [`PgPosition::catalog_xmin`](tidewire_shared::PgPosition), or 0.
+    pub catalog_xmin: u32,
 }
 
 impl ChangeBatch {
@@ -96,6 +101,7 @@ impl ChangeBatch {
         self.relations.clear();
         self.end = BatchEnd::default();
         self.tables = None;
+        self.schema_changes.clear();
     }
 
     /// Returns the table of `change`, which must belong to this batch.

@@ -10,6 +10,7 @@ pub(crate) mod binary;
 pub(crate) mod built_in;
 pub(crate) mod collection;
 pub(crate) mod geometry;
+pub(crate) mod money;
 pub(crate) mod number;
 pub(crate) mod temporal;
 

@@ -110,7 +110,7 @@ pub struct PublishedTable {
     pub name: TableName,
     /// Object id of the table.
     pub oid: u32,
-    /// 15+: a row filter, as SQL.
+    /// 15+: a row filter, in the internal form of `pg_publication_rel`.
     pub row_filter: Option<String>,
     /// The column list (15+), or `None` if all columns are published.
     pub columns: Option<Vec<String>>,

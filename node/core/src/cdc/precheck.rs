@@ -22,7 +22,9 @@ pub use publication::SHIFTED_COLUMNS_WARNING;
 pub use snapshot::read_remedy;
 pub use source::{SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old};
 pub use synchronous_standby::synchronous_standby_warning;
-pub use tables::{match_root_identity_sql, missing_privileges, replica_identity_remedy};
+pub use tables::{
+    match_root_identity_sql, missing_privileges, replica_identity_remedy, select_grant,
+};
 pub use target::{TargetInput, check_target};
 
 /// Appends the step that follows a rewind. Either a new start or a failed task may have led here.

@@ -79,6 +79,7 @@ pub struct Progress {
     tables: Option<Arc<TablePositions>>,
     /// The slot's `restart_lsn`, as saved to disk by the server.
     slot_restart: Lsn,
+    catalog_xmin: u32,
     accepted: AcceptedPosition,
     durable: DurablePosition,
     confirmed: ConfirmedLsn,
@@ -119,6 +120,7 @@ impl Progress {
             publications: Arc::clone(&position.publications),
             tables: position.tables.clone(),
             slot_restart: position.slot_restart,
+            catalog_xmin: position.catalog_xmin,
             accepted: AcceptedPosition(position.clone()),
             durable: DurablePosition(position.clone()),
             confirmed: ConfirmedLsn(Lsn::ZERO),
@@ -149,6 +151,14 @@ impl Progress {
     /// record but does not trigger one.
     pub fn advance_slot_restart(&mut self, restart: Lsn) {
         self.slot_restart = self.slot_restart.max(restart);
+    }
+
+    /// Notes a [`PgPosition::catalog_xmin`], unless it is 0. Like a `restart_lsn`, it does not
+    /// trigger a position record.
+    pub fn advance_catalog_xmin(&mut self, xmin: u32) {
+        if xmin != 0 {
+            self.catalog_xmin = xmin;
+        }
     }
 
     /// Returns the position accepted by the producer.
@@ -229,6 +239,7 @@ impl Progress {
         position.publications = Arc::clone(&self.publications);
         position.tables.clone_from(&self.tables);
         position.slot_restart = self.slot_restart;
+        position.catalog_xmin = self.catalog_xmin;
     }
 
     /// Returns the position record that ends the open Kafka transaction, or `None` if nothing has

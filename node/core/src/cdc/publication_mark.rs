@@ -12,7 +12,7 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
 
 use super::encode::partition::murmur2;
-use super::rewind::then_snapshot;
+use super::rewind::then_repair;
 
 /// Maximum number of tables named in an error. The rest are counted.
 const MAX_NAMED_TABLES: usize = 8;
@@ -138,7 +138,7 @@ impl Comparison<'_> {
              resuming accepts the gap"
         );
         Fault::new(FaultKind::SourceState, format!("publication {}", self.publication), gap)
-            .remedy(then_snapshot(&remedy))
+            .remedy(then_repair(&remedy))
             .acknowledged_by(Acknowledgement::PublicationGap(gap.clone()))
     }
 }

@@ -27,15 +27,15 @@ pub fn rewind_remedy(target: WalRewindTarget) -> String {
 /// Returns the remedy for changes that can no longer be decoded.
 #[must_use]
 pub fn skip_remedy(target: WalRewindTarget) -> String {
-    then_snapshot(&format!("to continue without those changes, run {}", rewind_remedy(target)))
+    then_repair(&format!("to continue without those changes, run {}", rewind_remedy(target)))
 }
 
 /// Appends the step that repairs the target after changes were lost.
 #[must_use]
-pub fn then_snapshot(repair: &str) -> String {
+pub fn then_repair(repair: &str) -> String {
     format!(
-        "{repair}{AFTER_RESUME}`tidewire task snapshot <task>` delivers the current rows of an \
-         exactly_once task, but does not remove rows whose deletes were lost"
+        "{repair}{AFTER_RESUME}`tidewire task verify <task> --repair --yes` makes the topics of an \
+         exactly_once task match their tables again"
     )
 }
 
@@ -136,6 +136,11 @@ impl Rewind<'_> {
             publications: Arc::clone(&self.publications),
             slot_restart: Lsn::ZERO,
             next_ordinal: before.next_ordinal,
+            catalog_xmin: if before.system_id == self.server.system_id {
+                before.catalog_xmin
+            } else {
+                0
+            },
             tables: before.tables.as_deref().map(|tables| Arc::new(self.tables(tables))),
         };
         let topics = newest.topics.clone();
@@ -147,7 +152,8 @@ impl Rewind<'_> {
     /// was delivered. On another server, OIDs mean nothing and every table counts as new.
     fn tables(&self, before: &TablePositions) -> TablePositions {
         if self.newest.position.system_id != self.server.system_id {
-            return TablePositions { last_request: before.last_request, ..Default::default() };
+            let TablePositions { last_request, money_scale, .. } = *before;
+            return TablePositions { last_request, money_scale, ..Default::default() };
         }
         let joining = before.joining.keys().map(|table| (*table, Lsn::ZERO)).collect();
         TablePositions { joining, scans: BTreeMap::new(), ..before.clone() }
@@ -164,7 +170,7 @@ impl Rewind<'_> {
         Fault::new(FaultKind::SourceHistory, format!("slot {}", self.slot_name), text).remedy(
             format!(
                 "specify slot, now or an LSN from {confirmed} to {end}; to recover earlier \
-                 changes, run `tidewire task snapshot <task>` once the task runs again"
+                 changes, run `tidewire task verify <task> --repair` once the task runs again"
             ),
         )
     }
@@ -289,6 +295,7 @@ mod tests {
                 publications: Arc::default(),
                 slot_restart: Lsn::ZERO,
                 tables: None,
+                catalog_xmin: 0,
             },
             topics: Vec::new(),
         }

@@ -5,6 +5,7 @@ mod alignment;
 pub(crate) mod keys;
 pub(crate) mod types;
 
+pub use keys::preferred as record_key;
 pub use types::StreamType;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,6 @@ use std::sync::Arc;
 
 use self::keys::Keys;
 use self::types::Types;
-use tidewire_shared::acknowledgement::ProposedKey;
 use tidewire_shared::spec::{ColumnChoice, ObjectRule, Operations, Rename, TableName};
 use tidewire_shared::{Fault, FaultKind};
 
@@ -46,10 +46,9 @@ pub struct Relation {
     pub columns: Vec<RelationColumn>,
     /// Indexes of the key columns, in key order; empty without a key.
     pub key: Vec<usize>,
-    /// `false` if later DDL has made it impossible to determine the key; `key` is then empty.
+    /// `false` if later DDL has made it impossible to determine the key. `key` is then the replica
+    /// identity index, if there is one.
     pub key_known: bool,
-    /// If the key is unknown, the one that an operator can accept by resuming the task.
-    pub key_proposal: Option<ProposedKey>,
     /// Indexes of the partitioning columns under `by_primary_key`; may be empty.
     pub partition_columns: Vec<usize>,
     /// The unique keys covered by `columns`: the primary key first, then by name. They use output
@@ -80,7 +79,8 @@ pub struct RelationColumn {
 /// Column metadata that typed formats need in addition to the type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnDetail {
-    /// The type modifier, or −1 if none. For a domain, the modifier of its base type.
+    /// The type modifier, or −1 if none. For a domain, the modifier of its base type. For `money`,
+    /// its decimal places unless they are two.
     pub type_modifier: i32,
     /// The type was dropped before it could be looked up. If it was a domain, its modifier is lost.
     pub type_dropped: bool,
@@ -166,6 +166,12 @@ impl TableRule {
         let ColumnChoice { include, exclude } = &self.columns;
         (include.is_empty() || listed_in(include)) && !listed_in(exclude)
     }
+
+    /// Whether `column` is replicated or decides which rows are.
+    #[must_use]
+    pub fn needs_column(&self, column: &str) -> bool {
+        self.includes_column(column) || self.filter.iter().any(|it| it.columns().contains(&column))
+    }
 }
 
 /// A task's tables and their target topics.
@@ -175,6 +181,8 @@ pub struct TaskTables {
     database: String,
     tables: BTreeMap<TableName, Arc<TableRule>>,
     topics: Vec<String>,
+    /// Topics that tables map to, but that do not exist.
+    missing_topics: BTreeSet<String>,
 }
 
 /// The result of matching a table in the stream against a task's rules.
@@ -186,6 +194,8 @@ pub enum TableMatch {
     Excluded,
     /// The table maps to a topic that the task did not resolve at startup.
     NewTopic(String),
+    /// The table maps to a topic that does not exist.
+    MissingTopic(String),
 }
 
 impl TaskTables {
@@ -255,6 +265,28 @@ impl TaskTables {
         self.topic_index(topic).map(drop)
     }
 
+    /// Removes topics that do not exist, and their tables. Later topics get other indexes.
+    pub fn remove_topics(&mut self, missing: BTreeSet<String>) {
+        let mut next = 0..=u16::MAX;
+        let indexes: Vec<_> = self
+            .topics
+            .iter()
+            .map(|it| if missing.contains(it) { None } else { next.next() })
+            .collect();
+        self.tables.retain(|_, rule| {
+            let index = indexes[usize::from(rule.topic)];
+            index.inspect(|index| Arc::make_mut(rule).topic = *index).is_some()
+        });
+        self.topics.retain(|topic| !missing.contains(topic));
+        self.missing_topics = missing;
+    }
+
+    /// Returns the topic of a resolved table.
+    #[must_use]
+    pub fn topic_of(&self, rule: &TableRule) -> &str {
+        self.topics.get(usize::from(rule.topic)).map_or("", String::as_str)
+    }
+
     /// Removes tables, but not their topics.
     pub fn remove(&mut self, is_removed: impl Fn(&TableName) -> bool) {
         self.tables.retain(|name, _| !is_removed(name));
@@ -314,6 +346,7 @@ impl TaskTables {
         let existing = self.topics.iter().position(|name| *name == topic);
         match existing.and_then(|index| u16::try_from(index).ok()) {
             Some(index) => Ok(TableMatch::Included(Arc::new(TableRule::new(rule, index, table)?))),
+            None if self.missing_topics.contains(&topic) => Ok(TableMatch::MissingTopic(topic)),
             None => Ok(TableMatch::NewTopic(topic)),
         }
     }
@@ -324,6 +357,13 @@ impl Relation {
     #[must_use]
     pub fn database<'a>(&'a self, database: &'a str) -> &'a str {
         self.out_database.as_deref().unwrap_or(database)
+    }
+
+    /// Returns the columns that decide a record's key and partition, the key first.
+    #[must_use]
+    pub fn locating_columns(&self) -> Vec<usize> {
+        let others = self.partition_columns.iter().filter(|at| !self.key.contains(at));
+        self.key.iter().chain(others).copied().collect()
     }
 
     /// Returns the TRUNCATE statement to write to records, using output names.
@@ -353,8 +393,8 @@ impl Relation {
         let index_of = |name: &String| columns.iter().position(|c| c.name == *name);
         let indexes = |names: &[String]| names.iter().map(index_of).collect::<Option<Vec<_>>>();
 
-        let Keys { record, unique: mut unique_keys, proposal: key_proposal } = keys;
-        let (key_known, key) = (record.is_some(), record.unwrap_or_default());
+        let Keys { record, unique: mut unique_keys, is_guess } = keys;
+        let (key_known, key) = (!is_guess, record.unwrap_or_default());
         let key = indexes(&key)
             .ok_or_else(|| format!("one of the key columns is excluded: {}", key.join(", ")))?;
         let partition_columns = match rule.partition_by.as_slice() {
@@ -383,7 +423,6 @@ impl Relation {
             columns,
             key,
             key_known,
-            key_proposal,
             partition_columns,
             unique_keys,
         };

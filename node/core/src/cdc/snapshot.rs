@@ -6,7 +6,7 @@
 //! result is the table as it is at that point of the stream, and is emitted there with its cursor.
 //!
 //! * `roster`: which tables need a snapshot.
-//! * `merger`: the state machine that orders chunks and changes.
+//! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
 //! * `tail`, `tuple`: retained changes, and their application to a row.
 //! * `status`: the state of each table, for operators.
 
@@ -18,7 +18,7 @@ mod tail;
 mod tuple;
 mod visibility;
 
-pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, TableShape, scan_key};
+pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, TableShape, scan_key};
 pub use merger::{Merger, MergerView, ReaderEvent};
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};

@@ -13,5 +13,5 @@ mod fold;
 mod report;
 
 pub use collect::{BUCKETS, Collector, Entry, TopicRecord};
-pub use fold::Fold;
+pub use fold::{Difference, Fold};
 pub use report::{Caveat, Mismatch, Tally, Verdict};

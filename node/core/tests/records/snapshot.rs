@@ -60,8 +60,13 @@ impl Task {
 
     fn with(table: TableFacts, key_columns: &[&str], change: impl FnOnce(&mut Options)) -> Self {
         let key_columns = key_columns.iter().map(|it| (*it).to_owned()).collect();
-        let range =
-            ScanRange { relation: TABLE, order: 1, key: key_columns, upper: Some(key("9")) };
+        let range = ScanRange {
+            relation: TABLE,
+            order: 1,
+            files: 0,
+            key: key_columns,
+            upper: Some(key("9")),
+        };
         let scans = [(TABLE, Scan { range: range.clone(), ..Scan::default() })].into();
         let state = TablePositions { pending: [TABLE].into(), scans, ..TablePositions::default() };
         let mut options = options(&[("public", "t", "t")]);
@@ -143,6 +148,7 @@ impl Task {
             kind: ChunkKind::Rows(cursor),
             rows: chunk_rows,
             scanned: false,
+            checked_pages: 0,
         }
     }
 

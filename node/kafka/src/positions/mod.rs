@@ -4,11 +4,13 @@
 //! continue to the high watermark: stopping at the last stable offset would miss a committed
 //! position that follows another shard's open transaction.
 
+mod catalog;
 mod read;
 mod scan;
 mod show;
 mod topic;
 
+pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges};
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
 pub use show::{ShownPosition, show};
@@ -16,14 +18,14 @@ pub use tidewire_shared::topic_name::POSITIONS as TOPIC;
 pub use topic::partition_of;
 pub(crate) use topic::probe;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::{Fault, FaultKind, PositionHint};
+use tidewire_shared::{Fault, PositionHint};
 
-use crate::config::{Settings, TRANSACTION_TIMEOUT_MS};
+use crate::config::{Isolation, Settings, TRANSACTION_TIMEOUT_MS};
 use crate::ffi::Record;
-use crate::producer::{Sent, TransactionalProducer};
+use crate::producer::TransactionalProducer;
 use crate::topics::Topics;
 
 /// Default partition count of the positions topic.
@@ -92,7 +94,7 @@ impl Positions {
         read::read(&self.settings, &self.facts, key, partition, hint, timeout)
     }
 
-    /// Fences the producer of a deleted shard and writes a tombstone for its position.
+    /// Fences the producer of a deleted shard and writes tombstones for its position and its catalog.
     ///
     /// # Errors
     ///
@@ -106,15 +108,14 @@ impl Positions {
     ) -> Result<(), Fault> {
         let mut producer = TransactionalProducer::create(&self.settings, transactional_id)?;
         producer.init(timeout)?;
+        let stored = self.scan(&[partition], Isolation::Uncommitted, Instant::now() + timeout)?;
+        let keys =
+            stored.iter().map(|it| it.key.as_str()).filter(|it| catalog::shard_of(it) == Some(key));
         let topic = producer.topic(TOPIC);
         producer.begin()?;
-        let tombstone = Record { partition, key: Some(key.as_bytes()), ..Record::default() };
-        if producer.send_record(&topic, &tombstone)? == Sent::Full {
-            return Err(Fault::new(
-                FaultKind::Internal,
-                format!("topic {TOPIC}"),
-                "the producer queue was full before the first record",
-            ));
+        for key in keys.chain([key]) {
+            let tombstone = Record { partition, key: Some(key.as_bytes()), ..Record::default() };
+            producer.send_waiting(&topic, &tombstone, timeout)?;
         }
         producer.commit(timeout).outcome
     }

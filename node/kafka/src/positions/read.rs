@@ -81,7 +81,7 @@ pub(super) fn read(
 
 /// Returns the partition's start and end offsets. The topic is known to exist, so this retries
 /// while the brokers do not know its leader, as happens just after creation.
-fn watermarks(
+pub(super) fn watermarks(
     client: &Arc<Client>,
     native: i32,
     partition: u32,
@@ -267,7 +267,7 @@ fn object(partition: u32) -> String {
     format!("topic {TOPIC}, partition {partition}")
 }
 
-fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
+pub(super) fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
     Fault::new(FaultKind::TargetHistory, object(partition), message).remedy(LOST_POSITIONS_REMEDY)
 }
 

@@ -8,7 +8,7 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{Log, client, request_error};
-use super::{TOPIC, topic};
+use super::{TOPIC, catalog, topic};
 use crate::config::{Isolation, Settings};
 use crate::topics::Topics;
 
@@ -56,6 +56,7 @@ pub fn show(
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
             match value {
+                _ if catalog::shard_of(&key).is_some() => {}
                 None => drop(shown.remove(&key)),
                 Some(value) => {
                     let record = decode(&key, value);

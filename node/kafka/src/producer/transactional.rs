@@ -199,6 +199,29 @@ impl TransactionalProducer {
         self.enqueue(topic, record, false)
     }
 
+    /// Like [`Self::send_record`], but waits for space in the queue.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::send`]. `TargetBusy` if the queue stays full for `timeout`.
+    pub fn send_waiting(
+        &mut self,
+        topic: &TopicHandle,
+        record: &Record<'_>,
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        while self.send_record(topic, record)? == Sent::Full {
+            if !self.wait_for_capacity(timeout)? {
+                return Err(Fault::new(
+                    FaultKind::TargetBusy,
+                    "producer queue",
+                    "is full and makes no progress",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Like [`Self::send`], but records the delivered offset for [`Self::marked_offset`].
     ///
     /// # Errors

@@ -24,7 +24,7 @@ const HOLDER: &str = "CASE WHEN l.pid IS NULL THEN 'a prepared transaction' \
 
 /// The granted locks `l` on the tables `w.id` of `$1` and their partitions.
 fn locks() -> String {
-    let leaves = partitions::leaves_without_locks("w.id");
+    let leaves = partitions::leaves("w.id");
     format!(
         "unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \
          JOIN locks l ON l.relation = t.id AND l.granted \
@@ -71,13 +71,37 @@ pub async fn lock_faults(
     sql: &Sql,
     tables: &[(u32, &TableName)],
 ) -> Result<Vec<(TableName, Fault)>, Fault> {
+    locked(sql, tables, "NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')").await
+}
+
+/// Like [`lock_faults`], for the tables that cannot even be read.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn exclusive_lock_faults(
+    sql: &Sql,
+    tables: &[(u32, &TableName)],
+) -> Result<Vec<(TableName, Fault)>, Fault> {
+    let any =
+        "SELECT FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock' LIMIT 1";
+    if sql.all(any, &[]).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    locked(sql, tables, "= 'AccessExclusiveLock'").await
+}
+
+async fn locked(
+    sql: &Sql,
+    tables: &[(u32, &TableName)],
+    modes: &str,
+) -> Result<Vec<(TableName, Fault)>, Fault> {
     if tables.is_empty() {
         return Ok(Vec::new());
     }
     let statement = format!(
         "WITH locks AS (SELECT * FROM pg_locks) \
          SELECT DISTINCT ON (w.id) w.id, l.mode, {HOLDER} FROM {} \
-         WHERE l.mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock') \
+         WHERE l.mode {modes} \
            AND (l.pid IS NULL OR a.usename IS NOT NULL) ORDER BY w.id, l.mode",
         locks()
     );
@@ -145,7 +169,7 @@ pub async fn has_rows(sql: &Sql, oid: u32, name: &TableName) -> Result<bool, Fau
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn estimate_rows(sql: &Sql, tables: &[u32]) -> Result<BTreeMap<u32, u64>, Fault> {
-    let leaves = partitions::leaves_without_locks("w.id");
+    let leaves = partitions::leaves("w.id");
     let statement = format!(
         "SELECT w.id, sum(greatest(c.reltuples::int8, pg_stat_get_live_tuples(c.oid)))::int8 \
          FROM unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \

@@ -17,6 +17,8 @@ pub(super) struct KeyColumn {
     /// The operators for before, at most, equal and after, in the order of the index.
     pub(super) operators: [String; 4],
     pub(super) nulls_first: bool,
+    /// Whether a locale library decides the order.
+    pub(super) is_collated: bool,
 }
 
 /// Builds queries for one table.
@@ -80,6 +82,14 @@ impl KeyRange<'_> {
         format!("SELECT {columns} {} AND {wanted} AND NOT {skipped}", self.source)
     }
 
+    /// The condition that the row `i` has the same key as the row `t`.
+    pub(super) fn same_key(&self) -> String {
+        let equal = |it: &KeyColumn| {
+            format!("{} {} {}", it.operand.replacen("t.", "i.", 1), it.operators[2], it.operand)
+        };
+        self.key.iter().map(equal).collect::<Vec<_>>().join(" AND ")
+    }
+
     /// The conditions for the rows after `key`, nearest first.
     fn after(&self, key: &RowKey) -> impl Iterator<Item = String> {
         (0..self.key.len()).rev().map(move |last| {
@@ -114,7 +124,7 @@ fn any(conditions: impl Iterator<Item = String>) -> String {
 }
 
 /// Quotes a value. With `raw_text`, its bytes are escaped, because they need not be valid UTF-8.
-fn literal(value: &[u8], raw_text: bool) -> String {
+pub(super) fn literal(value: &[u8], raw_text: bool) -> String {
     let mut text = "E'".to_owned();
     let escape = |text: &mut String, byte: u8| text.push_str(&format!("\\x{byte:02x}"));
     for chunk in value.utf8_chunks() {

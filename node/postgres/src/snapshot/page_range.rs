@@ -33,6 +33,16 @@ impl PageRange {
         Some(Self { start, end, is_last: end == pages })
     }
 
+    /// As many pages from `start` on as one query may read.
+    pub(super) fn starting_at(start: u64) -> Self {
+        Self { start: (start, 0), end: start + MAX_PAGES, is_last: false }
+    }
+
+    /// The first page after these.
+    pub(super) fn end_page(self) -> u64 {
+        self.end
+    }
+
     /// The cursor after these pages.
     pub(super) fn end(self) -> RowKey {
         RowKey(vec![format!("({},0)", self.end).into_bytes()])
@@ -47,6 +57,15 @@ impl PageRange {
         limit: usize,
         version_num: u32,
     ) -> String {
+        let (separator, pages) =
+            (if columns.is_empty() { "" } else { ", " }, self.condition(version_num));
+        format!(
+            "SELECT {columns}{separator}t.ctid {source} AND {pages} ORDER BY t.ctid LIMIT {limit}"
+        )
+    }
+
+    /// The condition for the rows `t` in these pages.
+    pub(super) fn condition(self, version_num: u32) -> String {
         let Self { start: (page, item), end, .. } = self;
         let pages = match version_num {
             140_000.. => format!("t.ctid < '({end},0)'"),
@@ -57,11 +76,7 @@ impl PageRange {
                    generate_series(1, (current_setting('block_size')::int4 - 24) / 28) i))"
             ),
         };
-        let separator = if columns.is_empty() { "" } else { ", " };
-        format!(
-            "SELECT {columns}{separator}t.ctid {source} AND t.ctid > '({page},{item})' AND {pages} \
-             ORDER BY t.ctid LIMIT {limit}"
-        )
+        format!("t.ctid > '({page},{item})' AND {pages}")
     }
 }
 

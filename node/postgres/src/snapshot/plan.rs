@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
 use tidewire_node_core::cdc::publication_mark::name_hash;
+use tidewire_node_core::cdc::schema::{TableRule, record_key};
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, ScanRange};
 
 use super::key_range::KeyColumn;
 use crate::row::Columns;
@@ -32,6 +33,9 @@ const INDEX_COLUMNS: &str = "SELECT a.attname::text, k.flags & 1 <> 0, k.flags &
        JOIN pg_type y ON y.oid = a.atttypid JOIN pg_opclass p ON p.oid = k.opclass \
      WHERE i.indrelid = $1 AND x.relname = $2::text::name ORDER BY k.place";
 
+/// The OIDs for no collation, `C` and `POSIX`.
+const BYTE_ORDER_COLLATIONS: [u32; 3] = [0, 950, 951];
+
 /// The row filter and column list (15+) of table `$1` in the publications `$2`. The server ignores
 /// both if the table's whole schema is published.
 const PUBLICATION_ENTRY: &str = "SELECT pg_get_expr(r.prqual, r.prrelid), \
@@ -42,6 +46,37 @@ const PUBLICATION_ENTRY: &str = "SELECT pg_get_expr(r.prqual, r.prrelid), \
      WHERE r.prrelid = $1 AND p.pubname = ANY ($2::text[]) \
        AND NOT EXISTS (SELECT FROM pg_publication_namespace s \
          WHERE s.pnpubid = p.oid AND s.pnnspid = c.relnamespace)";
+
+/// The order in which a table is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ScanOrder {
+    /// That of the [`scan_key`] if there is one, so that no row can move past the cursor.
+    #[default]
+    Key,
+    /// That of the heap, which trusts no index. A role that may not read the heap's pages follows
+    /// the key, after checking its index.
+    Heap,
+    /// None: rows are looked up by the record key.
+    Lookup,
+}
+
+/// What to read of a table.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Scope {
+    pub(super) table: u32,
+    /// A partitioned table that is not read by key is read from its first partition whose OID is at
+    /// least this.
+    pub(super) from_relation: u32,
+    pub(super) order: ScanOrder,
+    /// Without a rule, every published column is needed.
+    pub(super) rule: Option<TableRule>,
+}
+
+impl Scope {
+    pub(super) fn needs_column(&self, name: &str) -> bool {
+        self.rule.as_ref().is_none_or(|rule| rule.needs_column(name))
+    }
+}
 
 /// How to read one relation of a table.
 #[derive(Debug)]
@@ -66,6 +101,10 @@ pub(super) struct ScanPlan {
     pub(super) key_indexes: Vec<usize>,
     /// A hash of everything that the meaning of a cursor depends on.
     pub(super) order: u32,
+    /// A hash of the file of the table or of its first partition, which a rewrite replaces.
+    pub(super) files: u32,
+    /// The name of the key's index, if it must be checked against the heap.
+    pub(super) checked_index: Option<String>,
     /// An SQL expression that is true while this plan is valid.
     pub(super) is_current: String,
 }
@@ -111,15 +150,21 @@ impl PublishedPart {
 }
 
 impl ScanPlan {
-    /// Plans the scan of `table`, or returns `None` if it does not exist. A partitioned table without
-    /// a key is read from its first partition whose OID is at least `from`. `raw_text` is whether
-    /// values arrive in the server's encoding.
+    /// Returns whether a scan of `range` can go on with this plan.
+    pub(super) fn continues(&self, range: &ScanRange) -> bool {
+        (range.relation, range.order) == (self.relation, self.order)
+            && [0, self.files].contains(&range.files)
+    }
+
+    /// Plans a scan, or returns `None` if the table does not exist. `raw_text` is whether values arrive
+    /// in the server's encoding.
     pub(super) async fn read(
         sql: &mut Sql,
-        (table, from): (u32, u32),
+        scope: &Scope,
         publications: &[String],
         raw_text: bool,
     ) -> Result<Option<Self>, Fault> {
+        let table = scope.table;
         let Some(root) = Version::read(sql, table).await? else { return Ok(None) };
         let Some(facts) = catalog::tables_by_oid(sql, &[table]).await?.pop() else {
             return Ok(None);
@@ -128,26 +173,47 @@ impl ScanPlan {
         let columns: Vec<_> =
             facts.columns.iter().filter(|it| part.includes(it)).cloned().collect();
         let position = |name: &str| columns.iter().position(|column| column.name == name);
-        let index = scan_key(&facts, |name| position(name).is_some());
+        // A column that the task does not need and may not read is selected as NULL.
+        let is_read = |name: &str| facts.may_read(name) || scope.needs_column(name);
+        let has_values = |name: &str| position(name).is_some() && is_read(name);
+        let index = match scope.order {
+            ScanOrder::Heap if may_read_heap(sql, &facts).await? => None,
+            ScanOrder::Key | ScanOrder::Heap => scan_key(&facts, has_values),
+            ScanOrder::Lookup => record_key(&facts.unique_keys)
+                .filter(|key| key.columns.iter().all(|it| has_values(it))),
+        };
         let key_names = index.map(|index| index.columns.clone()).unwrap_or_default();
         let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
-        let (leaf, next_relation) = match index {
-            None if facts.kind == 'p' => next_partition(sql, table, from).await?,
+        let (leaf, next_relation) = match facts.kind {
+            'p' => {
+                next_partition(sql, table, if index.is_some() { 0 } else { scope.from_relation })
+                    .await?
+            }
             _ => (None, None),
         };
-        let (relation, version) = leaf.as_ref().map_or((table, &root), |(oid, it)| (*oid, it));
+        let (stored, stored_version) = leaf.as_ref().map_or((table, &root), |(oid, it)| (*oid, it));
+        let (relation, version) =
+            if index.is_some() { (table, &root) } else { (stored, stored_version) };
+        let file = stored_version.file;
         let (key, order) = match index {
             Some(index) => key_columns(sql, &facts, index).await?,
-            None => (Vec::new(), format!("file {}", version.file)),
+            None => (Vec::new(), format!("file {file}")),
         };
+        let is_checked =
+            scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated);
         let target = match facts.kind {
             'p' if index.is_some() => quote::table(&version.name)?,
             _ => quote::only(&version.name)?,
         };
-        let list = columns.iter().map(|it| Ok(format!("t.{}", quote::identifier(&it.name)?)));
+        let list = columns.iter().map(|it| match is_read(&it.name) {
+            true => Ok(format!("t.{}", quote::identifier(&it.name)?)),
+            false => Ok("NULL::text".to_owned()),
+        });
         Ok(Some(Self {
             relation,
-            next_relation,
+            next_relation: next_relation.filter(|_| index.is_none()),
+            files: name_hash(&file.to_string()),
+            checked_index: index.filter(|_| is_checked).map(|index| index.name.clone()),
             source: format!("FROM {target} t WHERE true"),
             row_filter: part.row_filter,
             target,
@@ -156,7 +222,10 @@ impl ScanPlan {
             key_names,
             key_indexes,
             order: name_hash(&format!("{order} {raw_text}")),
-            is_current: format!("{} AND {}", root.is_current, version.is_current),
+            is_current: format!(
+                "{} AND {} AND coalesce(pg_relation_filenode({stored}::oid), 0) = {file}::oid",
+                root.is_current, version.is_current
+            ),
             shape: Arc::new(TableShape { facts, columns }),
         }))
     }
@@ -183,6 +252,16 @@ impl Version {
     }
 }
 
+/// Whether the role may read the table and each of its partitions by `ctid`.
+async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
+    let denied = format!(
+        "SELECT FROM {} AS leaf WHERE NOT has_table_privilege(relid, 'SELECT')",
+        partitions::leaves("$1::oid")
+    );
+    Ok(table.may_read("ctid")
+        && (table.kind != 'p' || sql.all(&denied, &[&table.oid]).await?.is_empty()))
+}
+
 /// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the
 /// one after it.
 async fn next_partition(
@@ -193,7 +272,7 @@ async fn next_partition(
     let statement = format!(
         "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
          WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
-        partitions::leaves_without_locks("$1::oid")
+        partitions::leaves("$1::oid")
     );
     let rows = sql.all(&statement, &[&table, &from]).await?;
     let mut oids = rows.iter().map(|row| row.value::<u32>(0));
@@ -224,7 +303,13 @@ async fn key_columns(
         let name: &str = row.value(0)?;
         let facts = table.columns.iter().find(|it| it.name == name).ok_or_else(changed)?;
         let [less, at_most, equal, at_least, greater] =
-            <[String; 5]>::try_from(row.value::<Vec<String>>(4)?).map_err(|_| changed())?;
+            match table.unordered_keys.contains(&index.name) {
+                // Such an index is only searched for equal values.
+                true => ["="; 5].map(str::to_owned),
+                false => {
+                    <[String; 5]>::try_from(row.value::<Vec<String>>(4)?).map_err(|_| changed())?
+                }
+            };
         let operators = match row.value(1)? {
             true => [greater, at_least, equal, less],
             false => [less, at_most, equal, greater],
@@ -242,7 +327,9 @@ async fn key_columns(
         let collation: u32 = row.value(5)?;
         order +=
             &format!("{name} {} {} {collation} {};", base.oid, facts.type_modifier, operators[0]);
-        key.push(KeyColumn { column, operand, type_name, operators, nulls_first: row.value(2)? });
+        let (nulls_first, is_collated) =
+            (row.value(2)?, !BYTE_ORDER_COLLATIONS.contains(&collation));
+        key.push(KeyColumn { column, operand, type_name, operators, nulls_first, is_collated });
     }
     Ok((key, order))
 }

@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::precheck::read_remedy;
+use tidewire_node_core::cdc::precheck::{identifier, read_remedy, select_grant};
+use tidewire_node_core::cdc::schema::TableRule;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
 use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange};
 use tokio::time::timeout;
 
 use super::activity::{lock_faults, unreadable};
+use super::index_check::{CHECKED, check_pages};
 use super::key_range::KeyRange;
+use super::lookup::{Lookup, LookupResult, look_up};
 use super::page_range::{self, PageRange};
-use super::plan::ScanPlan;
+use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, Response, run};
 use crate::fault::connection_error;
 use crate::wire::Wire;
@@ -33,12 +36,23 @@ const FIRST_ROWS: usize = 256;
 const GROWTH_FACTOR: usize = 4;
 /// Chunks shrink if they take longer than this, as on a table that is not cached.
 const SLOW_CHUNK: Duration = Duration::from_secs(1);
+/// The most keys in one lookup, each of which is a term of its query.
+const MAX_LOOKUP_KEYS: usize = 1_000;
 /// How often a chunk is tried with a fresh definition before the table has to wait.
 const MAX_TRIES: usize = 3;
 /// The SQLSTATEs of a missing table, column, type, operator or schema.
 const UNDEFINED_OBJECT: [&str; 5] = ["42P01", "42703", "42704", "42883", "3F000"];
+const INVALID_TEXT: &str = "22P02";
+const QUERY_CANCELED: &str = "57014";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
+#[derive(Clone, Copy)]
+enum Request<'a> {
+    /// The next rows, or those with these keys.
+    Scan(&'a [RowKey]),
+    Lookup(Lookup<'a>),
+}
 
 /// Reads one table at a time. It must be replaced if one of its futures is dropped.
 #[derive(Debug)]
@@ -49,10 +63,8 @@ pub struct TableReader {
     charset: Option<Charset>,
     /// The connection for rows. It is closed to abandon a chunk that is too large.
     wire: Option<Wire>,
-    table: u32,
+    scope: Scope,
     plan: Option<ScanPlan>,
-    /// The partitions before this OID have been read.
-    from_relation: u32,
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
     scan: Option<Scan>,
     rows_per_chunk: usize,
@@ -71,9 +83,8 @@ impl TableReader {
             charset: catalog::charset(&sql).await?,
             sql,
             wire: None,
-            table: 0,
+            scope: Scope::default(),
             plan: None,
-            from_relation: 0,
             scan: None,
             rows_per_chunk: FIRST_ROWS,
         })
@@ -91,10 +102,15 @@ impl TableReader {
         self.charset.as_ref()
     }
 
+    /// Sets the order of the next scan, and the rule that says which columns it needs.
+    pub fn configure(&mut self, order: ScanOrder, rule: Option<&TableRule>) {
+        (self.scope.order, self.scope.rule) = (order, rule.cloned());
+    }
+
     /// Selects the table to read, from its beginning or from where `resume` ended.
     pub fn start(&mut self, table: u32, resume: Option<&Scan>) {
-        (self.table, self.plan, self.rows_per_chunk) = (table, None, FIRST_ROWS);
-        self.from_relation = resume.map_or(0, |scan| scan.range.relation);
+        (self.scope.table, self.plan, self.rows_per_chunk) = (table, None, FIRST_ROWS);
+        self.scope.from_relation = resume.map_or(0, |scan| scan.range.relation);
         self.scan = resume.cloned();
     }
 
@@ -122,23 +138,65 @@ impl TableReader {
         keys: &[RowKey],
         limits: ChunkLimits,
     ) -> Result<Option<Chunk>, Fault> {
+        Ok(self.request(Request::Scan(keys), limits).await?.map(|result| result.chunk))
+    }
+
+    /// Reads the rows that have the first of some keys, in [`ScanOrder::Lookup`]. Returns `None` if the
+    /// table has been dropped.
+    ///
+    /// # Errors
+    /// See [`Self::next`]. `SourceState` if a value is not valid for its column.
+    pub async fn look_up(
+        &mut self,
+        lookup: Lookup<'_>,
+        limits: ChunkLimits,
+    ) -> Result<Option<LookupResult>, Fault> {
+        let count =
+            lookup.keys.len().min(self.rows_per_chunk.min(limits.rows).clamp(1, MAX_LOOKUP_KEYS));
+        let lookup = Lookup { keys: &lookup.keys[..count], ..lookup };
+        let result = self.request(Request::Lookup(lookup), limits).await?;
+        self.rows_per_chunk = match &result {
+            Some(LookupResult { consumed: 1.., chunk, .. }) => {
+                (count * GROWTH_FACTOR).min(limits.bytes / chunk.rows.size().div_ceil(count).max(1))
+            }
+            _ => count / GROWTH_FACTOR,
+        };
+        Ok(result)
+    }
+
+    async fn request(
+        &mut self,
+        request: Request<'_>,
+        limits: ChunkLimits,
+    ) -> Result<Option<LookupResult>, Fault> {
         let mut tries = 0;
         loop {
             let (mut wire, raw_text) = self.wire().await?;
             let plan = match self.plan.take() {
                 Some(plan) => Some(plan),
                 None => {
-                    let table = (self.table, self.from_relation);
-                    ScanPlan::read(&mut self.sql, table, &self.publications, raw_text).await?
+                    ScanPlan::read(&mut self.sql, &self.scope, &self.publications, raw_text).await?
                 }
             };
             let Some(plan) = plan else { return Ok(None) };
-            let read = self.read_planned(&mut wire, &plan, keys, limits);
+            let read = async {
+                match request {
+                    Request::Scan(keys) => {
+                        let (chunk, is_cut) =
+                            self.read_planned(&mut wire, &plan, keys, limits).await?;
+                        Ok((LookupResult { chunk, consumed: 0, doubtful: 0 }, is_cut))
+                    }
+                    Request::Lookup(lookup) => {
+                        look_up(&mut wire, &plan, lookup, (self.charset.as_ref(), limits.bytes))
+                            .await
+                    }
+                }
+            };
             let timed_out = || format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
-            let failure = match timeout(CHUNK_TIMEOUT, read).await {
+            let failure = match timeout(CHUNK_TIMEOUT, Box::pin(read)).await {
                 Ok(Ok((chunk, is_cut))) => {
                     self.wire = (!is_cut).then_some(wire);
-                    self.plan = Some(plan).filter(|plan| plan.relation >= self.from_relation);
+                    self.plan = Some(plan).filter(|plan| plan.relation >= self.scope.from_relation);
                     return Ok(Some(chunk));
                 }
                 Ok(Err(failure)) => failure,
@@ -151,6 +209,8 @@ impl TableReader {
             tries += 1;
             let may_be_outdated = match &failure {
                 Failure::Outdated => true,
+                // The cursor has an enum label that was renamed, so the scan starts over.
+                Failure::Server(error) if error.code == INVALID_TEXT => self.scan.take().is_some(),
                 Failure::Server(error) => UNDEFINED_OBJECT.contains(&error.code.as_str()),
                 Failure::Other(_) => false,
             };
@@ -190,24 +250,35 @@ impl TableReader {
         limits: ChunkLimits,
     ) -> Result<(Chunk, bool), Failure> {
         let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
-        let is_valid =
-            |it: &Scan| (it.range.relation, it.range.order) == (plan.relation, plan.order);
+        let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
+        let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
+        // Only an index that has passed the check can give the range, so each step starts a new one.
+        let unchecked = plan.checked_index.as_ref().filter(|_| {
+            checked_pages != CHECKED && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none())
+        });
+        if let Some(index) = unchecked {
+            checked_pages =
+                check_pages(wire, plan, index, checked_pages, self.sql.version_num()).await?;
+            resumed = None;
+        }
         let limit = self.rows_per_chunk.min(limits.rows).max(1);
-        let plain = Query { text: "", has_filter: false, has_location: false, bytes: limits.bytes };
+
         let (mut scan, kind, response, is_exhausted);
-        match self.scan.clone().filter(is_valid) {
+        match resumed {
             None => {
-                let query = match plan.key.is_empty() {
-                    true => page_range::upper(plan.relation),
-                    false => by_key.upper(),
+                let query = if plan.key.is_empty() {
+                    page_range::upper(plan.relation)
+                } else {
+                    by_key.upper()
                 };
-                let mut bounds = run(wire, plan, Query { text: &query, ..plain }).await?;
+                let mut bounds = run(wire, plan, Query::plain(&query, limits.bytes)).await?;
                 let columns: Vec<_> = (0..plan.key.len().max(1)).collect();
                 let upper = bounds.last_key(&columns);
                 bounds.rows = ChunkRows::default();
                 let (relation, order, key) = (plan.relation, plan.order, plan.key_names.clone());
-                is_exhausted = upper.is_none();
-                scan = Scan { range: ScanRange { relation, order, key, upper }, ..Scan::default() };
+                is_exhausted = upper.is_none() && (unchecked.is_none() || checked_pages == CHECKED);
+                let range = ScanRange { relation, order, files: plan.files, key, upper };
+                scan = Scan { range, checked_pages, ..Scan::default() };
                 (kind, response) = (ChunkKind::Bounds, bounds);
             }
             Some(valid) if !keys.is_empty() => {
@@ -218,7 +289,7 @@ impl TableReader {
                 let filter = plan.row_filter.as_deref().unwrap_or("true");
                 let query =
                     format!("{} AND ({filter})", by_key.reread(&plan.columns, keys, unread));
-                response = run(wire, plan, Query { text: &query, ..plain }).await?;
+                response = run(wire, plan, Query::plain(&query, limits.bytes)).await?;
                 // After a cut, the absence of a key means nothing.
                 let requested = if response.is_cut { Vec::new() } else { keys.to_vec() };
                 (kind, is_exhausted) = (ChunkKind::Reread(requested), scan.scanned);
@@ -231,13 +302,24 @@ impl TableReader {
             }
         }
         match plan.next_relation.filter(|_| is_exhausted) {
-            Some(next) => self.from_relation = next,
+            Some(next) => self.scope.from_relation = next,
             None => scan.scanned = is_exhausted,
         }
         let Response { visibility, fence, read_at_us, rows, is_cut, .. } = response;
         let (shape, range, scanned) = (Arc::clone(&plan.shape), scan.range.clone(), scan.scanned);
         self.scan = Some(scan);
-        Ok((Chunk { shape, visibility, fence, read_at_us, range, kind, rows, scanned }, is_cut))
+        let chunk = Chunk {
+            shape,
+            visibility,
+            fence,
+            read_at_us,
+            range,
+            kind,
+            rows,
+            scanned,
+            checked_pages,
+        };
+        Ok((chunk, is_cut))
     }
 
     /// Reads the rows after the cursor and advances it. Also returns whether the range has ended.
@@ -298,9 +380,13 @@ impl TableReader {
             return fault;
         }
         let (fault, role) = (error.fault(&object, session), &self.source.login.user);
-        if error.code != INSUFFICIENT_PRIVILEGE || !facts.reachable {
+        // Without `ctid`, an index must be checked in a single statement.
+        let needs_ctid = error.code == QUERY_CANCELED && !facts.may_read("ctid");
+        if !(error.code == INSUFFICIENT_PRIVILEGE || needs_ctid) || !facts.reachable {
             return fault;
         }
-        fault.remedy(read_remedy(facts, role))
+        let grant =
+            select_grant(facts, |column| self.scope.needs_column(column), &identifier(role));
+        fault.remedy(grant.unwrap_or_else(|| read_remedy(facts, role)))
     }
 }

@@ -27,6 +27,13 @@ pub(super) struct Query<'a> {
     pub(super) bytes: usize,
 }
 
+impl<'a> Query<'a> {
+    /// A query that selects only values.
+    pub(super) fn plain(text: &'a str, bytes: usize) -> Self {
+        Self { text, has_filter: false, has_location: false, bytes }
+    }
+}
+
 /// The result of a transaction.
 #[derive(Default)]
 pub(super) struct Response {
@@ -66,8 +73,14 @@ pub(super) async fn run(
     query: Query<'_>,
 ) -> Result<Response, Failure> {
     let (ScanPlan { target, is_current, .. }, text) = (plan, query.text);
+    // LOCK needs a privilege on the whole table. With a query instead, the snapshot comes first, and
+    // `is_current` detects a rewrite in between.
+    let lock = match plan.shape.facts.selectable {
+        true => format!("LOCK TABLE {target} IN ACCESS SHARE MODE"),
+        false => format!("SELECT FROM {target} LIMIT 0"),
+    };
     wire.send_query(&format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {target} IN ACCESS SHARE MODE; \
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}; \
          SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
            (extract(epoch FROM clock_timestamp()) * 1000000)::int8, ({is_current}) IS TRUE; \
          {text}; COMMIT"

@@ -16,8 +16,11 @@ use super::{Purpose, Received, Wire};
 use crate::fault::{ServerError, protocol_error};
 use crate::session::{Login, PINNED, TIMEOUT_OPTIONS};
 
-/// Logs in and returns the backend's process ID.
-pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> Result<i32, Fault> {
+pub(super) async fn send_startup(
+    wire: &mut Wire,
+    login: &Login,
+    purpose: Purpose,
+) -> Result<(), Fault> {
     let mut message = BytesMut::new();
     let options = match purpose {
         Purpose::Sql => format!("{PINNED} {TIMEOUT_OPTIONS}"),
@@ -34,7 +37,12 @@ pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> 
     let parameters = parameters.into_iter().chain(replication);
     frontend::startup_message(parameters, &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
-    wire.send(&message).await?;
+    wire.send(&message).await
+}
+
+/// Logs in and returns the backend's process ID.
+pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> Result<i32, Fault> {
+    send_startup(wire, login, purpose).await?;
     authenticate(wire, login).await?;
     let mut pid = 0;
     loop {

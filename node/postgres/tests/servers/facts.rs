@@ -188,7 +188,7 @@ async fn reverted_publication_changes_are_detected() {
         let alignment =
             publish::align(&wanted, &created, Some(&noted), &[], None).expect("one more");
         let step = Step { name: "p", plan: &wanted, alignment: Some(&alignment) };
-        publication::align(&connection, &[step]).await.expect("aligned");
+        publication::align(&connection, &[step], &[]).await.expect("aligned");
         sql(&server, "ALTER PUBLICATION p ADD TABLE other").await;
         let second = read_mark(&connection, "p", &tables, true).await;
         assert_ne!(first.mark.xmin, second.mark.xmin, "truncates were switched on");

@@ -123,6 +123,6 @@ pub(crate) async fn create_publication(
     name: &str,
     plan: &PublicationPlan,
 ) -> Result<PublicationFacts, Fault> {
-    publication::align(sql, &[publication::Step { name, plan, alignment: None }]).await?;
+    publication::align(sql, &[publication::Step { name, plan, alignment: None }], &[]).await?;
     Ok(publication::fetch(sql, name).await?.expect("the publication exists"))
 }

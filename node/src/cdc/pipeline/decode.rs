@@ -6,13 +6,15 @@
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, TableLookup};
+use tidewire_node_core::cdc::decode::{DecodeError, Decoder, TableLookup};
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
 use crate::cdc::publication::SourceObjects;
+use crate::cdc::state::CdcState;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::task_log::ShardLog;
@@ -35,6 +37,8 @@ pub(super) struct DecodeStage {
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
     log: ShardLog,
+    state: CdcState,
+    kill: KillSwitch,
 }
 
 impl DecodeStage {
@@ -43,10 +47,22 @@ impl DecodeStage {
         (source, objects): (Source, SourceObjects),
         pool: Pool<Box<ChangeBatch>>,
         next: Recipient<Batch<Box<ChangeBatch>>>,
-        log: ShardLog,
+        (log, state, kill): (ShardLog, CdcState, KillSwitch),
     ) -> Self {
         let (merger_view, batch) = (watch::Sender::new(decoder.merger().view()), Box::default());
-        Self { decoder, merger_view, batch, pool, next, source, objects, catalog: None, log }
+        Self {
+            decoder,
+            merger_view,
+            batch,
+            pool,
+            next,
+            source,
+            objects,
+            catalog: None,
+            log,
+            state,
+            kill,
+        }
     }
 
     /// Returns the snapshot state, which is updated as decoding proceeds.
@@ -99,7 +115,16 @@ impl Stage for DecodeStage {
             }
         };
         loop {
-            let fed = self.decoder.feed(&bytes, &mut self.batch)?;
+            let fed = match self.decoder.feed(&bytes, &mut self.batch) {
+                Err(DecodeError { new_topic: Some(topic), .. })
+                    if self.state.lock().streamed_topics.insert(topic.clone()) =>
+                {
+                    // Only startup resolves topics. The kill switch cancels this stage.
+                    self.kill.rebuild();
+                    return std::future::pending().await;
+                }
+                fed => fed?,
+            };
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {
                 self.log.notice(warning);

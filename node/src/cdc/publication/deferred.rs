@@ -82,6 +82,20 @@ impl SourceObjects {
         self.deferred.tables.iter().map(unpublished).collect()
     }
 
+    /// Returns the published tables that wait for their topics.
+    pub(crate) fn without_topic(&self) -> Vec<UnpublishedTable> {
+        let waiting = self.observed().flat_map(|observed| &observed.tables).filter_map(|table| {
+            let fault =
+                self.missing_topics.get(self.tables.topic_of(self.tables.rule(&table.name)?))?;
+            Some(UnpublishedTable {
+                oid: table.oid,
+                name: table.name.clone(),
+                fault: fault.clone(),
+            })
+        });
+        waiting.collect()
+    }
+
     /// Returns those of the deferred tables that still exist and cannot be published, with the
     /// current reason.
     pub(crate) async fn still_deferred(

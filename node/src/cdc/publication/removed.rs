@@ -1,7 +1,7 @@
 //! Detects tables that leave a publication while the stream runs, and distinguishes dropped,
 //! renamed or attached tables from gaps.
 
-use tidewire_node_core::cdc::facts::PublicationFacts;
+use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publication_mark::Comparison;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
@@ -43,7 +43,7 @@ impl SourceObjects {
                     return Err(self.with_ongoing_omissions(fault, current.as_ref()));
                 }
             }
-            let mut before = before.clone();
+            let (all_tables, mut before) = (before.all_tables, before.clone());
             let dropped_oids = self.dropped(sql, &before, current.as_ref(), plan).await?;
             let names = before.tables.iter().filter(|entry| dropped_oids.contains(&entry.oid));
             removed.dropped.extend(names.map(|entry| entry.name.clone()));
@@ -58,7 +58,9 @@ impl SourceObjects {
             before.tables.retain(|entry| {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid));
-                let hidden = has && !is_listed(entry.oid);
+                // Under FOR ALL TABLES, nothing else can hide a table that exists.
+                let is_covered = all_tables && !self.tables.names_explicitly(&entry.name);
+                let hidden = (has || is_covered) && !is_listed(entry.oid);
                 removed.attached.extend(hidden.then(|| entry.name.to_string()));
                 !hidden
             });
@@ -99,6 +101,12 @@ impl SourceObjects {
         let oids: Vec<u32> = unpublished.iter().map(|entry| entry.oid).collect();
         let mut dropped_oids = missing_oids(sql, &oids).await?;
         let existing = catalog::list(sql).await?;
+        // A matched table that has become unlogged leaves the task like a dropped one.
+        let is_unlogged = |entry: &&&PublishedTable| {
+            !self.tables.names_explicitly(&entry.name)
+                && existing.iter().all(|it| it.oid != entry.oid)
+        };
+        dropped_oids.extend(unpublished.iter().filter(is_unlogged).map(|entry| entry.oid));
         let is_recreated = |entry: &TableName| existing.iter().any(|table| table.name == *entry);
         for entry in unpublished {
             if planned(&entry.name).is_some_and(|table| table.named) && is_recreated(&entry.name) {

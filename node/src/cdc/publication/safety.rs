@@ -27,7 +27,7 @@ pub(super) async fn find_blocked_tables(
     let role = identifier(&server::role(sql).await?);
     for table in catalog::tables_by_oid(sql, &unlocked).await? {
         if !table.owned || !table.reachable {
-            let (missing, grants) = missing_privileges(&table, table.owned, &role);
+            let (missing, grants) = missing_privileges(&table, table.owned, |_| true, &role);
             let fault = Fault::new(
                 FaultKind::SourceDenied,
                 format!("table {}", table.name),

@@ -1,13 +1,17 @@
-//! Reads the pending tables one at a time, and sends their chunks to the decode stage.
+//! Reads the pending tables one at a time, and sends their chunks to the decode stage. Repairs
+//! run when no snapshot can.
+
+mod repair;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::snapshot::{ChunkLimits, MergerView, ReaderEvent};
+use tidewire_node_core::cdc::decode::Decoder;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits, MergerView, ReaderEvent};
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{
-    TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
+    ScanOrder, TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
 };
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TablePositions};
@@ -23,6 +27,8 @@ const MAX_WAITING_CHUNKS: u64 = 2;
 const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait of a table that keeps having errors.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a task without snapshots checks whether a repair is due.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many attempts in a row may deliver nothing before the table waits.
 const MAX_FUTILE_ATTEMPTS: u32 = 10;
 
@@ -36,9 +42,10 @@ struct ReadLoop<'a> {
     futile_attempts: u32,
     throttle: Throttle,
     started: Instant,
+    repairs: repair::Schedule,
 }
 
-/// Returns when no snapshot is pending.
+/// Never returns.
 pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
     let mut reads = ReadLoop {
         snapshots,
@@ -48,24 +55,32 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         futile_attempts: 0,
         throttle: Throttle::new(&snapshots.limits, 1),
         started: Instant::now(),
+        repairs: repair::Schedule::default(),
     };
     let mut reader = None;
-    while !reads.link.view().tables.pending.is_empty() {
-        let Some(table) = reads.ready_tables().first().copied() else {
-            reads.link.changed().await;
-            continue;
-        };
-        if let Err(fault) = reads.read(&mut reader, table).await {
-            reader.take_if(|_| fault.kind == FaultKind::SourceUnreachable);
-            snapshots.status.set_fault(table, Some(fault));
-            let before = reads.retry_at.get(&table).map_or(Duration::ZERO, |(_, wait)| *wait);
-            let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
-            reads.retry_at.insert(table, (Instant::now() + wait, wait));
+    loop {
+        if let Some(table) = reads.ready_tables().first().copied() {
+            if let Err(fault) = reads.read(&mut reader, table).await {
+                reads.postpone(&mut reader, table, fault);
+            }
+        } else if !reads.repair(&mut reader).await {
+            let is_idle = reads.link.view().tables.pending.is_empty();
+            reader.take_if(|_| is_idle);
+            reads.link.changed_within(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 }
 
 impl ReadLoop<'_> {
+    /// Reports an error, and sets when the table is tried again.
+    fn postpone(&mut self, reader: &mut Option<TableReader>, table: u32, fault: Fault) {
+        reader.take_if(|_| fault.kind == FaultKind::SourceUnreachable);
+        self.snapshots.status.set_fault(table, Some(fault));
+        let before = self.retry_at.get(&table).map_or(Duration::ZERO, |(_, wait)| *wait);
+        let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
+        self.retry_at.insert(table, (Instant::now() + wait, wait));
+    }
+
     /// The tables that can be read now: those without an error first, then those that have begun.
     fn ready_tables(&self) -> Vec<u32> {
         let (tables, now) = (self.link.view().tables, Instant::now());
@@ -80,16 +95,10 @@ impl ReadLoop<'_> {
 
     /// Runs one attempt. `cached` keeps the connections.
     async fn read(&mut self, cached: &mut Option<TableReader>, table: u32) -> Result<(), Fault> {
-        let reader = match cached.take().filter(|reader| !reader.sql().is_closed()) {
-            Some(reader) => cached.insert(reader),
-            None => cached.insert(self.connect().await?),
-        };
-        self.attempt += 1;
-        self.link.send(ReaderEvent::Begin { attempt: self.attempt, table }).await;
-        while self.link.view().attempt != self.attempt {
-            self.link.changed().await;
-        }
+        let reader = self.reader(cached).await?;
+        self.begin_attempt(table).await;
         let before = self.link.view().tables;
+        reader.configure(ScanOrder::Key, self.snapshots.rule(table));
         reader.start(table, before.scans.get(&table));
         self.wait_for_writers(reader.sql(), table).await?;
         self.send_chunks(reader, table).await?;
@@ -105,10 +114,26 @@ impl ReadLoop<'_> {
         }
     }
 
+    async fn begin_attempt(&mut self, table: u32) {
+        self.attempt += 1;
+        let attempt = self.attempt;
+        self.link.send(ReaderEvent::Begin { attempt, table }).await;
+        self.link.until(|view| view.attempt == attempt).await;
+    }
+
+    async fn reader<'r>(
+        &self,
+        cached: &'r mut Option<TableReader>,
+    ) -> Result<&'r mut TableReader, Fault> {
+        match cached.take().filter(|reader| !reader.sql().is_closed()) {
+            Some(reader) => Ok(cached.insert(reader)),
+            None => Ok(cached.insert(self.connect().await?)),
+        }
+    }
+
     async fn connect(&self) -> Result<TableReader, Fault> {
-        let Snapshots { source, publications, owner, status, .. } = self.snapshots;
-        let publications: Vec<_> = publications.iter().map(String::as_str).collect();
-        let reader = TableReader::open(source, &publications).await?;
+        let Snapshots { source, objects, owner, status, .. } = self.snapshots;
+        let reader = TableReader::open(source, &objects.names()).await?;
         end_predecessor_reads(reader.sql(), owner).await?;
         let pending: Vec<_> = self.link.view().tables.pending.iter().copied().collect();
         status.set_estimates(estimate_rows(reader.sql(), &pending).await?);
@@ -157,22 +182,14 @@ impl ReadLoop<'_> {
                 self.link.changed().await;
                 continue;
             }
-            let pause = self.throttle.wait(self.started.elapsed());
-            if !pause.is_zero() {
-                sleep(pause).await;
-            }
+            self.wait_for_throttle().await;
             let Some(chunk) = reader.read(&keys, self.chunk_limits()).await? else {
                 self.snapshots.status.remove(|known| known.oid == table);
                 self.link.send(ReaderEvent::Dropped(table)).await;
                 return Ok(());
             };
-            self.retry_at.remove(&table);
+            self.accept(&chunk)?;
             self.snapshots.status.set_reading(table);
-            self.throttle.spend(
-                self.started.elapsed(),
-                chunk.rows.size() as u64,
-                chunk.rows.examined() as u64,
-            );
             (sent, fence) = (sent + 1, chunk.fence);
             if !keys.is_empty() {
                 last_reread = sent;
@@ -180,6 +197,28 @@ impl ReadLoop<'_> {
             self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await;
             self.snapshots.flush_wal(fence);
         }
+        Ok(())
+    }
+
+    async fn wait_for_throttle(&mut self) {
+        let pause = self.throttle.wait(self.started.elapsed());
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+    }
+
+    /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
+    fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
+        Decoder::check_shape(self.snapshots.objects.tables(), chunk).map_err(|error| Fault {
+            object: format!("table {}", chunk.shape.facts.name),
+            ..error.into()
+        })?;
+        self.retry_at.remove(&chunk.shape.facts.oid);
+        self.throttle.spend(
+            self.started.elapsed(),
+            chunk.rows.size() as u64,
+            chunk.rows.examined() as u64,
+        );
         Ok(())
     }
 

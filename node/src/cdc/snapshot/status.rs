@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::snapshot::{StatusBoard, TaskTable, UnpublishedTable};
-use tidewire_shared::{Fault, PgPosition, TablePositions};
+use tidewire_shared::{Fault, PgPosition, Repair, TablePositions};
 
 use crate::clock::mono_ms;
 use crate::runtime::meter::Meter;
@@ -57,7 +57,10 @@ impl TableStatus {
             Some(fault) => {
                 let context = match board.durable.joining.contains_key(&table) {
                     true => "adding a table is delayed",
-                    false => "a table's snapshot is delayed",
+                    false if board.durable.pending.contains(&table) => {
+                        "a table's snapshot is delayed"
+                    }
+                    false => "a table's repair is delayed",
                 };
                 self.meter.log().warn(&fault, context);
                 board.faults.insert(table, fault);
@@ -73,6 +76,26 @@ impl TableStatus {
 
     pub(super) fn set_estimates(&self, estimates: BTreeMap<u32, u64>) {
         self.update(|board| std::mem::replace(&mut board.estimates, estimates) != board.estimates);
+    }
+
+    /// Sets the tables that stay locked, each with the lock's holder.
+    pub(crate) fn set_locks(&self, locks: BTreeMap<u32, Fault>) {
+        self.update(|board| std::mem::replace(&mut board.locks, locks) != board.locks);
+    }
+
+    /// Sets or clears what the repair of some tables is doing.
+    pub(super) fn set_repair_activity(&self, tables: &[u32], activity: Option<String>) {
+        self.update(|board| {
+            let activities =
+                activity.iter().flat_map(|text| tables.iter().map(|table| (*table, text.clone())));
+            std::mem::replace(&mut board.repair_activities, activities.collect())
+                != board.repair_activities
+        });
+    }
+
+    /// Returns the state as of the last commit.
+    pub(super) fn durable(&self) -> Arc<TablePositions> {
+        Arc::clone(&self.state().logged)
     }
 
     /// Sets the tables that wait to be published.
@@ -112,6 +135,12 @@ impl TableStatus {
                 if started.pending.contains(oid) && !now.pending.contains(oid) {
                     log.info(format!("the snapshot of table {name} is complete"));
                 }
+let [earlier, repair] = [&started, now].map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
+match repair.filter(|it| !it.running && earlier != repair) {
+Some(Repair { failure: Some(failure), .. }) => log.notice(format!("the repair of table {name} failed: {}; {}", failure.message, failure.remedy)),
+Some(Repair { written, deleted, .. }) => log.info(format!("table {name} is repaired: {written} rows and {deleted} deletes were written")),
+None => {}
+}
             }
             true
         });

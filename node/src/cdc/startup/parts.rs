@@ -24,6 +24,7 @@ use crate::cdc::delivery::{PostgresBatchWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
 use crate::cdc::pipeline::PostgresParts;
 use crate::cdc::snapshot::{Snapshots, TableStatus};
+use crate::cdc::state::{CdcState, Neighbours};
 use crate::lease::Lease;
 use crate::runtime::delivery::Delivery as Deliver;
 use crate::runtime::kill::KillSwitch;
@@ -37,6 +38,8 @@ pub(super) struct PipelineBuilder<'a> {
     pub(super) tables: TaskTables,
     pub(super) start: Start<PgPosition>,
     pub(super) meter: &'a Meter,
+    pub(super) state: CdcState,
+    pub(super) neighbours: Neighbours,
 }
 
 impl PipelineBuilder<'_> {
@@ -61,19 +64,17 @@ impl PipelineBuilder<'_> {
         let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
             .with_publications(stream.objects.marks())
             .with_tables(Arc::clone(&table_positions));
-        let exactly_once = task.delivery == Delivery::ExactlyOnce;
-        let persisted = if exactly_once { progress.confirmable() } else { confirmed };
+        let is_exact = task.delivery == Delivery::ExactlyOnce;
+        let persisted = if is_exact { progress.confirmable() } else { confirmed };
         let (heartbeat, heartbeat_request) = self.start_heartbeat(&stream, stream_lsn_rx).unzip();
         let encoder = self.encoder(stream.server_version.clone())?;
-        let hold = encoder.needs_transaction_size() || task.atomic;
+
+        let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
         let monitor_context = (meter, &kill, ended);
         Ok(PostgresParts {
-            decoder: Decoder::new(Options {
-                hold,
-                table_positions,
-                ..self.decoder_options(&stream)
-            }),
-            snapshots: self.snapshots(&stream, heartbeat_request.clone(), tables.clone()),
+            state: self.state.clone(),
+            decoder: self.decoder(&stream, &encoder, table_positions),
+            snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: stream.reader,
             encoder,
             source_monitor: SourceMonitor {
@@ -82,6 +83,8 @@ impl PipelineBuilder<'_> {
                 owner: stream.owner,
                 budget: task.source.effective_wal_budget(),
                 feedback: stream.feedback,
+                target: target.settings.clone(),
+                catalog_xmin: start.claim.position.catalog_xmin,
                 objects: stream.objects,
                 tables: tables.clone(),
                 end: source_end,
@@ -106,6 +109,7 @@ impl PipelineBuilder<'_> {
                     dead_letters: DeadLetterReporter::new(&task.on_bad_record),
                     atomic: task.atomic,
                     persisted,
+                    schema_topic,
                 }),
                 sink,
                 kill,
@@ -120,14 +124,18 @@ impl PipelineBuilder<'_> {
         let claim = &self.start.claim.position;
         let roster =
             Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
-        let positions = Arc::new(roster.resume(claim, &stream.snapshot_requests));
-        let board = StatusBoard::new(roster, stream.objects.deferred(), Arc::clone(&positions));
+        let positions =
+            Arc::new(roster.resume(claim, &stream.snapshot_requests, &stream.repair_requests));
+        let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
+        let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
+        board.can_repair = self.task.delivery == Delivery::ExactlyOnce;
         (positions, TableStatus::new(board, claim, self.meter.clone()))
     }
 
     fn snapshots(
         &self,
         stream: &OpenStream,
+        target: &TargetSide,
         heartbeat_request: Option<Arc<Notify>>,
         status: TableStatus,
     ) -> Snapshots {
@@ -136,7 +144,12 @@ impl PipelineBuilder<'_> {
         let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
         Snapshots {
             source: stream.source.clone(),
-            publications: stream.objects.names().into_iter().map(str::to_owned).collect(),
+            objects: stream.objects.clone(),
+            task: task.clone(),
+            target: target.settings.clone(),
+            state: self.state.clone(),
+            neighbours: self.neighbours.clone(),
+            meter: self.meter.clone(),
             owner: stream.owner.clone(),
             limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
             must_reconnect: stream.must_reconnect,
@@ -163,18 +176,23 @@ impl PipelineBuilder<'_> {
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
-    fn decoder_options(&self, stream: &OpenStream) -> Options {
+    fn decoder(
+        &self,
+        stream: &OpenStream,
+        encoder: &Encoder,
+        tables: Arc<TablePositions>,
+    ) -> Decoder {
         let mut options = Options::new(self.tables.clone(), self.start.params.from);
+        options.hold = encoder.needs_transaction_size() || self.task.atomic;
+        options.splits_key_changes = encoder.splits_key_changes();
+        options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
         options.names = stream.objects.published();
         options.keys.clone_from(stream.objects.keys());
         options.types.clone_from(&stream.types);
         options.charset.clone_from(&stream.charset);
         options.catalog_lsn = stream.catalog_lsn;
-        // An operator who sets a dead-letter topic has declined a proposed key.
-        if self.dead_letters().is_none() {
-            options.acknowledged.clone_from(&stream.acknowledged);
-        }
+        options.announces_schemas = self.task.schema_changes.is_some();
         options.resume = self.start.claim.position.inside;
         let size = |max: usize, requested: Option<u64>| {
             requested
@@ -184,12 +202,16 @@ impl PipelineBuilder<'_> {
         let (rows, bytes) = Throttle::new(&self.task.limits, 1).batch_limits();
         options.batch_changes = size(options.batch_changes, rows);
         options.batch_bytes = size(options.batch_bytes, bytes);
-        options
+        Decoder::new(options)
+    }
+
+    fn topic_index(&self, name: &str) -> Option<usize> {
+        self.tables.topics().iter().position(|topic| topic == name)
     }
 
     fn dead_letters(&self) -> Option<DeadLetterTopic> {
         let BadRecord::DeadLetter(name) = &self.task.on_bad_record else { return None };
-        let topic = self.tables.topics().iter().position(|topic| topic == name)?;
+        let topic = self.topic_index(name)?;
         let task = self.task.name.to_string();
         Some(DeadLetterTopic { topic: u16::try_from(topic).ok()?, task })
     }

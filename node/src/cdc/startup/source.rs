@@ -1,7 +1,7 @@
 //! The startup steps on a PostgreSQL source: selecting the primary, preparing the publication and
 //! slot, and opening the stream.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
 };
 use tidewire_shared::{
-    Acknowledgement, ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest,
+    ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest, TablePositions,
 };
 
 use super::primary::Primary;
@@ -40,9 +40,9 @@ pub(super) struct SourceSide {
     start: StartAt,
     snapshot_mode: SnapshotMode,
     snapshot_requests: Vec<SnapshotRequest>,
+    repair_requests: Vec<SnapshotRequest>,
     owner: Owner,
     objects: SourceObjects,
-    acknowledged: Vec<Acknowledgement>,
     slot: String,
     publication: String,
     heartbeat: Option<TableName>,
@@ -78,12 +78,13 @@ pub(super) struct OpenStream {
     pub(super) types: HashMap<u32, TypeFacts>,
     /// The end of the WAL when the keys were read.
     pub(super) catalog_lsn: Lsn,
-    /// What an operator has accepted by resuming the task.
-    pub(super) acknowledged: Vec<Acknowledgement>,
+
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(super) charset: Option<Charset>,
     /// Requests to start or cancel snapshots, oldest first.
     pub(super) snapshot_requests: Vec<SnapshotRequest>,
+    /// Requests to repair tables or dismiss their warnings, oldest first.
+    pub(super) repair_requests: Vec<SnapshotRequest>,
     /// Whether the stream must reconnect after a table has joined.
     pub(super) must_reconnect: bool,
 }
@@ -105,7 +106,7 @@ impl SourceSide {
         Ok(Self {
             objects: SourceObjects::new(task, &assignment.shard)
                 .acknowledged(&assignment.acknowledged),
-            acknowledged: assignment.acknowledged.clone(),
+            repair_requests: assignment.repair_requests.clone(),
             slot: spec.slot.name(&own),
             publication: spec.publication.name(&own),
             heartbeat: spec.heartbeat.target_table(),
@@ -173,6 +174,11 @@ impl SourceSide {
         Ok(self.objects.tables().clone())
     }
 
+    /// Sets the topics whose tables wait, each with the reason.
+    pub(super) fn set_missing_topics(&mut self, topics: BTreeMap<String, Fault>) {
+        self.objects.missing_topics = topics;
+    }
+
     /// Returns and clears the pending task log lines about the source.
     pub(super) fn take_log_lines(&mut self) -> Vec<String> {
         let mut log_lines = std::mem::take(&mut self.log_lines);
@@ -229,8 +235,11 @@ impl SourceSide {
             fingerprint: self.objects.fingerprint(&facts),
             publications: self.objects.marks(),
         })?;
+        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
+        let money_scale = Some(catalog::money_scale(sql).await?);
+        self.objects.load_keys(sql).await?;
         let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
-        position.tables = Some(Arc::new(roster.first()));
+        position.tables = Some(Arc::new(TablePositions { money_scale, ..roster.first() }));
         self.objects.set_position(&position);
         Ok(Fact::StartFound(position))
     }
@@ -354,7 +363,7 @@ impl SourceSide {
             server_version: version(server.version_num),
             types,
             catalog_lsn: server.flush_lsn,
-            acknowledged: self.acknowledged,
+            repair_requests: self.repair_requests,
             charset,
             snapshot_requests: self.snapshot_requests,
             must_reconnect: loses_changes_of_open_writers(&server),

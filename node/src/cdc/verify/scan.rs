@@ -1,4 +1,4 @@
-//! Reads a table for a verification and encodes its rows as the task would.
+//! Reads the heap of a table for a verification and encodes its rows as the task would.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::schema::Relation;
 use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::verify::Collector;
-use tidewire_postgres::snapshot::TableReader;
+use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_shared::spec::{PartitionPolicy, RecordKey, SnapshotMarker};
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, ScanRange, TablePositions};
 
 use super::spill::Spill;
 use super::{Run, Table, WAIT_INTERVAL};
@@ -27,16 +26,24 @@ impl Run<'_> {
         let name = &table.name;
         let altered = || {
             let message = "was altered or dropped during the comparison";
-            Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+            Fault::new(FaultKind::SourceBusy, format!("table {name}"), message)
                 .remedy("verify again")
         };
         let mut reader = TableReader::open(&self.source, &self.objects.names()).await?;
         let options = Options::new(self.objects.tables().clone(), Lsn::ZERO);
-        let mut decoder = Decoder::new(Options { charset: reader.charset().cloned(), ..options });
+        let mut decoder = Decoder::new(Options {
+            charset: reader.charset().cloned(),
+            table_positions: Arc::new(TablePositions {
+                money_scale: self.money_scale,
+                ..TablePositions::default()
+            }),
+            ..options
+        });
         let mut encoder = self.encoder()?;
         let (mut batch, mut encoded) = (ChangeBatch::new(), EncodedBatch::new());
         let (mut entries, mut rows, started) = (Vec::new(), 0, Instant::now());
-        let (mut layout, mut order) = (None::<Arc<Relation>>, None);
+        let mut order = None;
+        reader.configure(ScanOrder::Heap, self.objects.tables().rule(name));
 
         reader.start(table.oid, None);
         while !reader.is_scanned() {
@@ -45,18 +52,20 @@ impl Run<'_> {
             batch.clear();
             decoder.decode_chunk(&chunk, &mut batch)?;
             let relation = decoder.chunk_relation().ok_or_else(altered)?;
-            let first = layout.get_or_insert_with(|| Arc::clone(relation));
-            let previous = order.replace((chunk.range.relation, chunk.range.order));
-            let restarted = previous.is_some_and(|(oid, order)| {
-                oid == chunk.range.relation && order != chunk.range.order
-            });
+            if self.repairs && relation.key.is_empty() {
+                return Err(super::repair::no_key(name));
+            }
+            let first = table.relation.get_or_insert_with(|| Arc::clone(relation));
+            let ScanRange { relation: scanned, order: hash, files, .. } = chunk.range;
+            let previous = order.replace((scanned, (hash, files)));
+            let restarted = previous.is_some_and(|it| it.0 == scanned && it.1 != (hash, files));
             if restarted || (&first.columns, &first.key) != (&relation.columns, &relation.key) {
                 return Err(altered());
             }
             let database = &self.task.source.database;
             let index = *table.index.get_or_insert_with(|| collector.add_table(database, relation));
             encoder.encode(&batch, 0, &mut encoded)?;
-            collector.add_rows(index, &encoded, &mut entries);
+            collector.add_rows(index, &batch, &encoded, &mut entries);
             entries.drain(..).try_for_each(|entry| spill.push(&entry))?;
             rows += chunk.len() as u64;
             self.throttle(rows, started).await?;
@@ -86,7 +95,12 @@ impl Run<'_> {
             partition: PartitionPolicy::AllToPartition0,
             key_change: self.task.key_change,
             partitions: vec![1; self.objects.tables().topics().len()],
-            record_bytes: u32::MAX.into(),
+            // A repair must not write a row that would stop the task.
+            record_bytes: if self.repairs {
+                self.task.limits.record_bytes.0
+            } else {
+                u32::MAX.into()
+            },
             next_ordinal: 1,
             dead_letters: Some(DeadLetterTopic { topic: 0, task: String::new() }),
             snapshot_marker: SnapshotMarker::Insert,

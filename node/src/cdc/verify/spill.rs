@@ -6,10 +6,10 @@ use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 
 use bincode::config::standard;
 use tempfile::SpooledTempFile;
-use tidewire_node_core::cdc::verify::{BUCKETS, Entry, Fold};
+use tidewire_node_core::cdc::verify::{BUCKETS, Difference, Entry, Fold};
 use tidewire_shared::{Fault, FaultKind};
 
-const IN_MEMORY_BYTES: usize = 64 << 10;
+pub(super) const IN_MEMORY_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 16 << 10;
 /// The number of entries between two checks for cancellation.
 const CHECK_ENTRIES: usize = 10_000;
@@ -40,12 +40,13 @@ impl Spill {
     }
 
     /// Makes one pass of `fold` over all buckets. A bucket that needs more than `bytes_max` of
-    /// memory is divided again.
+    /// memory is divided again. `accept` gets the differences that a repair needs.
     pub(super) fn pass(
         &mut self,
         fold: &mut Fold,
         bytes_max: usize,
         progress: Progress<'_>,
+        accept: &mut dyn FnMut(Difference) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         for (index, bucket) in self.buckets.iter_mut().enumerate() {
             let check = || progress(index * 100 / BUCKETS);
@@ -55,12 +56,13 @@ impl Spill {
             })?;
             if fits {
                 fold.finish_bucket();
+                fold.take_differences().into_iter().try_for_each(&mut *accept)?;
                 continue;
             }
             fold.discard_bucket();
             let mut parts = Self { depth: self.depth + 1, ..Self::new() };
             read(bucket, &check, |entry| parts.push(&entry).map(|()| true))?;
-            parts.pass(fold, bytes_max, &|_| check())?;
+            parts.pass(fold, bytes_max, &|_| check(), accept)?;
         }
         Ok(())
     }
@@ -87,7 +89,7 @@ fn read(
     Ok(true)
 }
 
-fn fault<E: std::fmt::Display>(error: E) -> Fault {
+pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
     let object = format!("temporary files in {}", std::env::temp_dir().display());
     Fault::new(FaultKind::NodeState, object, error)
         .remedy("set the node's TMPDIR to a writable directory with enough free space")
@@ -122,7 +124,7 @@ mod tests {
             columns: vec![id],
             key: vec![0],
             key_known: true,
-            key_proposal: None,
+
             partition_columns: vec![0],
             unique_keys: Vec::new(),
         }
@@ -143,7 +145,7 @@ mod tests {
         }
         let (mut spill, mut fold) = (Spill::new(), Fold::new(collector));
         entries.iter().try_for_each(|entry| spill.push(entry)).unwrap();
-        spill.pass(&mut fold, 1, &|_| Ok(())).unwrap();
+        spill.pass(&mut fold, 1, &|_| Ok(()), &mut |_| Ok(())).unwrap();
         assert_eq!(fold.finish_pass().unwrap()[0].extra, 300);
     }
 }

@@ -117,6 +117,7 @@ prop_compose! {
             fingerprint, next_ordinal,
             publications: Arc::new(publications),
             slot_restart: Lsn(slot_restart),
+            catalog_xmin: timeline.rotate_left(7),
             tables: None,
         }
     }
@@ -238,7 +239,7 @@ prop_compose! {
         let snapshot = progress.map(|(rows, estimated_rows, remaining_ms)| {
             SnapshotProgress { rows, estimated_rows, remaining_ms }
         });
-        TableReport { oid, name, state, published, fault, incomplete, snapshot }
+        TableReport { state, published, fault, incomplete, snapshot, ..TableReport::streaming(oid, name) }
     }
 }
 

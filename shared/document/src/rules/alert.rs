@@ -33,7 +33,7 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
         }
         let when = at.key("when");
         if alert.when.is_empty() {
-            let wal = if has_slot { ", `walAbove`" } else { "" };
+            let wal = if has_slot { ", `walAbove`, `warning`" } else { "" };
             when.error(
                 "has no condition",
                 format!("set one or more of `delayAbove`, `phase`, `health`{wal}"),
@@ -41,6 +41,9 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
         }
         if alert.when.wal_above.is_some() && !has_slot {
             when.key("walAbove").error("applies only to PostgreSQL tasks", "remove it");
+        }
+        if alert.when.warning && !has_slot {
+            when.key("warning").error("applies only to PostgreSQL tasks", "remove it");
         }
     }
 }

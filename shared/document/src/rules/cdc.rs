@@ -3,8 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::spec::{
-    BadRecord, Compression, DebeziumOptions, Delivery, Format, FormatKind, Managed,
-    PartitionPolicy, PostgresTask, SnapshotMarker, SnapshotMode, StartAt, TimestampUnit,
+    BadRecord, Compression, DebeziumOptions, Delivery, Format, FormatKind, Managed, OnDrift,
+    PartitionPolicy, PostgresTask, SchemaChanges, SnapshotMarker, SnapshotMode, StartAt,
+    TimestampUnit,
 };
 use tidewire_shared::{Lsn, schema};
 
@@ -67,12 +68,24 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
         let at = at.key("onBadRecord").key("deadLetterTopic");
         at.error("is also used for table changes", "use a separate topic for dead letters");
     }
+    if let Some(SchemaChanges { topic }) = &task.schema_changes {
+        let topics =
+            task.objects.iter().map(|rule| rule.topic.as_str()).chain(task.auxiliary_topics());
+        if topics.filter(|other| other == topic).count() > 1 {
+            let at = at.key("schemaChanges").key("topic");
+            at.error("is also used for other records", "use a separate topic for schema changes");
+        }
+    }
 }
 
 fn snapshot(at: &Cursor<'_>, task: &PostgresTask) {
     if task.snapshot.mode != SnapshotMode::Never && task.delivery != Delivery::ExactlyOnce {
         let remedy = "set delivery: exactly_once, or set snapshot.mode: never";
         at.key("mode").error("snapshots require delivery: exactly_once", remedy);
+    }
+    if task.snapshot.on_drift == OnDrift::Repair && task.delivery != Delivery::ExactlyOnce {
+        let remedy = "set delivery: exactly_once, or set snapshot.onDrift: warn";
+        at.key("onDrift").error("repairs require delivery: exactly_once", remedy);
     }
     if task.snapshot.marker == SnapshotMarker::Init
         && !matches!(task.format.kind, FormatKind::DtsAvro | FormatKind::CanalJson)

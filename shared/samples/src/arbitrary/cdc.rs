@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
     BadRecord, BinaryMode, ColumnChoice, DebeziumOptions, DecimalMode, Delivery, Format,
-    FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern, ObjectRule, Operations,
-    PartitionPolicy, PostgresTask, RecordKey, Rename, Snapshot, SnapshotMarker, SnapshotMode,
-    StartAt, TableName, TablePattern, TimeMode, TimestampUnit,
+    FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern, ObjectRule, OnDrift,
+    Operations, PartitionPolicy, PostgresTask, RecordKey, Rename, SchemaChanges, Snapshot,
+    SnapshotMarker, SnapshotMode, StartAt, TableName, TablePattern, TimeMode, TimestampUnit,
 };
 
 use super::endpoint::{maybe_named_source, maybe_named_target};
@@ -140,8 +140,9 @@ prop_compose! {
         mode in one_of(&[SnapshotMode::Initial, SnapshotMode::NewTables, SnapshotMode::Never]),
         rows_per_second in option::of(1..1_000_000_u64),
         marker in one_of(&[SnapshotMarker::Auto, SnapshotMarker::Insert, SnapshotMarker::Init]),
+        on_drift in one_of(&[OnDrift::Warn, OnDrift::Repair]),
     ) -> Snapshot {
-        Snapshot { mode, rows_per_second, marker }
+        Snapshot { mode, rows_per_second, marker, on_drift }
     }
 }
 
@@ -160,10 +161,11 @@ prop_compose! {
         (lsn, mut snapshot) in (option::of(1..=u64::MAX), snapshot()),
         // The prefix makes the topic differ from all table topics.
         dead_letter_topic in option::of("dead-letters-of-[a-z]{1,9}"),
+        schema_topic in option::of("schema-changes-of-[a-z]{1,9}"),
         (retry, limits, alerts) in (retry(), limits(), alerts(true)),
     ) -> PostgresTask {
         if delivery == Delivery::AtLeastOnce {
-            snapshot.mode = SnapshotMode::Never;
+            (snapshot.mode, snapshot.on_drift) = (SnapshotMode::Never, OnDrift::Warn);
         }
         if snapshot.marker == SnapshotMarker::Init
             && !matches!(format.kind, FormatKind::DtsAvro | FormatKind::CanalJson)
@@ -177,6 +179,7 @@ prop_compose! {
         PostgresTask {
             name, display_name, source, target, objects, format, partition, key_change, delivery,
             start, snapshot, retry, limits, alerts,
+            schema_changes: schema_topic.map(|topic| SchemaChanges { topic }),
             atomic: atomic && delivery == Delivery::ExactlyOnce,
             on_bad_record: dead_letter_topic.map_or(BadRecord::Stop, BadRecord::DeadLetter),
         }

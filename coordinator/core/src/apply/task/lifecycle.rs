@@ -304,6 +304,7 @@ pub(crate) fn remove(
     if let Some(task) = state.tasks.get(id).cloned() {
         state.tasks.remove_mut(id);
         state.snapshot_requests.remove(task.name());
+        state.repair_requests.remove(task.name());
         state.topic_holds.remove(task.name());
         leftovers::insert(state, &task, left, at_ms);
     }

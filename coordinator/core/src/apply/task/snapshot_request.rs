@@ -1,4 +1,4 @@
-//! Stores the snapshot requests of tasks, which every assignment carries to the owner.
+//! Stores the snapshot and repair requests of tasks, which every assignment carries to the owner.
 //!
 //! A node reads the requests only when a shard starts, and skips those that its position record has
 //! already seen. The coordinators do not track which ones those are. They keep each request until
@@ -10,6 +10,7 @@ use tidewire_shared::{SnapshotRequest, TaskId};
 
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, Outcome, Rejection};
+use crate::state::query::snapshot_request::TableWork;
 
 /// The oldest requests of a task are dropped while those before the newest name more tables than
 /// this. Dropped tables would otherwise accumulate, because no later request names them.
@@ -18,17 +19,22 @@ const MAX_SUPERSEDABLE_TABLES: usize = 10_000;
 /// Stores a request, and has the shard reassigned to its owner so that the owner reads it.
 pub(crate) fn apply(
     state: &mut ClusterState,
+    work: TableWork,
     id: &TaskId,
     tables: &BTreeMap<u32, String>,
     cancel: bool,
     at_ms: i64,
 ) -> ApplyResult {
     let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
-    task.check_snapshot_request()?;
+    task.check_table_request(work, cancel)?;
     task.restart_shards(at_ms);
-    let requests = state.snapshot_requests.entry(task.name().clone()).or_default();
+    let name = task.name().clone();
     // The time keeps IDs rising after a restore, when position records may have later IDs than the state.
-    let next = requests.last().map_or(0, |last| last.id).saturating_add(1);
+    let next = state.last_snapshot_request(&name).saturating_add(1);
+    let requests = match work {
+        TableWork::Snapshot => state.snapshot_requests.entry(name).or_default(),
+        TableWork::Repair => state.repair_requests.entry(name).or_default(),
+    };
     let id = u64::try_from(at_ms).unwrap_or(0).max(next);
     remove_superseded(requests, tables);
     requests.push(SnapshotRequest { id, tables: tables.keys().copied().collect(), cancel });

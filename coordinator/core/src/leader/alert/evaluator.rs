@@ -19,13 +19,13 @@ const TEXT_MAX: usize = 1_000;
 
 impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
-        let Facts { phase, delay_ms, wal_bytes, fault, object_fault, .. } = facts;
+        let Facts { phase, delay_ms, wal_bytes, fault, object_fault, warning, .. } = facts;
         let fault = match object_fault {
             // This is the error for which an alert on the phase `Failed` fires.
             Some(object) if object.counts_as_failure && phase == Phase::Synchronizing => {
                 Some(object.fault)
             }
-            object => fault.or_else(|| object.map(|it| it.fault)),
+            object => fault.or_else(|| object.map(|it| it.fault)).or(warning),
         };
         Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
     }

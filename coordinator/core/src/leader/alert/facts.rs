@@ -41,6 +41,10 @@ pub struct Facts {
     pub fault: Option<Fault>,
     /// Why a table or topic is held back.
     pub object_fault: Option<ObjectFault>,
+    /// Why the topic of a table may not match it.
+    pub warning: Option<Fault>,
+    /// Whether the task's tables have been reported, so that the absence of a warning is known.
+    pub reports_tables: bool,
 }
 
 /// Returns the bytes of WAL that a task retains at its source. `idle_wal` has measurements for
@@ -79,6 +83,8 @@ pub fn facts(
             .or_else(|| observed.shard_fault(task, now.mono_ms))
             .or_else(|| precheck_error(task)),
         object_fault: observed.object_fault(task, now.mono_ms),
+        warning: observed.table_warning(task, now.mono_ms),
+        reports_tables: task.may_run() && observed.is_streaming(task, now.mono_ms),
     }
 }
 
@@ -131,7 +137,11 @@ pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
         (None, _) => Some(true),
         (Some(above), bytes) => bytes.map(|bytes| bytes > above.0),
     };
-    let parts = [phase, health, lagging, wal_exceeded];
+    let warned = match !when.warning || facts.warning.is_some() {
+        true => Some(true),
+        false => facts.reports_tables.then_some(false),
+    };
+    let parts = [phase, health, lagging, wal_exceeded, warned];
     if parts.contains(&Some(false)) {
         return Some(false);
     }
@@ -150,6 +160,7 @@ mod tests {
             phases: phases.to_vec(),
             health: Vec::new(),
             wal_above: None,
+            warning: false,
             lasting: Period::default(),
         }
     }
@@ -166,6 +177,8 @@ mod tests {
             wal_bytes: None,
             fault: None,
             object_fault: None,
+            warning: None,
+            reports_tables: true,
         }
     }
 

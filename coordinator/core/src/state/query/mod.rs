@@ -5,6 +5,6 @@ pub mod connection;
 mod restore;
 pub mod secrets;
 mod slot;
-mod snapshot_request;
+pub(crate) mod snapshot_request;
 mod topic_holds;
 mod version;

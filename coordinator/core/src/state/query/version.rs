@@ -24,6 +24,7 @@ impl CommandKind {
             Self::RecordActivity { .. } => Some(Feature::ACTIVITY),
             Self::ResealSecrets { .. } => Some(Feature::RESEAL),
             Self::RequestSnapshot { .. } => Some(Feature::SNAPSHOTS),
+            Self::RequestRepair { .. } => Some(Feature::REPAIRS),
             Self::HoldTopics { .. } => Some(Feature::CUTOVER),
             Self::RevokeMember { .. } => Some(Feature::REVOKE_MEMBERS),
             Self::RecordBackup { .. } => Some(Feature::RECORD_BACKUP),
@@ -95,6 +96,8 @@ impl ClusterState {
         let names = connection_names(spec).into_iter().flatten();
         let features = names.filter_map(|name| self.connection(name)?.document().newest_feature());
         let requests = self.snapshot_requests.get(spec.name()).map(|_| Feature::SNAPSHOTS);
+        let requests =
+            requests.max(self.repair_requests.get(spec.name()).map(|_| Feature::REPAIRS));
         let holds = self.topic_holds.get(spec.name()).map(|_| Feature::CUTOVER);
         let restore = self.restored.map(|_| Feature::RESTORE);
         features.chain(spec.newest_feature()).chain(requests).chain(holds).chain(restore).max()

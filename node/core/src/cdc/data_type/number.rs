@@ -15,8 +15,10 @@ pub(crate) enum Numeric {
 }
 
 impl Numeric {
-    /// The precision and scale of `money`.
-    pub(crate) const MONEY: Self = Self::Fixed { precision: 19, scale: 2 };
+    /// The precision and scale of `money`, whose modifier is its scale in the database, if not 2.
+    pub(crate) fn of_money(modifier: i32) -> Self {
+        Self::Fixed { precision: 19, scale: modifier.max(2) }
+    }
 
     /// Unpacks a type modifier like PostgreSQL's `numeric_typmod_precision` and
     /// `numeric_typmod_scale`. The scale is a signed 11-bit number.

@@ -1,6 +1,7 @@
 //! Decodes the replication stream into batches, tracking the connection's relations, the open
 //! transaction and its sequence numbers.
 
+mod catalog;
 mod snapshot;
 mod verify;
 
@@ -68,6 +69,9 @@ pub struct Decoder {
     relations: Relations,
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
+    /// The relation of the last Relation message, until a change follows it.
+    described: Option<u32>,
+    warnings: Vec<String>,
     open: Option<OpenTransaction>,
     /// Whether a transaction that began in an earlier batch has just ended.
     split_ended: bool,
@@ -145,11 +149,9 @@ impl Decoder {
     #[must_use]
     pub fn new(mut options: Options) -> Self {
         Self {
-            relations: Relations::new(
-                options.heartbeat.clone(),
-                std::mem::take(&mut options.keys),
-                std::mem::take(&mut options.types),
-            ),
+            relations: Relations::new(&mut options),
+            described: None,
+            warnings: Vec::new(),
             pending: None,
             open: None,
             split_ended: false,
@@ -177,6 +179,9 @@ impl Decoder {
         let mut outcome = FeedOutcome::default();
         loop {
             outcome.need = self.retry_pending()?;
+            if self.open.is_none() && self.resume.is_none() {
+                self.merger.apply_due_observation(self.lsn);
+            }
             outcome.held = self.holds(batch);
             outcome.full =
                 !outcome.held && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
@@ -212,18 +217,6 @@ impl Decoder {
     /// Supplies those of [`TableLookup::types`] that the catalog still has, by declared OID.
     pub fn provide_types(&mut self, types: HashMap<u32, TypeFacts>) {
         self.relations.types.remember(types);
-    }
-
-    /// Takes the warnings for the task's log that decoding has produced since the last call.
-    pub fn take_warnings(&mut self) -> Vec<String> {
-        let mut warnings = std::mem::take(&mut self.relations.warnings);
-        warnings.extend(self.merger.take_restarts().into_iter().filter_map(|(table, reason)| {
-            Some(format!(
-                "the snapshot of table {} starts over, and repeats rows, because {reason}",
-                self.options.names.get(&table)?
-            ))
-        }));
-        warnings
     }
 
     /// Scans the unconsumed input `bytes` and returns the OIDs of up to 500 tables whose metadata
@@ -275,6 +268,7 @@ impl Decoder {
         end.inside = self.inside();
         end.last_commit_time_us = self.last_commit_time_us;
         end.server_wal_end = self.server_wal_end;
+        end.catalog_xmin = self.merger.catalog_xmin();
     }
 
     /// Returns the position within the current transaction. A transaction with only filtered rows
@@ -346,7 +340,10 @@ impl Decoder {
                 self.begin(Transaction { final_lsn, commit_time_us, xid, size: 0 })
             }
             Message::Commit { commit_lsn, end_lsn, .. } => self.commit(commit_lsn, end_lsn, batch),
-            Message::Relation(relation) => self.relation(&relation, payload, false),
+            Message::Relation(relation) => {
+                self.described = Some(relation.oid);
+                self.relation(&relation, payload, false)
+            }
             Message::Truncate(truncate) => self.truncate(truncate, length, batch),
             Message::Type { oid, schema, name } => {
                 let schema = if schema.is_empty() { "pg_catalog" } else { schema }.to_owned();
@@ -490,6 +487,7 @@ impl Decoder {
         length: u64,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
+        let partition = self.described.take().filter(|described| *described != oid);
         let Some(xid) = self.count(length)?.map(|open| open.transaction.xid) else { return Ok(()) };
         let at = self.current_lsn();
         let Some(entry) = self.relations.get(oid) else {
@@ -501,6 +499,11 @@ impl Decoder {
             }
             RelationEntry::ExcludedTable => {
                 batch.end.filtered += 1;
+                return Ok(());
+            }
+            RelationEntry::Skipped(_) => {
+                batch.end.filtered += 1;
+                self.report_skipped(oid);
                 return Ok(());
             }
             RelationEntry::Heartbeat => {
@@ -518,7 +521,18 @@ impl Decoder {
         }
         let Some(open) = &mut self.open else { return Ok(()) };
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
-            Ok(Some((operation, images))) => push(operation, images, included, open, batch),
+            Ok(Some((operation, images))) => {
+                push(operation, images, included, open, batch);
+                if !included.is_recorded || images.has_unchanged || partition.is_some() {
+                    let record = catalog::Record {
+                        xid,
+                        lsn: at,
+                        partition,
+                        has_unchanged: images.has_unchanged,
+                    };
+                    catalog::note(record, included, &self.options, &mut self.merger, batch);
+                }
+            }
             Ok(None) => batch.end.filtered += 1,
             Err(rows::RowError { reason, remedy }) => {
                 let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);
@@ -537,6 +551,7 @@ impl Decoder {
         length: u64,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
+        self.described = None;
         if self.count(length)?.is_none() {
             return Ok(());
         }
@@ -548,14 +563,15 @@ impl Decoder {
             if let RelationEntry::IncludedTable(included) = entry {
                 let xid = open.transaction.xid;
                 self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
+                self.merger.note_truncate(oid, xid, included.operations);
             }
             match entry {
                 RelationEntry::IncludedTable(included) if included.operations.truncate => {
                     push(Operation::Truncate, Images::NONE, included, open, batch);
                 }
-                RelationEntry::IncludedTable(_) | RelationEntry::ExcludedTable => {
-                    batch.end.filtered += 1
-                }
+                RelationEntry::IncludedTable(_)
+                | RelationEntry::ExcludedTable
+                | RelationEntry::Skipped(_) => batch.end.filtered += 1,
                 RelationEntry::Heartbeat => {}
                 RelationEntry::NewTopic(name, topic) => {
                     return Err(DecodeError::new_topic(at, name, topic));
@@ -576,6 +592,9 @@ fn push(
 ) {
     if images.unexpected_null {
         included.allow_nulls(images, batch);
+    }
+    if !included.money_columns.is_empty() {
+        included.rescale_money(images, batch);
     }
     let relation = included.index_in(batch);
     let transaction = open.index_in(batch);

@@ -12,11 +12,13 @@ pub struct DecodeError {
     /// `final_lsn` of the open transaction, or the end LSN of the last one.
     pub lsn: Lsn,
     /// The affected table, if any.
-    pub relation: Option<TableName>,
+    pub relation: Option<Box<TableName>>,
     /// The error message, without the object.
     pub message: String,
     /// How to fix the error; may be empty.
     pub remedy: String,
+    /// The topic that the task must resolve before it can decode further.
+    pub new_topic: Option<String>,
 }
 
 impl DecodeError {
@@ -25,6 +27,7 @@ impl DecodeError {
             kind: FaultKind::Decode,
             lsn,
             relation: None,
+            new_topic: None,
             message: message.into(),
             remedy: "check that no proxy between the node and PostgreSQL alters the replication \
                  stream"
@@ -37,6 +40,7 @@ impl DecodeError {
             kind: FaultKind::SourceHistory,
             lsn,
             relation: None,
+            new_topic: None,
             message: message.into(),
             remedy: "check whether the slot was moved or the publication was changed; continuing \
                  would lose or duplicate changes"
@@ -60,18 +64,15 @@ impl DecodeError {
     pub(super) fn new_topic(lsn: Lsn, table: &TableName, topic: &str) -> Self {
         Self {
             kind: FaultKind::SourceBusy,
-            remedy: format!(
-                "ensure that topic {topic} exists, or enable createTopics; if the table was \
-                 dropped, add it to `exclude`, which skips its remaining changes: a newly \
-                 created topic cannot replace its original topic"
-            ),
+            remedy: String::new(),
+            new_topic: Some(topic.into()),
             ..Self::malformed(lsn, format!("maps to topic {topic}, which is new to the task"))
         }
         .with_table(table)
     }
 
     pub(super) fn with_table(mut self, table: &TableName) -> Self {
-        self.relation = Some(table.clone());
+        self.relation = Some(Box::new(table.clone()));
         self
     }
 

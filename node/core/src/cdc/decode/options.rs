@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Acknowledgement, Lsn, TablePositions};
+use tidewire_shared::{Lsn, TablePositions};
 
 use super::Charset;
 use crate::cdc::facts::{TypeFacts, UniqueKey};
@@ -28,8 +28,10 @@ pub struct Options {
     pub types: HashMap<u32, TypeFacts>,
     /// The end of the server's WAL when `keys` was read.
     pub catalog_lsn: Lsn,
-    /// What an operator has accepted by resuming the task, including proposed keys.
-    pub acknowledged: Vec<Acknowledgement>,
+    /// Whether the encoder turns a key change into a delete and an insert.
+    pub splits_key_changes: bool,
+    /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
+    pub announces_schemas: bool,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub charset: Option<Charset>,
     /// The durable position from which the stream starts.
@@ -58,7 +60,8 @@ impl Options {
             keys: HashMap::new(),
             types: HashMap::new(),
             catalog_lsn: start,
-            acknowledged: Vec::new(),
+            splits_key_changes: false,
+            announces_schemas: false,
             charset: None,
             start,
             resume: None,

@@ -3,16 +3,18 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::{Operations, TableName};
+use tidewire_shared::{Catalog, Lsn};
 
 use super::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use super::rows::Images;
+use super::selection::renamed_exclusion;
 use super::{DecodeError, Options, Selection};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{ColumnKind, Operation};
-use crate::cdc::facts::{TableFacts, TypeFacts, UniqueKey};
-use crate::cdc::schema::keys::{KeyEvidence, Keys, precedes, preferred};
+use crate::cdc::data_type::{LogicalType, money};
+use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::schema::keys::{KeyEvidence, Keys, precedes};
 use crate::cdc::schema::types::Types;
 use crate::cdc::schema::{Relation, StreamType, TableMatch, TableRule, TaskTables};
 use crate::cdc::snapshot::{StreamedChange, layout_hash};
@@ -31,8 +33,22 @@ pub(super) enum RelationEntry {
     /// table triggers a restart, because the server also describes partitions whose rows it
     /// publishes through their root.
     NewTopic(TableName, String),
+    /// The table's changes cannot be delivered, and must not stop the other tables.
+    Skipped(SkippedTable),
     /// Tidewire's heartbeat table, which holds no user data.
     Heartbeat,
+}
+
+/// A table that a pattern matches, but whose changes are left out.
+#[derive(Debug)]
+pub(super) struct SkippedTable {
+    pub(super) name: TableName,
+    /// Why, as a fragment that follows the name.
+    pub(super) message: String,
+    /// Whether the table has a topic, which now misses those changes.
+    pub(super) has_topic: bool,
+    /// Whether a skipped change has been reported.
+    pub(super) is_reported: bool,
 }
 
 /// A table that the task replicates.
@@ -44,6 +60,10 @@ pub(super) struct IncludedTable {
     pub(super) operations: Operations,
     /// The [`layout_hash`] of the columns that the server sends.
     layout: u64,
+    /// Whether the catalog knows that a record with this definition was delivered.
+    pub(super) is_recorded: bool,
+    /// The output columns whose `money` values need another number of decimal places.
+    pub(super) money_columns: Vec<usize>,
     /// The table's index in the last batch that contained it. It is validated before use, so
     /// batches need no ID.
     batch_index: u32,
@@ -104,6 +124,41 @@ impl IncludedTable {
         }
     }
 
+    /// Rewrites the values of `money_columns` in the batch's last row.
+    #[cold]
+    pub(super) fn rescale_money(&self, images: Images, batch: &mut ChangeBatch) {
+        let (columns, mut text) = (&self.relation.columns, Vec::new());
+        for image in batch.columns[images.old as usize..].chunks_mut(columns.len()) {
+            for at in &self.money_columns {
+                let Some(value) = image.get_mut(*at).filter(|it| it.kind == ColumnKind::Text)
+                else {
+                    continue;
+                };
+                let (start, scale) = (value.offset as usize, columns[*at].detail.type_modifier);
+                text.clear();
+                money::rescale(
+                    &batch.bytes[start..start + value.len as usize],
+                    scale.unsigned_abs() as usize,
+                    &mut text,
+                );
+                if let Ok(rescaled) = super::rows::text_column(batch.bytes.len(), text.len()) {
+                    *value = rescaled;
+                    batch.bytes.extend_from_slice(&text);
+                }
+            }
+        }
+    }
+
+    /// The names of the columns that the server sends, if the task leaves some out.
+    pub(super) fn sent_columns(&self) -> Vec<String> {
+        let sent = self
+            .selection
+            .iter()
+            .map(|it| &it.sent)
+            .filter(|it| it.len() > self.relation.columns.len());
+        sent.flatten().map(|column| column.name.clone()).collect()
+    }
+
     /// Returns the table's index in `batch`, adding it if necessary.
     #[inline]
     pub(super) fn index_in(&mut self, batch: &mut ChangeBatch) -> u32 {
@@ -128,21 +183,27 @@ pub(super) struct Relations {
     heartbeat: Option<TableName>,
     /// Each table's unique keys at the start and at later lookups, oldest first.
     key_history: HashMap<u32, Vec<Vec<UniqueKey>>>,
-    /// Each table's latest known record key, to report when it changes.
-    record_keys: HashMap<u32, Vec<String>>,
+    /// The task's catalog at the start of the stream.
+    stored: Arc<Catalog>,
     pub(super) types: Types,
-    pub(super) warnings: Vec<String>,
 }
 
 impl Relations {
-    pub(super) fn new(
-        heartbeat: Option<TableName>,
-        keys: HashMap<u32, Vec<UniqueKey>>,
-        types: HashMap<u32, TypeFacts>,
-    ) -> Self {
-        let key_history = keys.into_iter().map(|(oid, keys)| (oid, vec![keys])).collect();
-        let mut relations = Self { heartbeat, key_history, ..Self::default() };
-        relations.types.remember(types);
+    /// Takes the keys and types out of `options`.
+    pub(super) fn new(options: &mut Options) -> Self {
+        let (stored, heartbeat) =
+            (Arc::clone(&options.table_positions.catalog), options.heartbeat.clone());
+        let mut relations = Self { heartbeat, stored: Arc::clone(&stored), ..Self::default() };
+        let stored_keys = stored.iter().map(|(oid, entry)| (*oid, entry.keys.clone()));
+        for (oid, keys) in stored_keys.chain(std::mem::take(&mut options.keys)) {
+            relations.key_history.entry(oid).or_default().push(keys);
+        }
+        let columns =
+            stored.values().flat_map(|entry| &entry.definition).flat_map(|it| &it.columns);
+        relations.types.remember(columns.filter_map(|it| Some((it.type_oid, it.base.clone()?))));
+        relations.types.remember(std::mem::take(&mut options.types));
+        relations.types.money_scale =
+            options.table_positions.money_scale.filter(|it| *it != money::C_SCALE);
         relations
     }
 
@@ -196,6 +257,14 @@ impl Relations {
                 self.put(message.oid, RelationEntry::NewTopic(name, topic));
                 return Ok(true);
             }
+            TableMatch::MissingTopic(topic) => {
+                self.skip(
+                    message,
+                    format!("changes are not replicated, because topic {topic} does not exist"),
+                    false,
+                );
+                return Ok(true);
+            }
         };
         if !looked_up && self.unresolved_types(message).next().is_some() {
             return Ok(false);
@@ -204,21 +273,27 @@ impl Relations {
         self.check_exclusions(message, &rule, None, lsn)?;
         let table = facts.as_ref();
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
-        let (history_is_older, acknowledged) = (options.catalog_lsn <= lsn, &options.acknowledged);
-        let evidence = KeyEvidence { message, table, history, history_is_older, acknowledged };
+        let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
+        let history_is_older = is_stored || options.catalog_lsn <= lsn;
+        let evidence = KeyEvidence { message, table, history, history_is_older };
         let prepare = |xid| self.prepare(message, &rule, table, evidence.keys(xid));
-        let mut included = prepare(xid).map_err(configuration)?;
+        let mut included = match prepare(xid) {
+            Ok(included) => included,
+            Err(reason) if options.tables.names_explicitly(&name) => {
+                return Err(configuration(reason));
+            }
+            Err(reason) => {
+                self.skip(message, format!("changes were not replicated: {reason}"), true);
+                return Ok(true);
+            }
+        };
         if let Some(from) = evidence.next_change(xid) {
             // If the new key does not fit this message, the DDL is still ahead in the stream.
-            let fits = |next: &IncludedTable| !next.relation.key.is_empty();
+            let fits =
+                |next: &IncludedTable| next.relation.key_known && !next.relation.key.is_empty();
             included.successor = prepare(from).ok().filter(fits).map(|next| (from, Box::new(next)));
         }
-        if included.successor.is_none() || !self.record_keys.contains_key(&message.oid) {
-            self.report_key_change(&included.relation, table, lsn);
-        }
-        if let Some((_, next)) = &included.successor {
-            self.report_key_change(&next.relation, table, lsn);
-        }
+
         if let Some(table) = facts {
             let history = self.key_history.entry(message.oid).or_default();
             history.push(table.unique_keys);
@@ -245,8 +320,7 @@ impl Relations {
         self.check_exclusions(message, rule, earlier, lsn)?;
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
-        let evidence =
-            KeyEvidence { message, table, history: &[], history_is_older: true, acknowledged: &[] };
+        let evidence = KeyEvidence { message, table, history: &[], history_is_older: true };
         let prepared = self.prepare(message, rule, table, evidence.keys(xid));
         prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }
@@ -261,7 +335,16 @@ impl Relations {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
             let (relation, selection) = Relation::prepare(message, rule, table, &self.types, keys)?;
             let (relation, operations) = (Arc::new(relation), rule.operations);
+            let is_rescaled = |at: &usize| {
+                let column = &relation.columns[*at];
+                let element = column
+                    .element_type()
+                    .map_or_else(|| column.logical_type(), |(element, _)| element);
+                element == LogicalType::Money && column.detail.type_modifier >= 0
+            };
             Ok(IncludedTable {
+                money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
+                is_recorded: false,
                 relation,
                 selection,
                 operations,
@@ -277,33 +360,14 @@ impl Relations {
         Ok(IncludedTable { default_identity: keyed, ..included(message, keys, false)? })
     }
 
-    /// Warns if `relation` has another record key than the table had before on this connection.
-    fn report_key_change(&mut self, relation: &Relation, table: Option<&TableFacts>, lsn: Lsn) {
-        if !relation.key_known {
-            return;
-        }
-        let key: Vec<_> =
-            relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
-        let at_start = || {
-            let keys = self.key_history.get(&relation.oid)?.first()?;
-            let (then, now) = (preferred(keys), preferred(&table?.unique_keys));
-            (then != now).then(|| then.map(|key| key.columns.clone()).unwrap_or_default())
-        };
-        let before = self.record_keys.remove(&relation.oid).or_else(at_start);
-        if let Some(before) = before.filter(|before| *before != key) {
-            self.warnings.push(format!(
-                "the key of table {} changes from ({}) to ({}) at or after {lsn}: later records of \
-                 a row can have another record key and partition than earlier ones",
-                relation.name,
-                before.join(", "),
-                key.join(", ")
-            ));
-        }
-        self.record_keys.insert(relation.oid, key);
+    fn skip(&mut self, relation: &RelationMessage<'_>, message: String, has_topic: bool) {
+        let table =
+            SkippedTable { name: relation.table_name(), message, has_topic, is_reported: false };
+        self.put(relation.oid, RelationEntry::Skipped(table));
     }
 
     /// Fails if an excluded column was renamed and would now be replicated. Compares with the table
-    /// in the stream and, if given, with `earlier`.
+    /// in the stream or else in the catalog and, if given, with `earlier`.
     fn check_exclusions(
         &mut self,
         message: &RelationMessage<'_>,
@@ -312,12 +376,11 @@ impl Relations {
         lsn: Lsn,
     ) -> Result<(), DecodeError> {
         let streamed = match self.get(message.oid) {
-            Some(RelationEntry::IncludedTable(table)) => Some(&*table),
-            _ => None,
+            Some(RelationEntry::IncludedTable(table)) => Some(table.sent_columns()),
+            _ => self.stored.get(&message.oid).map(|entry| entry.sent_columns.clone()),
         };
-        let mut known = streamed.into_iter().chain(earlier);
-        let renamed =
-            known.find_map(|table| table.selection.as_ref()?.renamed_exclusion(message, rule));
+        let mut known = streamed.into_iter().chain(earlier.map(IncludedTable::sent_columns));
+        let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
         let Some((before, now)) = renamed else { return Ok(()) };
         let reason = format!("excluded column {before} appears to have been renamed to {now}");
         Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(

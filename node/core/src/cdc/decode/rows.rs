@@ -20,12 +20,20 @@ pub(super) struct Images {
     pub(super) defect: Option<RowDefect>,
     /// A column that is NOT NULL in the current catalog holds NULL.
     pub(super) unexpected_null: bool,
+    /// The server left out an unchanged TOAST value.
+    pub(super) has_unchanged: bool,
 }
 
 impl Images {
     /// No row images, as for a truncate.
-    pub(super) const NONE: Self =
-        Self { old_row: OldRow::Absent, old: 0, new: 0, defect: None, unexpected_null: false };
+    pub(super) const NONE: Self = Self {
+        old_row: OldRow::Absent,
+        old: 0,
+        new: 0,
+        defect: None,
+        unexpected_null: false,
+        has_unchanged: false,
+    };
 }
 
 /// An error in a row message. `remedy` overrides the default remedy for a malformed stream.
@@ -82,6 +90,22 @@ pub(super) fn copy(
         images.old_row = OldRow::Absent;
     }
     Ok(Some((effective, images)))
+}
+
+/// Copies the delete of a repair, which has only the columns that locate its row. The row filter
+/// does not apply, because the topic has the row.
+pub(super) fn copy_repair_delete(
+    rows: Rows<'_>,
+    table: &IncludedTable,
+    charset: Option<&Charset>,
+    batch: &mut ChangeBatch,
+) -> Result<Images, RowError> {
+    let sent = table.selection.as_ref().map_or(&table.relation.columns, |it| &it.sent);
+    let mut images = copy_tuples(Operation::Delete, rows, table, sent, charset, batch)?;
+    if let Some(selection) = &table.selection {
+        selection.project(&mut images, &mut batch.columns);
+    }
+    Ok(Images { old_row: OldRow::Identity, ..images })
 }
 
 /// Applies the row filter. Returns the resulting operation if the task replicates it.
@@ -241,7 +265,10 @@ fn copy_tuple(
                 images.unexpected_null |= sent && described.detail.not_null;
                 Column::NULL
             }
-            TupleColumn::Unchanged => Column::MISSING,
+            TupleColumn::Unchanged => {
+                images.has_unchanged = true;
+                Column::MISSING
+            }
             TupleColumn::Binary(_) => {
                 return Err("row is in binary format, but text format was requested".to_owned());
             }
@@ -308,7 +335,7 @@ fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, String> {
     text_column(offset, arena.len() - offset)
 }
 
-fn text_column(offset: usize, len: usize) -> Result<Column, String> {
+pub(super) fn text_column(offset: usize, len: usize) -> Result<Column, String> {
     let number = |n: usize| u32::try_from(n).map_err(|_| "batch has too many bytes".to_owned());
     Ok(Column { kind: ColumnKind::Text, offset: number(offset)?, len: number(len)? })
 }

@@ -63,30 +63,6 @@ impl Selection {
         Ok(Some(Self { sent, selected, filter, filter_columns, outside_identity }))
     }
 
-    /// Detects an excluded column that has another name in `message`, and would now be replicated.
-    /// Columns keep their order, so a rename appears as a new name in the position of a missing one.
-    /// Returns the old and new names.
-    pub(super) fn renamed_exclusion<'a>(
-        &self,
-        message: &RelationMessage<'a>,
-        rule: &'a TableRule,
-    ) -> Option<(&'a str, &'a str)> {
-        let is_new = |name: &str| !self.sent.iter().any(|column| column.name == name);
-        let mut missing = rule.columns.exclude.iter().filter(|it| message.position(it).is_none());
-        missing.find_map(|missing| {
-            let at = self.sent.iter().position(|column| column.name == *missing)?;
-            let (before, after) = self.sent.split_at(at);
-            let from = before.iter().rev().find_map(|column| message.position(&column.name));
-            let to = after.iter().find_map(|column| message.position(&column.name));
-            let existing = message
-                .columns
-                .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-            let now =
-                existing.iter().find(|it| is_new(it.name) && rule.includes_column(it.name))?;
-            Some((missing.as_str(), now.name))
-        })
-    }
-
     /// Returns the defect of a row that has invalid UTF-8 in the given columns. Ignores columns
     /// that are neither selected nor read by the filter.
     pub(super) fn encoding_defect(&self, invalid_columns: &[usize]) -> Option<RowDefect> {
@@ -173,4 +149,27 @@ impl Selection {
         }
         columns.truncate(at);
     }
+}
+
+/// Detects an excluded column that has another name in `message`, and would now be replicated.
+/// Columns keep their order, so a rename appears as a new name in the position of a missing one.
+/// `sent` has the earlier names. Returns the old and new name.
+pub(super) fn renamed_exclusion<'a>(
+    sent: &[String],
+    message: &RelationMessage<'a>,
+    rule: &'a TableRule,
+) -> Option<(&'a str, &'a str)> {
+    let is_new = |name: &str| !sent.iter().any(|column| column == name);
+    let mut missing = rule.columns.exclude.iter().filter(|it| message.position(it).is_none());
+    missing.find_map(|missing| {
+        let at = sent.iter().position(|column| column == missing)?;
+        let (before, after) = sent.split_at(at);
+        let from = before.iter().rev().find_map(|column| message.position(column));
+        let to = after.iter().find_map(|column| message.position(column));
+        let existing = message
+            .columns
+            .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
+        let now = existing.iter().find(|it| is_new(it.name) && rule.includes_column(it.name))?;
+        Some((missing.as_str(), now.name))
+    })
 }

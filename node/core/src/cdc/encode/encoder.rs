@@ -20,7 +20,7 @@ use super::row::Row;
 use super::writer::{RecordWriter, TablePlan};
 use super::{EncodeError, EncodedBatch};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::Change;
+use crate::cdc::change::{Change, Operation};
 
 /// The task settings that an [`Encoder`] needs.
 #[derive(Clone, Debug)]
@@ -52,6 +52,7 @@ pub struct EncodeConfig {
 pub struct Encoder {
     inner: Box<dyn EncodeBatch>,
     needs_transaction_size: bool,
+    splits_key_changes: bool,
 }
 
 impl Encoder {
@@ -104,7 +105,14 @@ impl Encoder {
             plans: HashMap::new(),
             batch_plans: Vec::new(),
         });
-        Ok(Self { inner, needs_transaction_size: F::NEEDS_TRANSACTION_SIZE })
+        let splits_key_changes = key_change == KeyChange::Split && partitioner.may_split();
+        Ok(Self { inner, needs_transaction_size: F::NEEDS_TRANSACTION_SIZE, splits_key_changes })
+    }
+
+    /// Whether an update that changes the key becomes a delete and an insert.
+    #[must_use]
+    pub fn splits_key_changes(&self) -> bool {
+        self.splits_key_changes
     }
 
     /// Whether the decoder must hold each transaction until its commit, to count its changes.
@@ -187,13 +195,16 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
                 change,
                 transaction,
                 ordinal: out.next_ordinal,
-                marked: self.marks_snapshots && transaction.is_snapshot(),
+                marked: self.marks_snapshots
+                    && transaction.is_snapshot()
+                    && change.operation == Operation::Insert,
             };
             self.writer.write(plan, &row, out)?;
         }
         self.next_ordinal = out.next_ordinal;
         out.end = batch.end;
         out.tables.clone_from(&batch.tables);
+        out.schema_changes.clone_from(&batch.schema_changes);
         out.identity_headers = self.identity_headers;
         out.counters.records = out.records.len() as u64;
         out.counters.bytes = out.buf.len() as u64;
@@ -242,6 +253,5 @@ fn orphaned_change(batch: &ChangeBatch, change: &Change) -> EncodeError {
         key_hash: 0,
         message: "the change's table or transaction is missing from its batch".to_owned(),
         remedy: "report this as a bug",
-        acknowledgement: None,
     }
 }

@@ -1,7 +1,7 @@
 //! Errors from encoding changes as Kafka records.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn};
 
 /// A change that cannot be encoded. The error never contains row values, only a hash of the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,8 +19,6 @@ pub struct EncodeError {
     pub message: String,
     /// How to fix the error.
     pub remedy: &'static str,
-    /// What resuming the task accepts, if anything.
-    pub acknowledgement: Option<Box<Acknowledgement>>,
 }
 
 impl From<EncodeError> for Fault {
@@ -29,7 +27,6 @@ impl From<EncodeError> for Fault {
             "table {} at {} change {} key hash {:08x}",
             error.table, error.lsn, error.sequence, error.key_hash
         );
-        let fault = Self::new(FaultKind::Encode, object, error.message).remedy(error.remedy);
-        Self { acknowledgement: error.acknowledgement, ..fault }
+        Self::new(FaultKind::Encode, object, error.message).remedy(error.remedy)
     }
 }

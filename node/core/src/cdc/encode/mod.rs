@@ -22,5 +22,5 @@ mod writer;
 pub use dead_letter::DeadLetterTopic;
 pub use encoder::{EncodeConfig, Encoder};
 pub use error::EncodeError;
-pub use format::{reader, reader_for};
+pub use format::{reader, reader_for, source_text};
 pub use record::{EncodedBatch, KeyHeader, Record};

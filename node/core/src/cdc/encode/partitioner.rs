@@ -59,12 +59,11 @@ impl Partitioner {
         }
     }
 
-    /// Whether the table's key is needed for partitioning or as the record key.
-    #[inline]
-    pub(crate) fn needs_key(self, relation: &Relation) -> bool {
-        self.record_key == RecordKey::Json
-            || (self.policy == PartitionPolicy::ByPrimaryKey
-                && relation.partition_columns == relation.key)
+    /// Whether any change of the key or the partitioning columns splits an update.
+    pub(crate) fn may_split(self) -> bool {
+        let is_keyed = self.record_key == RecordKey::Json;
+        self.policy == PartitionPolicy::ByPrimaryKey
+            || (is_keyed && (self.key_splits || self.policy == PartitionPolicy::ByRecordKey))
     }
 
     /// The columns whose change splits an update.

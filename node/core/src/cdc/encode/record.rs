@@ -7,6 +7,7 @@ use tidewire_shared::{Counters, TablePositions};
 
 use super::EncodeError;
 use crate::cdc::batch::BatchEnd;
+use crate::cdc::catalog::SchemaChange;
 use crate::cdc::change::Identity;
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
@@ -26,6 +27,8 @@ pub struct EncodedBatch {
     pub end: BatchEnd,
     /// The state of the tables at that position, if the batch changed it.
     pub tables: Option<Arc<TablePositions>>,
+    /// The announcements of the layouts that this batch is the first to use.
+    pub schema_changes: Vec<SchemaChange>,
     /// Ordinal of the next record of the task.
     pub next_ordinal: u64,
     /// Counters for this batch. An operation counts once per row message and table, even if it

@@ -1,7 +1,5 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
-use tidewire_shared::Acknowledgement;
-
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
 use crate::cdc::schema::Relation;
@@ -13,7 +11,6 @@ pub(super) enum Rejection {
     /// The row filter reads a column with invalid UTF-8.
     FilterUndecidable(Option<usize>),
     NoOldRow,
-    KeyUnknown,
     Invalid(InvalidValue),
     TooLarge(usize),
     /// The relation's topic is not in the encoder's configuration.
@@ -33,13 +30,6 @@ impl From<InvalidValue> for Rejection {
 }
 
 impl Rejection {
-    /// Returns what an operator accepts by resuming the task after this rejection.
-    pub(super) fn acknowledgement(&self, relation: &Relation) -> Option<Box<Acknowledgement>> {
-        let proposal =
-            relation.key_proposal.as_ref().filter(|_| matches!(self, Self::KeyUnknown))?;
-        Some(Box::new(Acknowledgement::ProposedKey(proposal.clone())))
-    }
-
     /// Returns the message and the remedy. Neither contains row values.
     pub(super) fn explain(
         &self,
@@ -82,7 +72,7 @@ impl Rejection {
                 "set REPLICA IDENTITY FULL on every partition to fix later changes, and set \
                  onBadRecord: {deadLetterTopic: …} to send this update's new row there",
             ),
-            Self::KeyUnknown => unknown_key(relation),
+
             Self::Invalid(invalid) if type_dropped(invalid.index) => (
                 format!(
                     "the type of column {} was dropped before this change was decoded, so the \
@@ -106,21 +96,5 @@ impl Rejection {
                 ("the table's topic is not one of the task's topics".to_owned(), "restart the task")
             }
         }
-    }
-}
-
-fn unknown_key(relation: &Relation) -> (String, &'static str) {
-    let cause = "before this change was decoded, so its key is not known any more";
-    match &relation.key_proposal {
-        Some(proposal) => (
-            format!("the table was altered {cause}; {proposal}"),
-            "resuming delivers such changes with the proposed key; to keep them out of \
-             the topic instead, set onBadRecord: {deadLetterTopic: …} first",
-        ),
-        None => (
-            format!("the table was dropped {cause}"),
-            "set onBadRecord: {deadLetterTopic: …} to send such rows there, or remove the table \
-             from objects to skip its changes",
-        ),
     }
 }

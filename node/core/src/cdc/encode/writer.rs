@@ -55,7 +55,7 @@ impl<F: RecordFormat> RecordWriter<F> {
             Operation::Delete => out.counters.delete += 1,
             Operation::Truncate => out.counters.truncate += 1,
         }
-        let routable = row.relation.key_known || !self.partitioner.needs_key(row.relation);
+
         let written = match (row.change.defect, row.operation) {
             (Some(RowDefect::InvalidUtf8(column)), _) => Err(Rejection::InvalidUtf8(column.into())),
             (Some(RowDefect::NoOldRow), _) => Err(Rejection::NoOldRow),
@@ -63,7 +63,7 @@ impl<F: RecordFormat> RecordWriter<F> {
                 Err(Rejection::FilterUndecidable(column.map(usize::from)))
             }
             (None, Operation::Truncate) => self.truncate(plan, row, out),
-            (None, _) if !routable => Err(Rejection::KeyUnknown),
+
             (None, Operation::Update) => self.update(plan, row, out),
             (None, Operation::Insert | Operation::Delete) => self.record(plan, row, 0, out),
         };
@@ -212,7 +212,6 @@ impl<F: RecordFormat> RecordWriter<F> {
             key_hash: key_hash(row.relation, row.image()),
             message,
             remedy,
-            acknowledgement: rejection.acknowledgement(row.relation),
         };
         let dead_letters = match (rejection, &self.dead_letters) {
             (Rejection::UnknownTopic, _) | (_, None) => return Err(error),

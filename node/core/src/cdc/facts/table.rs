@@ -1,6 +1,9 @@
 //! Catalog facts about a source table: its columns, their types and its unique keys.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidewire_shared::spec::TableName;
+pub use tidewire_shared::table_catalog::{TypeFacts, UniqueKey};
 
 /// A table of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +22,8 @@ pub struct TableFacts {
     pub reachable: bool,
     /// Whether the role of the task may SELECT it.
     pub selectable: bool,
+    /// If not, the columns that the role may SELECT.
+    pub readable_columns: Vec<String>,
     /// Whether row-level security applies to the role of the task.
     pub row_security: bool,
     /// The role that owns it.
@@ -32,6 +37,12 @@ pub struct TableFacts {
     pub columns: Vec<ColumnFacts>,
     /// Unique indexes that can serve as keys: valid, not partial, no expressions, not deferrable.
     pub unique_keys: Vec<UniqueKey>,
+    /// The names of those that cannot order all rows: they are not B-trees, or a column's NOT NULL
+    /// constraint is not validated.
+    pub unordered_keys: Vec<String>,
+    /// The schemas that the role may not use, among those of the types and operator classes of
+    /// the key that a snapshot follows.
+    pub unusable_key_schemas: Vec<String>,
     /// Attribute numbers of the dropped columns.
     pub dropped_columns: Vec<usize>,
     /// Columns of the primary key if it is DEFERRABLE, else empty.
@@ -61,12 +72,23 @@ impl Default for TableFacts {
             owned: false,
             columns: Vec::new(),
             unique_keys: Vec::new(),
+            readable_columns: Vec::new(),
+            unordered_keys: Vec::new(),
+            unusable_key_schemas: Vec::new(),
             dropped_columns: Vec::new(),
             deferrable_key: Vec::new(),
             lost_last_index: false,
             has_column_list: false,
             has_toasted_values: None,
         }
+    }
+}
+
+impl TableFacts {
+    /// Whether the role of the task may SELECT a column.
+    #[must_use]
+    pub fn may_read(&self, column: &str) -> bool {
+        self.selectable || self.readable_columns.iter().any(|name| name == column)
     }
 }
 
@@ -91,44 +113,15 @@ pub struct ColumnFacts {
     pub base: TypeFacts,
 }
 
-/// A type with domains resolved to their base type.
+/// Where the rows of a table are stored, and how DDL has treated them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TypeFacts {
-    /// Object id of the base type.
-    pub oid: u32,
-    /// Name of the base type.
-    pub name: String,
-    /// Schema of the base type.
-    pub schema: String,
-    /// `pg_type.typtype` of the base type: `b` base, `e` enum, `c` composite, `r` range, `m` multirange, `p` pseudo.
-    pub kind: char,
-    /// Base type of the innermost elements when it is an array, else 0.
-    pub element: u32,
-    /// `pg_type.typtype` of the element type; `b` for non-array types.
-    pub element_kind: char,
-    /// Name of the element type.
-    pub element_name: String,
-    /// Array levels between the array and `element`: 1 for an array of a domain over an array.
-    pub inner_arrays: usize,
-    /// The type modifier that a domain gives the base or element type.
-    pub domain_modifier: Option<i32>,
-    /// Labels in sort order, for an enum or an array of enums.
-    pub labels: Vec<String>,
-}
-
-/// A unique index.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UniqueKey {
-    /// Name of the index.
-    pub name: String,
-    /// PRIMARY KEY.
-    pub primary: bool,
-    /// Chosen as replica identity.
-    pub replica_identity: bool,
-    /// Every column is NOT NULL.
-    pub not_null: bool,
-    /// Key columns in key order (INCLUDE columns left out).
-    pub columns: Vec<String>,
-    /// The transaction that added the key to its table, if a slot may still hold older changes.
-    pub created_by: Option<u32>,
+pub struct StorageFacts {
+    /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
+    pub files: BTreeMap<u32, u32>,
+    /// The partitions that may have rows.
+    pub occupied: BTreeSet<u32>,
+    /// The columns that were added with a value for the existing rows.
+    pub filled_columns: Vec<String>,
+    /// The newest transaction that altered a column or replaced a file.
+    pub altered_by: Option<u32>,
 }

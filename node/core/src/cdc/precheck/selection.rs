@@ -1,11 +1,12 @@
 //! Validates column selection, renames and row filters against the source tables.
 
-use tidewire_shared::spec::ObjectRule;
+use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName};
 
 use super::columns::is_published;
 use super::{SourceInput, identifier, qualified, tables};
 use crate::cdc::facts::{SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
+use crate::cdc::objects::rule_of;
 use crate::cdc::publish::{filter_columns, identity_columns};
 
 /// Reports missing included columns, excluded key columns, duplicate output names and invalid row
@@ -132,6 +133,15 @@ fn has_column(table: &TableFacts, name: &str) -> bool {
 fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item = String> + 'a {
     let chosen = rule.columns.include.iter();
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
+}
+
+/// Whether the task replicates a column of `table`, or filters by it.
+pub(super) fn needs_column(spec: &PostgresTask, table: &TableName, column: &str) -> bool {
+    rule_of(&spec.objects, table).and_then(|at| spec.objects.get(at)).is_none_or(|rule| {
+        let filter = condition(rule).and_then(Result::ok);
+        is_selected(rule, &column.to_owned())
+            || filter.is_some_and(|it| it.columns().contains(&column))
+    })
 }
 
 fn is_selected(rule: &ObjectRule, name: &String) -> bool {

@@ -14,10 +14,15 @@ const KEYLESS: &str = "in a table without a key, a row that changes during the s
 #[must_use]
 pub fn read_remedy(table: &TableFacts, role: &str) -> String {
     let (name, role) = (qualified(&table.name), identifier(role));
-    match (table.selectable, table.row_security, table.kind) {
-        (true, true, _) => format!("ALTER ROLE {role} BYPASSRLS;"),
-        (true, false, 'p') => {
+    match (table.row_security, table.unusable_key_schemas.first(), table.selectable, table.kind) {
+        (true, ..) => format!("ALTER ROLE {role} BYPASSRLS;"),
+        (_, Some(schema), ..) => format!("GRANT USAGE ON SCHEMA {} TO {role};", identifier(schema)),
+        (.., true, 'p') => {
             format!("GRANT SELECT on every partition of {name} TO {role}, or give it a primary key")
+        }
+        // A table without a usable key is read in `ctid` order.
+        _ if !table.readable_columns.is_empty() => {
+            format!("GRANT SELECT (ctid) ON {name} TO {role};")
         }
         _ => format!("GRANT SELECT ON {name} TO {role};"),
     }
@@ -35,10 +40,16 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             .map(|(table, _)| table)
     };
     let role = &input.spec.source.user;
-    let hidden: Vec<_> = snapshot_tables().filter(|table| table.row_security).collect();
+    let is_hidden =
+        |table: &&TableFacts| table.row_security || !table.unusable_key_schemas.is_empty();
+    let hidden: Vec<_> = snapshot_tables().filter(is_hidden).collect();
     if let Some(first) = hidden.first() {
-        let describe =
-            |it: &&TableFacts| format!("row-level security applies to {}", qualified(&it.name));
+        let describe = |it: &&TableFacts| match (it.row_security, qualified(&it.name)) {
+            (true, name) => format!("row-level security applies to {name}"),
+            (false, name) => {
+                format!("the key of {name} has a type from a schema that the role may not use")
+            }
+        };
         let found: Vec<_> = hidden.iter().map(describe).collect();
         let message = "a snapshot must read every row, so these tables would wait";
         return Finding::fail(lines(&found), message, read_remedy(first, role)).overridable();

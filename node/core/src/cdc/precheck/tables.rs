@@ -54,7 +54,8 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
             }
             Some(table) => {
                 let publishes = !managed || table.owned || published.contains(name);
-                let (missing, grants) = missing_privileges(table, publishes, &role);
+                let needs = |column: &str| selection::needs_column(input.spec, name, column);
+                let (missing, grants) = missing_privileges(table, publishes, needs, &role);
                 (missing.join(", "), grants)
             }
         };
@@ -80,6 +81,7 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
 pub fn missing_privileges(
     table: &TableFacts,
     publishes: bool,
+    needs_column: impl Fn(&str) -> bool,
     role: &str,
 ) -> (Vec<String>, Vec<String>) {
     let (mut missing, mut grants) = (Vec::new(), Vec::new());
@@ -101,11 +103,34 @@ pub fn missing_privileges(
                 qualified(&table.name)
             ),
         });
-    } else if !table.selectable {
+    } else if let Some(grant) = select_grant(table, needs_column, role) {
         missing.push("is not readable by the role".to_owned());
-        grants.push(format!("GRANT SELECT ON {} TO {role};", qualified(&table.name)));
+        grants.push(grant);
     }
     (missing, grants)
+}
+
+/// Returns the statement that lets the quoted role read the columns that a task needs, unless it can.
+#[must_use]
+pub fn select_grant(
+    table: &TableFacts,
+    needs_column: impl Fn(&str) -> bool,
+    role: &str,
+) -> Option<String> {
+    let stored = || table.columns.iter().filter(|it| !it.generated).map(|it| it.name.as_str());
+    let missing: Vec<_> = stored()
+        .filter(|it| needs_column(it) && !table.may_read(it))
+        .map(super::identifier)
+        .collect();
+    if table.selectable || (missing.is_empty() && !table.readable_columns.is_empty()) {
+        return None;
+    }
+    let columns = if stored().all(&needs_column) {
+        String::new()
+    } else {
+        format!(" ({})", missing.join(", "))
+    };
+    Some(format!("GRANT SELECT{columns} ON {} TO {role};", qualified(&table.name)))
 }
 
 /// Warns about include and exclude patterns that match no table, which usually indicates a typo.

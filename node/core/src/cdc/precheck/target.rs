@@ -109,13 +109,14 @@ fn are_before_0_11(observed: &TargetPrecheck) -> bool {
     observed.release == Some(Release::V0_10) || topics.any(TopicFacts::is_on_legacy_brokers)
 }
 
-/// Returns the tables' topics and the dead-letter topic.
+/// Returns the tables' topics and those for dead letters and schema changes.
 fn required_topics<'a>(input: &TargetInput<'a>) -> BTreeSet<&'a str> {
-    let dead_letters = match &input.spec.on_bad_record {
-        BadRecord::Stop => None,
-        BadRecord::DeadLetter(topic) => Some(topic.as_str()),
-    };
-    input.tables.iter().map(|table| table.topic.as_str()).chain(dead_letters).collect()
+    input
+        .tables
+        .iter()
+        .map(|table| table.topic.as_str())
+        .chain(input.spec.auxiliary_topics())
+        .collect()
 }
 
 fn exist(input: &TargetInput<'_>) -> Finding {

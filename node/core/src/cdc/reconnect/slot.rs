@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRew
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::rewind::{rewind_remedy, skip_remedy, then_snapshot};
+use crate::cdc::rewind::{rewind_remedy, skip_remedy, then_repair};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(
@@ -137,9 +137,9 @@ impl SlotProblem {
 fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> String {
     const LOST: &str = "undelivered changes cannot be recovered; to continue without them";
     if expected.managed {
-        return then_snapshot(&format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now)));
+        return then_repair(&format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now)));
     }
-    then_snapshot(&format!(
+    then_repair(&format!(
         "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}",
         expected.name,
         rewind_remedy(WalRewindTarget::Slot)
@@ -256,6 +256,7 @@ pub fn first_position(first: &FirstSlot<'_>) -> Result<PgPosition, Fault> {
         publications: Arc::clone(&first.publications),
         slot_restart: Lsn::ZERO,
         tables: None,
+        catalog_xmin: 0,
     })
 }
 

@@ -37,6 +37,7 @@ fn healthy() -> Fixture {
             publications: Arc::default(),
             slot_restart: Lsn::ZERO,
             tables: None,
+            catalog_xmin: 0,
         },
         server: ServerFacts {
             system_id: 7,

@@ -1,9 +1,8 @@
 //! Determines the key that a table had when a change was written.
 //!
 //! The evidence, strongest first: the replica identity flags of the Relation message, current
-//! indexes that are older than the change, and indexes seen earlier on this connection.
-
-use tidewire_shared::acknowledgement::{Acknowledgement, ProposedKey};
+//! indexes that are older than the change, and indexes seen earlier, starting with those in the task's
+//! catalog.
 
 use super::POLARDB_ROWID;
 use super::alignment::{Alignment, Position};
@@ -17,8 +16,8 @@ pub(crate) struct Keys {
     pub(crate) record: Option<Vec<String>>,
     /// The unique keys whose columns are all published: the primary key first, then by name.
     pub(crate) unique: Vec<UniqueKey>,
-    /// If `record` is unknown, the key that an operator can accept by resuming the task.
-    pub(crate) proposal: Option<ProposedKey>,
+    /// Whether `record` is only the replica identity, because the key cannot be determined.
+    pub(crate) is_guess: bool,
 }
 
 /// What is known about the keys of one table.
@@ -30,8 +29,6 @@ pub(crate) struct KeyEvidence<'a> {
     pub(crate) history: &'a [Vec<UniqueKey>],
     /// Whether `history` begins before the change was committed.
     pub(crate) history_is_older: bool,
-    /// What an operator has accepted by resuming the task.
-    pub(crate) acknowledged: &'a [Acknowledgement],
 }
 
 /// Whether transaction ID `left` was assigned before `right`, allowing for wraparound.
@@ -41,7 +38,8 @@ pub(crate) fn precedes(left: u32, right: u32) -> bool {
 
 /// The record key: the primary key, else the replica identity index, else the first UNIQUE NOT NULL
 /// index by name.
-pub(crate) fn preferred(keys: &[UniqueKey]) -> Option<&UniqueKey> {
+#[must_use]
+pub fn preferred(keys: &[UniqueKey]) -> Option<&UniqueKey> {
     let usable = keys.iter().filter(|key| key.primary || key.replica_identity || key.not_null);
     usable.min_by_key(|key| (!key.primary, !key.replica_identity, &key.name))
 }
@@ -57,18 +55,15 @@ impl KeyEvidence<'_> {
             .iter()
             .rev()
             .filter(|keys| self.table.is_none_or(|table| table.unique_keys != **keys))
-            .map(|keys| self.choose(keys, &flagged, Some(xid), by_name))
+            .map(|keys| self.choose(keys, &flagged, xid, by_name))
             .filter(|keys| keys.record.is_some());
         let Some(table) = self.table else {
             // The flags give the primary key's columns, but not their order.
             let is_key = self.message.identity == 'd' && flagged.len() == 1;
-            let record = is_key.then(|| flagged.clone());
-            return earlier.next().unwrap_or_else(|| Keys { record, ..Keys::default() });
+            return earlier.next().unwrap_or_else(|| Keys { is_guess: !is_key, ..self.guess() });
         };
         let alignment = Alignment::new(self.message, table);
-        let choose =
-            |xid| self.choose(&table.unique_keys, &flagged, xid, |it| alignment.position(it));
-        let current = choose(Some(xid));
+        let current = self.choose(&table.unique_keys, &flagged, xid, |it| alignment.position(it));
         let known = match current.record.as_deref() {
             // Dropping a column drops its indexes, and FULL does not flag key columns.
             Some([]) if self.message.identity == 'f' && alignment.has_dropped_column() => {
@@ -80,21 +75,11 @@ impl KeyEvidence<'_> {
             Some(_) => Some(current),
             None => earlier.next(),
         };
-        known.unwrap_or_else(|| self.propose(table, choose(None)))
+        known.unwrap_or_else(|| self.guess())
     }
 
-    /// Returns the `current` keys if an operator has accepted them, and otherwise proposes them.
-    fn propose(&self, table: &TableFacts, current: Keys) -> Keys {
-        let proposal = ProposedKey {
-            columns: current.record.unwrap_or_else(|| self.flagged()),
-            table: table.oid,
-            created_by: preferred(&table.unique_keys).and_then(|key| key.created_by).unwrap_or(0),
-            dropped_columns: table.dropped_columns.len(),
-        };
-        if Acknowledgement::ProposedKey(proposal.clone()).is_in(self.acknowledged) {
-            return Keys { record: Some(proposal.columns), ..current };
-        }
-        Keys { proposal: Some(proposal), ..Keys::default() }
+    fn guess(&self) -> Keys {
+        Keys { record: Some(self.flagged()), unique: Vec::new(), is_guess: true }
     }
 
     /// The transaction that created the table's current record key, if that follows `xid`.
@@ -102,13 +87,12 @@ impl KeyEvidence<'_> {
         preferred(&self.table?.unique_keys)?.created_by.filter(|created| precedes(xid, *created))
     }
 
-    /// Chooses the record key from one catalog snapshot, whose columns `locate` finds. Without
-    /// `xid`, the age of keys is ignored.
+    /// Chooses the record key from one catalog snapshot, whose columns `locate` finds.
     fn choose(
         &self,
         snapshot: &[UniqueKey],
         flagged: &[String],
-        xid: Option<u32>,
+        xid: u32,
         locate: impl Fn(&str) -> Position,
     ) -> Keys {
         let identity = self.message.identity;
@@ -119,8 +103,7 @@ impl KeyEvidence<'_> {
         let mut unique = Vec::new();
         let mut partly_published = false;
         for key in snapshot {
-            let is_newer =
-                xid.zip(key.created_by).is_some_and(|(xid, created)| precedes(xid, created));
+            let is_newer = key.created_by.is_some_and(|created| precedes(xid, created));
             let positions: Vec<_> = key.columns.iter().map(|name| locate(name)).collect();
             let mut columns = self.names(&positions);
             if is_newer && (self.was_retyped(key) || is_flagged(&key.columns)) {
@@ -158,7 +141,7 @@ impl KeyEvidence<'_> {
         };
         unique.retain(|key| !key.columns.is_empty());
         unique.sort_by(|a, b| (!a.primary, &a.name).cmp(&(!b.primary, &b.name)));
-        Keys { record, unique, proposal: None }
+        Keys { record, unique, is_guess: false }
     }
 
     /// Whether the message has all columns of `key`, one of them with another type. `ALTER COLUMN

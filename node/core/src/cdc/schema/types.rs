@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use super::{ColumnDetail, RelationColumn};
-use crate::cdc::data_type::{DROPPED_TYPE, LogicalType, built_in};
+use crate::cdc::data_type::{DROPPED_TYPE, LogicalType, built_in, money};
 use crate::cdc::decode::pgoutput::RelationMessageColumn;
 use crate::cdc::facts::{TableFacts, TypeFacts};
 
@@ -48,6 +48,8 @@ pub struct StreamType {
 pub(crate) struct Types {
     catalog: HashMap<u32, TypeFacts>,
     stream: HashMap<u32, StreamType>,
+    /// The decimal places of `money`, unless they are those of the C locale.
+    pub(crate) money_scale: Option<u32>,
 }
 
 impl Types {
@@ -75,6 +77,9 @@ impl Types {
         let mut current = table.iter().flat_map(|table| &table.columns);
         let current = current.find(|it| it.name == sent.name && it.type_oid == sent.type_oid);
         let base = self.base(sent.type_oid);
+        let money_scale = self.money_scale.filter(|_| money::is_money(&base)).map(u32::cast_signed);
+        let current_default =
+            current.filter(|_| money_scale.is_none()).and_then(|it| it.default.clone());
         let (type_oid, type_name) = match (base.oid, base.name.strip_prefix('_')) {
             (POLARDB_DATE, _) => (TIMESTAMP, "timestamp".to_owned()),
             (POLARDB_DATE_ARRAY, _) => (TIMESTAMP_ARRAY, "timestamp[]".to_owned()),
@@ -89,7 +94,7 @@ impl Types {
             type_name,
             in_identity: sent.in_identity,
             detail: ColumnDetail {
-                type_modifier: base.domain_modifier.unwrap_or(sent.type_modifier),
+                type_modifier: money_scale.or(base.domain_modifier).unwrap_or(sent.type_modifier),
                 type_dropped: self.unresolved(sent.type_oid).is_some(),
                 not_null: current.is_some_and(|column| column.not_null),
                 element: if base.element == POLARDB_DATE { TIMESTAMP } else { base.element },
@@ -97,7 +102,7 @@ impl Types {
                 element_name: base.element_name,
                 inner_arrays: base.inner_arrays,
                 labels: base.labels,
-                default: current.and_then(|column| column.default.clone()),
+                default: current_default,
             },
         }
     }

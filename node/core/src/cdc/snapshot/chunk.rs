@@ -53,12 +53,14 @@ impl TableShape {
 }
 
 /// Returns the index in whose order a table is read: the replica identity, which every change
-/// carries, or else the record key. `None` if there is none or not all its columns are published.
+/// carries, or else the record key. `None` if there is none, it cannot order all rows, or not all
+/// its columns are published.
 #[must_use]
 pub fn scan_key(table: &TableFacts, is_published: impl Fn(&str) -> bool) -> Option<&UniqueKey> {
     let identity = table.unique_keys.iter().find(|it| table.identity == 'i' && it.replica_identity);
     let key = identity.or_else(|| preferred(&table.unique_keys))?;
-    key.columns.iter().all(|name| is_published(name)).then_some(key)
+    let is_ordered = !table.unordered_keys.contains(&key.name);
+    (is_ordered && key.columns.iter().all(|name| is_published(name))).then_some(key)
 }
 
 /// The result of one transaction of a snapshot.
@@ -80,6 +82,8 @@ pub struct Chunk {
     pub rows: ChunkRows,
     /// Whether the table has no further range or rows to scan.
     pub scanned: bool,
+    /// The heap pages before this one have been checked against the index.
+    pub checked_pages: u64,
 }
 
 impl Chunk {
@@ -105,6 +109,38 @@ pub enum ChunkKind {
     Rows(Option<RowKey>),
     /// The rows that have these keys, except those that the scan has yet to reach.
     Reread(Vec<RowKey>),
+    /// The rows that have these keys, for a repair.
+    Repair(Vec<RepairKey>),
+}
+
+/// A key under which a topic differs from its table.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RepairKey {
+    /// The values of the record key.
+    pub key: RowKey,
+    /// The old tuple of the delete to write if the table has no such row.
+    pub(super) delete: Option<Vec<u8>>,
+}
+
+impl RepairKey {
+    /// A key that the table had when it was compared.
+    #[must_use]
+    pub fn present(key: RowKey) -> Self {
+        Self { key, delete: None }
+    }
+
+    /// A key that only the topic had. `values` has the known values of the table's columns, where the
+    /// inner `None` is NULL.
+    #[must_use]
+    pub fn extra(key: RowKey, values: &[Option<Option<&[u8]>>]) -> Self {
+        Self { key, delete: Some(super::tuple::partial_old(values)) }
+    }
+}
+
+impl fmt::Debug for RepairKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
 }
 
 /// Rows in the tuple format of pgoutput, so that they are filtered and encoded like inserts.

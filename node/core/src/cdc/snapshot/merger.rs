@@ -5,21 +5,25 @@
 //! chunks see every earlier change. Whenever a chunk cannot be brought up to date, the attempt
 //! ends, and the reader begins another one at the cursor.
 
+mod catalog;
+mod repair;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RowKey, Scan, TablePositions};
+use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TablePositions};
 
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind, Visibility};
+use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
 /// position record.
 const MAX_REREAD_BYTES: usize = 64 << 10;
 
-/// A message from the snapshot reader. Messages must arrive in the order in which they were sent.
+/// A message from the readers of the source. Each one's messages must arrive in order.
 #[derive(Debug)]
 pub enum ReaderEvent {
     /// Ends the current attempt and begins another.
@@ -44,6 +48,12 @@ pub enum ReaderEvent {
     },
     /// This table no longer exists.
     Dropped(u32),
+    /// A comparison of the catalog with the source.
+    Observed(Box<Observation>),
+    /// The comparison for this table's repair begins.
+    RepairBegun(u32),
+    /// This table's repair has ended.
+    RepairEnded(u32, Result<(), RepairFailure>),
 }
 
 /// What the reader needs to know about the [`Merger`].
@@ -55,6 +65,15 @@ pub struct MergerView {
     pub attempt: u64,
     /// The number of its chunks that have been emitted, or `None` once it has ended.
     pub emitted: Option<u64>,
+    /// The number of repair chunks that have been emitted on this connection.
+    pub repair_chunks: u64,
+    /// Whether an observation has taken effect on this connection.
+    pub is_observed: bool,
+    /// Whether an observation waits for the stream, so that further ones are ignored.
+    pub has_observation: bool,
+    /// The [`PgPosition::catalog_xmin`](tidewire_shared::PgPosition) of `tables`, or 0 if it has not
+    /// changed on this connection.
+    pub catalog_xmin: u32,
 }
 
 /// The snapshot state of one replication connection.
@@ -67,6 +86,8 @@ pub struct Merger {
     attempt: Option<Attempt>,
     /// Tables whose snapshot started over, each with the reason.
     restarts: Vec<(u32, &'static str)>,
+    observations: catalog::Observations,
+    repair_chunks: u64,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +120,15 @@ impl Merger {
     #[must_use]
     pub fn view(&self) -> MergerView {
         let emitted = self.attempt.as_ref().map(|attempt| attempt.emitted);
-        MergerView { tables: Arc::clone(&self.tables), attempt: self.last_attempt, emitted }
+        MergerView {
+            tables: Arc::clone(&self.tables),
+            attempt: self.last_attempt,
+            emitted,
+            repair_chunks: self.repair_chunks,
+            is_observed: self.observations.has_applied,
+            has_observation: self.observations.waiting.is_some(),
+            catalog_xmin: self.catalog_xmin(),
+        }
     }
 
     /// Handles a message from the reader. Chunks of an attempt that has ended are ignored.
@@ -107,7 +136,7 @@ impl Merger {
         match (event, &mut self.attempt) {
             (ReaderEvent::Begin { attempt, table }, _) => {
                 self.last_attempt = attempt;
-                let is_pending = self.tables.pending.contains(&table);
+                let is_pending = self.tables.pending.contains(&table) || self.is_repairing(table);
                 self.attempt = is_pending.then(|| Attempt { table, ..Attempt::default() });
             }
             (ReaderEvent::Visible(visibility), Some(attempt)) if attempt.chunks.is_empty() => {
@@ -129,6 +158,9 @@ impl Merger {
                 }
             }
             (ReaderEvent::Dropped(table), _) => self.finish(table),
+            (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
+            (ReaderEvent::RepairBegun(table), _) => self.begin_repair(table),
+            (ReaderEvent::RepairEnded(table, result), _) => self.end_repair(table, result),
         }
     }
 
@@ -198,6 +230,8 @@ impl Merger {
         let scan = Arc::make_mut(&mut self.tables).scans.get_mut(table);
         let Some((chunk, scan)) = chunks.front().zip(scan) else { return Ok(()) };
         let is_reread = matches!(chunk.kind, ChunkKind::Reread(_));
+        let cursor_key =
+            if chunk.range.key.is_empty() { Vec::new() } else { patches.key().to_vec() };
         while let Some(row) = chunk.rows.tuple(*next) {
             let key = (!scan.reread.is_empty()).then(|| chunk.rows.cursor(*next, patches.key()));
             let listed = key.flatten().filter(|key| scan.reread.contains(key));
@@ -212,13 +246,13 @@ impl Merger {
                 && *next < chunk.len()
             {
                 if !is_reread {
-                    scan.cursor = chunk.rows.cursor(*next - 1, patches.key());
+                    scan.cursor = chunk.rows.cursor(*next - 1, &cursor_key);
                 }
                 return Ok(());
             }
         }
         match &chunk.kind {
-            ChunkKind::Bounds => {}
+            ChunkKind::Bounds | ChunkKind::Repair(_) => {}
             ChunkKind::Rows(cursor) => scan.cursor.clone_from(cursor),
             ChunkKind::Reread(keys) => {
                 for key in keys.iter().filter(|key| !patches.reread.contains(key)) {
@@ -227,7 +261,7 @@ impl Merger {
             }
         }
         scan.rows += chunk.rows.skipped as u64;
-        scan.scanned = chunk.scanned;
+        (scan.scanned, scan.checked_pages) = (chunk.scanned, chunk.checked_pages);
         let (table, is_done) = (*table, scan.scanned && scan.reread.is_empty());
         if is_done {
             self.finish(table)
@@ -244,13 +278,20 @@ impl Merger {
         };
         let Some(chunk) = attempt.chunks.front() else { return };
         let (table, message) = (attempt.table, chunk.shape.message());
-        let key: Option<Vec<_>> = chunk.range.key.iter().map(|it| message.position(it)).collect();
+        let key: Option<Vec<_>> = match chunk.range.key.as_slice() {
+            // A table that is read in `ctid` order may still have an index that identifies its rows.
+            [] if message.identity != 'f' => Some(
+                (0..message.columns.len()).filter(|at| message.columns[*at].in_identity).collect(),
+            ),
+            names => names.iter().map(|it| message.position(it)).collect(),
+        };
         let Some(patches) = key.and_then(|key| attempt.tail.patches(layout_hash(&message), &key))
         else {
             self.attempt = None;
             return;
         };
-        let unseen_keys = patches.reread.clone();
+        let unseen_keys = patches.reread.iter().filter(|_| !chunk.range.key.is_empty());
+        let unseen_keys: Vec<_> = unseen_keys.cloned().collect();
         attempt.emission = Some((0, patches));
         if chunk.kind != ChunkKind::Bounds {
             return;
@@ -259,11 +300,16 @@ impl Merger {
         let mut scan = Scan { range: chunk.range.clone(), ..Scan::default() };
         match scans.get(&table) {
             Some(before) if before.range.relation == scan.range.relation => {
-                self.restarts.push((table, "its key was redefined or it was rewritten"));
+                let reason = "its key was redefined or it was rewritten";
+                self.restarts.extend((before.rows > 0).then_some((table, reason)));
             }
             before => scan.rows = before.map_or(0, |before| before.rows),
         }
+        let is_first = scan.rows == 0;
         scans.insert(table, scan);
+        if is_first {
+            self.clear_drift_for_snapshot(table);
+        }
         self.reread(table, unseen_keys);
     }
 

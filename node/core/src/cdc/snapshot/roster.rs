@@ -1,20 +1,36 @@
-//! Decides at each startup which tables have joined the task and which need a snapshot.
+//! Decides at each startup which tables have joined the task and which need a snapshot or repair.
 //!
 //! The result follows from the stored position, the catalog and the operator's requests. A node that
 //! dies before storing it, for example right after publishing a table, therefore loses nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
-use tidewire_shared::{Lsn, PgPosition, SnapshotRequest, TablePositions};
+use tidewire_shared::{
+    CatalogEntry, Drift, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TablePositions,
+};
 
-use crate::cdc::facts::ServerFacts;
-use crate::cdc::publication_mark::name_hash;
+use crate::cdc::catalog::destination;
+use crate::cdc::facts::{ServerFacts, UniqueKey};
 
 /// The first minor releases whose walsenders notice a table that is published while a transaction
 /// is writing to it. Earlier ones can omit the table's changes until they reconnect.
 const OPEN_WRITER_FIX_RELEASES: &[(u32, u32)] = &[(13, 21), (14, 18), (15, 13), (16, 9), (17, 5)];
+
+/// The message for [`DriftCause::Replaced`].
+pub(super) const REPLACED: &str =
+    "its topic has earlier records under its name that its changes do not continue";
+
+/// The number of departed tables whose names are remembered. They are part of every position record.
+const MAX_DEPARTED: usize = 256;
+
+/// Remembers that `destination` has records of a table that no longer goes there.
+pub(super) fn depart(state: &mut TablePositions, destination: u32) {
+    state.departed.retain(|it| *it != destination);
+    state.departed.push(destination);
+    state.departed.drain(..state.departed.len().saturating_sub(MAX_DEPARTED));
+}
 
 /// Whether the stream must reconnect after the open writers of a newly published table have ended.
 #[must_use]
@@ -44,12 +60,17 @@ pub struct TaskTable {
     pub topic: String,
     /// Whether the task delivers its inserts. Otherwise it delivers no existing rows either.
     pub inserts: bool,
+    /// Its current unique keys.
+    pub keys: Vec<UniqueKey>,
 }
 
 impl TaskTable {
-    /// Under another name or in another topic, consumers see a table that has no earlier records.
     fn destination(&self) -> u32 {
-        name_hash(&format!("{} {}", self.topic, self.name))
+        destination(&self.topic, &self.name)
+    }
+
+    fn entry(&self, has_records: bool) -> Arc<CatalogEntry> {
+        Arc::new(CatalogEntry { keys: self.keys.clone(), has_records, ..CatalogEntry::default() })
     }
 }
 
@@ -71,13 +92,20 @@ impl Roster<'_> {
         TablePositions {
             known: Arc::new(self.destinations(|_| true)),
             pending: initial.map(|table| table.oid).collect(),
+            catalog: Arc::new(self.tables.iter().map(|it| (it.oid, it.entry(false))).collect()),
             ..TablePositions::default()
         }
     }
 
-    /// Returns the state for a stream that starts at `position`. `requests` are oldest first.
+    /// Returns the state for a stream that starts at `position`. The requests for snapshots and
+    /// for repairs are oldest first.
     #[must_use]
-    pub fn resume(&self, position: &PgPosition, requests: &[SnapshotRequest]) -> TablePositions {
+    pub fn resume(
+        &self,
+        position: &PgPosition,
+        requests: &[SnapshotRequest],
+        repairs: &[SnapshotRequest],
+    ) -> TablePositions {
         let mut state = match &position.tables {
             Some(stored) => TablePositions::clone(stored),
             None => self.for_earlier_release(position),
@@ -96,12 +124,61 @@ impl Roster<'_> {
                 state.pending.insert(table.oid);
             }
         }
-        for request in requests {
-            if request.id > state.last_request {
-                self.apply(request, &mut state);
-            }
+        self.update_catalog(&mut state, &before);
+        let applied = state.last_request;
+        for request in requests.iter().filter(|request| request.id > applied) {
+            self.apply(request, &mut state);
+        }
+        for request in repairs.iter().filter(|request| request.id > applied) {
+            self.apply_repair(request, &mut state);
         }
         state
+    }
+
+    /// Gives every table an entry, and warns about those that take the place of another. `before` has
+    /// the destinations at the stored position.
+    fn update_catalog(&self, state: &mut TablePositions, before: &BTreeMap<u32, u32>) {
+        for (oid, destination) in before {
+            if state.known.get(oid) != Some(destination)
+                && state.catalog.get(oid).is_none_or(|it| it.has_records)
+            {
+                depart(state, *destination);
+            }
+        }
+        let mut writers = BTreeMap::<u32, BTreeSet<u32>>::new();
+        for (oid, entry) in state.catalog.iter() {
+            entry
+                .layout
+                .iter()
+                .for_each(|it| writers.entry(it.destination).or_default().extend([*oid]));
+        }
+        for table in self.tables {
+            let (earlier, destination) = (before.get(&table.oid), table.destination());
+            let stays = earlier == Some(&destination);
+            if stays && state.catalog.contains_key(&table.oid) {
+                continue;
+            }
+            // A table that stays has no entry if an earlier release delivered it.
+            let entry = Arc::make_mut(&mut state.catalog)
+                .entry(table.oid)
+                .or_insert_with(|| table.entry(stays));
+            let entry = Arc::make_mut(entry);
+            if earlier.is_some() && !stays {
+                (entry.has_records, entry.drift, entry.repair) = Default::default();
+            }
+            // Under FOR ALL TABLES, the stream delivers a new table's own rows before it joins.
+            let mut writers = writers.get(&destination).into_iter().flatten();
+            let has_predecessor =
+                state.departed.contains(&destination) || writers.any(|oid| *oid != table.oid);
+            if !stays
+                && has_predecessor
+                && entry.drift.iter().all(|it| it.cause != DriftCause::Replaced)
+            {
+                entry
+                    .drift
+                    .push(Drift { cause: DriftCause::Replaced, message: REPLACED.to_owned() });
+            }
+        }
     }
 
     /// Release 0.1.0 stored no tables, but its publication marks list them, unless the publication
@@ -116,7 +193,7 @@ impl Roster<'_> {
     }
 
     fn apply(&self, request: &SnapshotRequest, state: &mut TablePositions) {
-        state.last_request = request.id;
+        state.last_request = state.last_request.max(request.id);
         let is_requested = |oid: &u32| request.tables.is_empty() || request.tables.contains(oid);
         for table in self.tables.iter().filter(|it| it.inserts && is_requested(&it.oid)) {
             state.scans.remove(&table.oid);
@@ -124,6 +201,20 @@ impl Roster<'_> {
                 state.pending.insert(table.oid);
             } else if state.pending.remove(&table.oid) {
                 state.incomplete.insert(table.oid);
+            }
+        }
+    }
+
+    fn apply_repair(&self, request: &SnapshotRequest, state: &mut TablePositions) {
+        state.last_request = state.last_request.max(request.id);
+        let is_requested = |oid: &u32| request.tables.is_empty() || request.tables.contains(oid);
+        for oid in self.tables.iter().map(|table| table.oid).filter(is_requested) {
+            let Some(entry) = Arc::make_mut(&mut state.catalog).get_mut(&oid) else { continue };
+            let entry = Arc::make_mut(entry);
+            entry.repair = (!request.cancel).then(Repair::queued);
+            if request.cancel {
+                entry.drift.clear();
+                state.incomplete.remove(&oid);
             }
         }
     }

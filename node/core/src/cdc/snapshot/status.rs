@@ -7,6 +7,7 @@ use tidewire_shared::spec::{SnapshotMode, TableName};
 use tidewire_shared::{Fault, SnapshotProgress, TablePositions, TableReport, TableState};
 
 use super::{Roster, TaskTable};
+use crate::cdc::schema::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
 const MIN_RATE_MS: u64 = 1_000;
@@ -34,6 +35,12 @@ pub struct StatusBoard {
     pub durable: Arc<TablePositions>,
     /// Why tables cannot join or be read right now.
     pub faults: BTreeMap<u32, Fault>,
+    /// The tables that another session has kept locked, each with the lock's holder.
+    pub locks: BTreeMap<u32, Fault>,
+    /// Whether the delivery mode allows repairs.
+    pub can_repair: bool,
+    /// What the running repair of each table is doing.
+    pub repair_activities: BTreeMap<u32, String>,
     /// The server's estimates of the number of rows.
     pub estimates: BTreeMap<u32, u64>,
     /// The table that is being read, with the time and its number of rows when reading began.
@@ -68,13 +75,11 @@ impl StatusBoard {
     pub fn reports(&self, now_ms: u64) -> Vec<TableReport> {
         let published = self.tables.iter().map(|table| self.report(table, now_ms));
         let unpublished = self.unpublished.iter().map(|table| TableReport {
-            oid: table.oid,
-            name: table.name.to_string(),
             state: TableState::Waiting,
             published: false,
             fault: Some(table.fault.clone()),
-            incomplete: false,
             snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
+            ..TableReport::streaming(table.oid, table.name.to_string())
         });
         let mut reports: Vec<_> = published.chain(unpublished).collect();
         reports.sort_by(|a, b| a.name.cmp(&b.name));
@@ -85,10 +90,14 @@ impl StatusBoard {
         let oid = table.oid;
         let (pending, joining) =
             (self.durable.pending.contains(&oid), self.durable.joining.contains_key(&oid));
-        let fault = self.faults.get(&oid).filter(|_| pending || joining).cloned();
+        let entry = self.durable.catalog.get(&oid).cloned().unwrap_or_default();
+        let is_repairing = entry.repair.as_ref().is_some_and(|repair| repair.running);
+        let lock = self.locks.get(&oid);
+        let fault =
+            self.faults.get(&oid).filter(|_| pending || joining || is_repairing).or(lock).cloned();
         let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
         let state = match (joining, pending, is_read) {
-            (false, false, _) => TableState::Streaming,
+            (false, false, _) if lock.is_none() => TableState::Streaming,
             (false, true, true) => TableState::Snapshotting,
             _ => TableState::Waiting,
         };
@@ -106,6 +115,15 @@ impl StatusBoard {
             fault,
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),
+            drift: entry.drift.clone(),
+            repairable: self.can_repair && table.inserts && record_key(&entry.keys).is_some(),
+            repair: entry.repair.clone(),
+            repair_activity: self
+                .repair_activities
+                .get(&oid)
+                .filter(|_| is_repairing)
+                .cloned()
+                .unwrap_or_default(),
         }
     }
 
@@ -126,6 +144,7 @@ mod tests {
             name: TableName { schema: "s".into(), table: format!("t{oid}") },
             topic: String::new(),
             inserts: true,
+            keys: Vec::new(),
         };
         let durable = TablePositions {
             pending: [1, 2].into(),

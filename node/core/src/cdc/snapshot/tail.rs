@@ -92,6 +92,12 @@ impl Tail {
         }
         Some(patches)
     }
+
+    /// Returns the values of the `key` columns before and after each change.
+    pub(super) fn keys(&self, key: &[usize]) -> BTreeSet<RowKey> {
+        let images = self.entries.iter().filter_map(|entry| RowImages::parse(&entry.tuples));
+        images.flat_map(|it| [it.old_key(key), it.new_key(key)]).flatten().collect()
+    }
 }
 
 impl fmt::Debug for Tail {

@@ -104,13 +104,26 @@ pub(super) fn write<'a>(
     // A table has at most 1,600 columns, and a value at most 1 GiB.
     out.push(b'N');
     out.extend_from_slice(&u16::try_from(values.len()).unwrap_or(u16::MAX).to_be_bytes());
+    values.for_each(|value| write_value(out, value));
+}
+
+/// Returns an old-row tuple. The outer `None` is a value that is not known, and the inner one NULL.
+pub(super) fn partial_old(values: &[Option<Option<&[u8]>>]) -> Vec<u8> {
+    let mut out = vec![b'O'];
+    out.extend_from_slice(&u16::try_from(values.len()).unwrap_or(u16::MAX).to_be_bytes());
     for value in values {
-        let Some(text) = value else {
-            out.push(b'n');
-            continue;
-        };
-        out.push(b't');
-        out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
-        out.extend_from_slice(text);
+        match value {
+            Some(value) => write_value(&mut out, *value),
+            None => out.push(b'u'),
+        }
     }
+    out
+}
+
+#[inline]
+fn write_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
+    let Some(text) = value else { return out.push(b'n') };
+    out.push(b't');
+    out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
+    out.extend_from_slice(text);
 }

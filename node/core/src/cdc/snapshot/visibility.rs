@@ -8,6 +8,7 @@ use crate::cdc::schema::keys::precedes;
 /// within 2³¹ of each other, so they still compare correctly across a wraparound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visibility {
+    xmin: u32,
     xmax: u32,
     /// Transactions before `xmax` that were still running, sorted.
     running: Vec<u32>,
@@ -18,17 +19,22 @@ impl Visibility {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let xid = |text: &str| u32::try_from(text.parse::<u64>().ok()? % (1 << 32)).ok();
-        let (_xmin, rest) = text.split_once(':')?;
+        let (xmin, rest) = text.split_once(':')?;
         let (xmax, running) = rest.split_once(':')?;
         let mut running = running.split_terminator(',').map(xid).collect::<Option<Vec<_>>>()?;
         running.sort_unstable();
-        Some(Self { xmax: xid(xmax)?, running })
+        Some(Self { xmin: xid(xmin)?, xmax: xid(xmax)?, running })
     }
 
     /// Whether transaction `xid` had ended when the snapshot was taken.
     #[must_use]
     pub fn sees(&self, xid: u32) -> bool {
         precedes(xid, self.xmax) && self.running.binary_search(&xid).is_err()
+    }
+
+    /// All transactions before this one had ended.
+    pub(crate) fn xmin(&self) -> u32 {
+        self.xmin
     }
 
     /// A transaction ID that follows all those that the snapshot sees.

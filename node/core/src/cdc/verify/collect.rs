@@ -7,7 +7,8 @@ use bincode::{Decode, Encode};
 use tidewire_shared::spec::FormatKind;
 
 use super::report::{Caveat, Tally};
-use crate::cdc::change::Operation;
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Operation, Value};
 use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
 use crate::cdc::encode::{EncodedBatch, reader_for};
 use crate::cdc::schema::Relation;
@@ -35,6 +36,9 @@ pub struct Entry {
     pub(super) cells: Vec<Cell>,
     /// The key as text. Empty unless keys were requested.
     pub(super) label: String,
+    /// For a repair, the values of [`Relation::locating_columns`]: as PostgreSQL prints them for a
+    /// source row, and otherwise as the record has them.
+    pub(super) locator: Vec<Option<String>>,
 }
 
 impl Entry {
@@ -90,6 +94,8 @@ pub(super) struct Table {
     pub(super) columns: Vec<String>,
     /// The key among those columns; empty without one.
     pub(super) key: Vec<String>,
+    /// For a repair, the names of [`Relation::locating_columns`].
+    locating_columns: Vec<String>,
     /// The offset of the last truncate in each partition.
     pub(super) truncated_at: HashMap<u32, i64>,
     pub(super) tally: Tally,
@@ -100,6 +106,7 @@ pub(super) struct Table {
 pub struct Collector {
     reader: &'static dyn RecordReader,
     show_keys: bool,
+    pub(super) repairs: bool,
     pub(super) tables: Vec<Table>,
     /// Indexes into `tables`, by the names that records use.
     by_name: HashMap<String, usize>,
@@ -119,6 +126,7 @@ impl Collector {
         Self {
             reader: reader_for(format),
             show_keys,
+            repairs: false,
             tables: Vec::new(),
             by_name: HashMap::new(),
             exclusive,
@@ -128,6 +136,12 @@ impl Collector {
         }
     }
 
+    /// Creates a collector whose fold also returns each [`Difference`](super::Difference).
+    #[must_use]
+    pub fn for_repair(format: FormatKind, exclusive: bool) -> Self {
+        Self { repairs: true, ..Self::new(format, false, exclusive) }
+    }
+
     /// Adds a table of `database` and returns its index, which counts up from 0.
     pub fn add_table(&mut self, database: &str, relation: &Relation) -> usize {
         let columns: Vec<_> = relation.columns.iter().map(|it| it.out_name.clone()).collect();
@@ -135,17 +149,38 @@ impl Collector {
         let index = self.tables.len();
         self.by_name.insert(self.reader.table_name(database, relation), index);
         let (truncated_at, tally) = Default::default();
-        self.tables.push(Table { columns, key, truncated_at, tally });
+        let locating = relation.locating_columns().into_iter().filter(|_| self.repairs);
+        let locating_columns = locating.map(|at| columns[at].clone()).collect();
+        self.tables.push(Table { columns, key, locating_columns, truncated_at, tally });
         index
     }
 
-    /// Appends the entries for source rows of one table, which `batch` holds as inserts. A row that
-    /// cannot be encoded or read counts as unverified.
-    pub fn add_rows(&mut self, table: usize, batch: &EncodedBatch, out: &mut Vec<Entry>) {
+    /// Appends the entries for source rows of one table, which `changes` holds as inserts and `batch` as
+    /// records. A row that cannot be encoded or read counts as unverified.
+    pub fn add_rows(
+        &mut self,
+        table: usize,
+        changes: &ChangeBatch,
+        batch: &EncodedBatch,
+        out: &mut Vec<Entry>,
+    ) {
         let before = out.len();
-        for record in batch.records.iter().filter(|record| !record.dead_letter) {
-            let row = self.reader.change(batch.value(record));
-            out.extend(row.and_then(|row| self.entry(table, None, [&row.after; 2])));
+        let locating =
+            changes.relations().first().filter(|_| self.repairs).map(|it| it.locating_columns());
+        // A dead letter can have several parts.
+        let records = batch.records.chunk_by(|a, b| a.dead_letter && a.identity == b.identity);
+        for (record, change) in records.map(|parts| &parts[0]).zip(changes.changes()) {
+            let row = self.reader.change(batch.value(record)).filter(|_| !record.dead_letter);
+            let Some(mut entry) = row.and_then(|row| self.entry(table, None, [&row.after; 2]))
+            else {
+                continue;
+            };
+            let text = |at: &usize| match changes.new_image(change).value(*at) {
+                Value::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
+                Value::Null | Value::Missing => None,
+            };
+            entry.locator = locating.iter().flatten().map(text).collect();
+            out.push(entry);
         }
         let (rows, tally) = (batch.counters.insert, &mut self.tables[table].tally);
         tally.rows += rows;
@@ -244,8 +279,14 @@ impl Collector {
     /// lacks, because some formats omit unchanged columns from one image of an update.
     fn entry(&self, index: usize, event: Option<Event>, rows: [&Row; 2]) -> Option<Entry> {
         let table = &self.tables[index];
-        let mut entry =
-            Entry { table: index, key: 0, event, cells: Vec::new(), label: String::new() };
+        let mut entry = Entry {
+            table: index,
+            key: 0,
+            event,
+            cells: Vec::new(),
+            label: String::new(),
+            locator: Vec::new(),
+        };
         let key: Vec<_> = if table.key.is_empty() {
             table.columns.iter().map(|name| value(rows, name).flatten()).collect()
         } else {
@@ -262,6 +303,9 @@ impl Collector {
                 Some(Some(text)) => hash(text).max(NULL + 1),
             };
             entry.cells = table.columns.iter().map(cell).collect();
+            let locating = table.locating_columns.iter().filter(|_| event.is_some());
+            entry.locator =
+                locating.map(|name| value(rows, name).flatten().map(str::to_owned)).collect();
         }
         if self.show_keys {
             let parts = table.key.iter().zip(key);

@@ -4,9 +4,12 @@
 //! separately, and the partition with the latest source position holds its current row.
 //!
 //! The insert of a key change can lack columns, which it inherits from the old key. That key is
-//! usually in another bucket, so an extra pass over all buckets collects the old rows first.
+//! usually in another bucket, so an extra pass over all buckets collects the old rows first. A repair
+//! inherits nothing, because a consumer of the new key's partition cannot.
 
 use std::collections::{BTreeMap, HashMap};
+
+use bincode::{Decode, Encode};
 
 use super::collect::{Cell, Collector, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
@@ -30,6 +33,25 @@ pub struct Fold {
     keyed: HashMap<u128, Keyed>,
     keyless: HashMap<u128, Keyless>,
     bucket_bytes: usize,
+    differences: Vec<Difference>,
+}
+
+/// A key that a repair must look at.
+#[derive(Clone, Encode, Decode)]
+pub struct Difference {
+    /// The table's index in the [`Collector`].
+    pub table: usize,
+    /// Whether the scan found no row. `locator` is then in the terms of the format.
+    pub is_extra: bool,
+    /// The values of [`Relation::locating_columns`](crate::cdc::schema::Relation::locating_columns).
+    pub locator: Vec<Option<String>>,
+}
+
+impl std::fmt::Debug for Difference {
+    /// Omits the locator, which holds row values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Difference").field("table", &self.table).finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -50,12 +72,15 @@ type Version = (Position, bool);
 struct Keyed {
     table: usize,
     label: String,
+    locator: Vec<Option<String>>,
     source: Option<Vec<Cell>>,
     /// Several source rows have this key, because the format drops part of its value.
     ambiguous: bool,
     partitions: Vec<KeyInPartition>,
     /// A record in the window left the key equal to the source.
     matched: bool,
+    /// An update in the window moved the row in the heap, so the scan can see it twice or never.
+    moved: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +110,8 @@ impl Fold {
     #[must_use]
     pub fn new(collected: Collector) -> Self {
         Self {
-            preparing: !collected.partial_inserts.is_empty(),
+            preparing: !collected.partial_inserts.is_empty() && !collected.repairs,
+            differences: Vec::new(),
             collected,
             old_rows: BTreeMap::new(),
             old_rows_bytes: 0,
@@ -104,7 +130,7 @@ impl Fold {
 
     /// Adds the next entry of the current bucket.
     pub fn add(&mut self, entry: Entry) {
-        let Entry { table: index, key, event, mut cells, label } = entry;
+        let Entry { table: index, key, event, mut cells, label, locator } = entry;
         let Some(table) = self.collected.tables.get(index) else { return };
         let truncated =
             |it: Event| table.truncated_at.get(&it.partition).is_some_and(|at| it.offset < *at);
@@ -120,9 +146,13 @@ impl Fold {
             return state.add(event);
         }
         let state = self.keyed.entry(key).or_insert_with(|| {
-            self.bucket_bytes += row_bytes + label.len();
+            let values = locator.iter().flatten().map(|value| size_of::<String>() + value.len());
+            self.bucket_bytes += row_bytes + label.len() + values.sum::<usize>();
             Keyed { table: index, label, ..Keyed::default() }
         });
+        if state.source.is_none() && !locator.is_empty() {
+            state.locator = locator;
+        }
         let Some(event) = event else {
             state.ambiguous |= state.source.replace(cells).is_some();
             return;
@@ -165,6 +195,12 @@ impl Fold {
                 state.moved_across().for_each(|(at, row)| self.keep_old_row(at, row.clone()));
             } else if let Some((mismatch, column)) = state.outcome() {
                 let table = &mut self.collected.tables[state.table];
+                // No record can tell rows apart whose keys the format writes alike.
+                if self.collected.repairs && (!state.ambiguous || state.moved) {
+                    let (is_extra, locator) = (state.source.is_none(), state.locator);
+                    self.differences.push(Difference { table: state.table, is_extra, locator });
+                    continue;
+                }
                 table.tally.count(mismatch, 1, state.label);
                 table.tally.columns.extend(column.and_then(|at| table.columns.get(at)).cloned());
             }
@@ -173,6 +209,11 @@ impl Fold {
             state.count(&mut self.collected.tables[state.table].tally);
         }
         self.discard_bucket();
+    }
+
+    /// Takes the differences of the finished buckets. The tallies of a repair do not count them.
+    pub fn take_differences(&mut self) -> Vec<Difference> {
+        std::mem::take(&mut self.differences)
     }
 
     /// Ends a pass. Returns the tallies by table index, or `None` if another pass is needed.
@@ -211,6 +252,7 @@ impl Keyed {
         }
         state.position = event.position.unwrap_or(state.position);
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
+        self.moved |= event.in_window && event.effect == Effect::Update;
         let previous = state.row.take();
         state.row = match (event.effect, &previous) {
             (Effect::Delete, _) => None,
@@ -236,7 +278,7 @@ impl Keyed {
     }
 
     fn outcome(&self) -> Outcome {
-        if self.ambiguous {
+        if self.ambiguous && !self.moved {
             return Some((Mismatch::Unverified, None));
         }
         let source = self.source.as_deref();
@@ -252,6 +294,11 @@ impl Keyed {
             return Some((Mismatch::Missing, None));
         };
         match latest.compare(source) {
+            Some((Mismatch::Extra, _)) if self.moved => {
+                let unknown =
+                    latest.row.as_ref()?.cells.iter().position(|cell| *cell == NOT_CARRIED);
+                unknown.map(|column| (Mismatch::Unverified, Some(column)))
+            }
             // The kept value may have been updated while the row was in another partition.
             Some((Mismatch::Different, column)) if latest.patched && self.has_copies() => {
                 Some((Mismatch::Unverified, column))

@@ -48,6 +48,8 @@ pub enum Caveat {
     OpenWriter,
     /// Records of a table without a key lack some of its columns.
     KeylessAltered,
+    /// A query on the table also returns the rows of a child that is not compared.
+    ChildRows,
     /// Some rows are unverified.
     Unverified,
 }
@@ -86,10 +88,14 @@ impl Caveat {
                 "the table has no key, and earlier records lack some of its columns",
                 "add a primary key and take a snapshot into a new topic",
             ),
+            Self::ChildRows => (
+                "a query on the table also returns the rows of a child table that was not compared",
+                "add the child to the task and verify both; an unlogged or foreign child cannot be replicated",
+            ),
             Self::Unverified => (
                 "the records do not determine some rows: a value was never delivered or cannot be \
                  encoded, or a row without a key is repeated",
-                "run `tidewire task snapshot <task>` to deliver the missing values of a table with a key",
+                "run `tidewire task verify <task> --repair` to deliver the missing values of a table with a key",
             ),
         }
     }
@@ -139,6 +145,7 @@ impl Tally {
             Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
             // Removing the oldest records cannot add a row or change a value.
             Caveat::Retention => differences == self.missing && differences + self.unverified > 0,
+            Caveat::ChildRows => differences == 0,
             _ => differences > 0,
         };
         let mut reasons: Vec<_> = self.caveats.iter().copied().filter(applies).collect();

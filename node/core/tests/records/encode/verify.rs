@@ -80,7 +80,7 @@ impl Fixture {
             let mut collector = Collector::new(self.config.format.kind, true, true);
             let table = collector.add_table("shop", &rows.relations()[0]);
             let mut entries = Vec::new();
-            collector.add_rows(table, &encode(self.config.clone(), &rows), &mut entries);
+            collector.add_rows(table, &rows, &encode(self.config.clone(), &rows), &mut entries);
             let mut records: Vec<_> = (0..).zip(records).collect();
             records.sort_by_key(|(_, record)| direction * i64::from(record.partition));
             for (offset, Delivered { partition, sequence, key, value }) in records {

@@ -1,16 +1,18 @@
-//! Turns the rows of a snapshot into changes. They pass the same filters as inserts.
+//! Turns the rows of a snapshot or a repair into changes. They pass the same filters as inserts.
 
 use std::sync::Arc;
 
 use tidewire_shared::Lsn;
 
 use super::super::pgoutput::Rows;
-use super::super::relations::IncludedTable;
+use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
+use super::catalog::{Record, note};
 use super::{Decoder, OpenTransaction, push};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Transaction};
-use crate::cdc::snapshot::{Chunk, Merger, TableShape};
+use crate::cdc::schema::TaskTables;
+use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, TableShape};
 
 /// The table that snapshot rows were last decoded for. It is `None` if the task excludes it.
 pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
@@ -36,12 +38,25 @@ impl Decoder {
         if let Some(chunk) = self.due_chunk() {
             let (shape, xid) = (Arc::clone(&chunk.shape), chunk.visibility.xmax());
             let mut open = self.snapshot_transaction(chunk);
+            let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
             let mut table = self.take_snapshot_table(shape, xid)?;
             let mut merger = std::mem::take(&mut self.merger);
-            let emitted = merger.emit(|tuple| {
-                self.snapshot_row(tuple, &mut table, &mut open, batch)?;
-                Ok(!self.is_full(batch))
-            });
+            let emitted = match is_repair {
+                true => merger.emit_repairs(|operation, tuple| {
+                    let before = batch.changes.len();
+                    self.snapshot_row(operation, tuple, &mut table, &mut open, batch)?;
+                    Ok(batch.changes.len() > before)
+                }),
+                false => merger.emit(|tuple| {
+                    self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
+                    Ok(!self.is_full(batch))
+                }),
+            };
+            if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
+                let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
+                let record = Record { xid, lsn, partition: None, has_unchanged: false };
+                note(record, table, &self.options, &mut merger, batch);
+            }
             (self.merger, self.snapshot_table) = (merger, Some(table));
             emitted?;
         }
@@ -63,10 +78,21 @@ impl Decoder {
         let mut table =
             self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
         for tuple in (0..chunk.len()).filter_map(|index| chunk.rows.tuple(index)) {
-            self.snapshot_row(tuple, &mut table, &mut open, batch)?;
+            self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
         }
         self.snapshot_table = Some(table);
         Ok(())
+    }
+
+    /// Checks that the rule for a table fits the definition with which a chunk was read.
+    ///
+    /// # Errors
+    /// The error with which [`Self::emit_snapshot`] would stop the stream.
+    pub fn check_shape(tables: &TaskTables, chunk: &Chunk) -> Result<(), DecodeError> {
+        let (shape, at) = (&chunk.shape, (chunk.fence, chunk.visibility.xmax()));
+        Relations::default()
+            .describe_current(&shape.message(), &shape.facts, tables, None, at)
+            .map(drop)
     }
 
     /// No commit record starts one byte before the stream's position, so this LSN sorts the rows
@@ -105,6 +131,7 @@ impl Decoder {
     #[inline]
     fn snapshot_row(
         &self,
+        operation: Operation,
         tuple: &[u8],
         (shape, table): &mut SnapshotTable,
         open: &mut OpenTransaction,
@@ -112,7 +139,12 @@ impl Decoder {
     ) -> Result<(), DecodeError> {
         let Some(table) = table else { return Ok(()) };
         let charset = self.options.charset.as_ref();
-        match rows::copy(Operation::Insert, Rows::new(tuple), table, charset, batch) {
+        let copied = match operation {
+            Operation::Delete => rows::copy_repair_delete(Rows::new(tuple), table, charset, batch)
+                .map(|images| Some((operation, images))),
+            _ => rows::copy(operation, Rows::new(tuple), table, charset, batch),
+        };
+        match copied {
             Ok(Some((operation, images))) => push(operation, images, table, open, batch),
             Ok(None) => batch.end.filtered += 1,
             Err(error) => {

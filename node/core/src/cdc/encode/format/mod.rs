@@ -16,13 +16,13 @@ pub(super) use canal_json::CanalJson;
 pub(super) use debezium_json::DebeziumJson;
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
-use tidewire_shared::spec::FormatKind;
+use tidewire_shared::spec::{Format, FormatKind};
 
 use self::reader::RecordReader;
 use super::columns::Columns;
 use super::row::Row;
 use crate::cdc::change::Transaction;
-use crate::cdc::schema::Relation;
+use crate::cdc::schema::{Relation, RelationColumn};
 
 /// Returns the reader for records of `format`.
 #[must_use]
@@ -32,6 +32,20 @@ pub fn reader_for(format: FormatKind) -> &'static dyn RecordReader {
         FormatKind::ShareplexJson => &shareplex_json::reader::Reader,
         FormatKind::CanalJson => &canal_json::reader::Reader,
         FormatKind::DebeziumJson => &debezium_json::reader::Reader,
+    }
+}
+
+/// Converts a value of `column`, as the format's reader returns it, to text that PostgreSQL accepts.
+/// Returns `None` if the format's encoding cannot be reversed.
+#[must_use]
+pub fn source_text(format: &Format, column: &RelationColumn, value: &str) -> Option<String> {
+    match format.kind {
+        FormatKind::DebeziumJson => {
+            debezium_json::source_text::source_text(column, &format.debezium, value)
+        }
+        FormatKind::DtsAvro | FormatKind::ShareplexJson | FormatKind::CanalJson => {
+            Some(value.to_owned())
+        }
     }
 }
 

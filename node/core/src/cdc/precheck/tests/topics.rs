@@ -323,6 +323,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor() {
                 publications: Vec::new().into(),
                 slot_restart: Lsn::ZERO,
                 tables: None,
+                catalog_xmin: 0,
             },
         };
         change(&mut earlier);

@@ -10,6 +10,7 @@ fn table(oid: u32, name: &str) -> TaskTable {
         name: TableName { schema: "s".into(), table: topic.clone() },
         topic,
         inserts: true,
+        keys: Vec::new(),
     }
 }
 
@@ -30,7 +31,7 @@ fn mode_decides_which_tables_get_a_snapshot() {
         (SnapshotMode::Never, vec![]),
     ] {
         let first = Roster { tables: &before, mode }.first();
-        let state = Roster { tables: &after, mode }.resume(&stored(first), &[]);
+        let state = Roster { tables: &after, mode }.resume(&stored(first), &[], &[]);
         assert_eq!(oids(&state.pending), expected, "{mode:?}");
         assert_eq!(oids(state.joining.keys()), [2], "{mode:?}");
     }
@@ -42,7 +43,7 @@ fn restart_keeps_the_cursor_but_a_rename_starts_over() {
     let mut first = Roster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
     first.scans = [1, 2, 3].map(|oid| (oid, Scan::default())).into();
     let state =
-        Roster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(&stored(first), &[]);
+        Roster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(&stored(first), &[], &[]);
     assert_eq!((oids(&state.pending), oids(state.scans.keys())), (vec![1, 2], vec![1]));
 }
 
@@ -53,10 +54,10 @@ fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
         SnapshotRequest { id: 5, tables: vec![], cancel: false },
         SnapshotRequest { id: 6, tables: vec![2], cancel: true },
     ];
-    let mut state = roster.resume(&stored(roster.first()), &requests);
+    let mut state = roster.resume(&stored(roster.first()), &requests, &[]);
     assert_eq!((oids(&state.pending), oids(&state.incomplete)), (vec![1], vec![2]));
     state.pending.clear();
-    assert_eq!(roster.resume(&stored(state.clone()), &requests), state);
+    assert_eq!(roster.resume(&stored(state.clone()), &requests, &[]), state);
 }
 
 #[test]
@@ -65,16 +66,16 @@ fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
     for (lsn, has_passed) in [(0, false), (100, true), (101, false)] {
         let position = stored(TablePositions { joining: [(1, Lsn(lsn))].into(), ..roster.first() });
         assert_eq!(awaits_reconnect(&position), has_passed, "{lsn}");
-        assert_eq!(roster.resume(&position, &[]).joining.is_empty(), has_passed, "{lsn}");
+        assert_eq!(roster.resume(&position, &[], &[]).joining.is_empty(), has_passed, "{lsn}");
     }
 }
 
 #[test]
 fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
     let roster = Roster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::NewTables };
-    assert_eq!(oids(&roster.resume(&position_at(100), &[]).pending), [0; 0], "no marks");
+    assert_eq!(oids(&roster.resume(&position_at(100), &[], &[]).pending), [0; 0], "no marks");
     let tables = [(1, CatalogRow::default())].into();
     let publications = Arc::new(vec![PublicationMark { tables, ..PublicationMark::default() }]);
     let position = PgPosition { publications, ..position_at(100) };
-    assert_eq!(oids(&roster.resume(&position, &[]).pending), [2]);
+    assert_eq!(oids(&roster.resume(&position, &[], &[]).pending), [2]);
 }

@@ -21,7 +21,7 @@ pub(super) enum Kind {
     /// A floating-point number. Holds the schema type name.
     Float(&'static str),
     Decimal(DecimalMode, Numeric),
-    Money(DecimalMode),
+    Money(DecimalMode, Numeric),
     /// A string. Holds the semantic type name, which may be empty.
     Text(&'static str),
     /// An enum. Holds the allowed labels.
@@ -121,7 +121,7 @@ impl Kind {
             LogicalType::Circle => Self::Circle,
             LogicalType::Float4 => Self::Float("float"),
             LogicalType::Float8 => Self::Float("double"),
-            LogicalType::Money => Self::Money(options.decimal),
+            LogicalType::Money => Self::Money(options.decimal, Numeric::of_money(modifier)),
             LogicalType::Numeric => Self::Decimal(options.decimal, Numeric::of(modifier)),
             LogicalType::Date => Self::Date(match options.time {
                 TimeMode::Isostring => Precision::Iso,

@@ -17,6 +17,7 @@ mod kind;
 mod number;
 pub(super) mod reader;
 mod schema;
+pub(super) mod source_text;
 mod table;
 mod temporal;
 mod value;

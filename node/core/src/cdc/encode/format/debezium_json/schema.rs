@@ -189,11 +189,11 @@ fn of(kind: &Kind) -> Schema {
         Kind::Integer(name) | Kind::Float(name) => Schema::of(name),
         Kind::Bool | Kind::Bit => Schema::of("boolean"),
         Kind::Decimal(mode, numeric) => decimal(*mode, *numeric),
-        Kind::Money(DecimalMode::Precise) => {
+        Kind::Money(DecimalMode::Precise, Numeric::Fixed { scale, .. }) => {
             Schema::semantic("bytes", "org.apache.kafka.connect.data.Decimal")
-                .parameters(&[("scale", "2")])
+                .parameters(&[("scale", &scale.to_string())])
         }
-        Kind::Money(mode) => decimal(*mode, Numeric::Variable),
+        Kind::Money(mode, _) => decimal(*mode, Numeric::Variable),
         Kind::Text("") | Kind::Dropped | Kind::Undetermined => Schema::of("string"),
         Kind::Text(name) => Schema::semantic("string", name),
         Kind::Enum(labels) => Schema::semantic("string", "io.debezium.data.Enum")

@@ -42,7 +42,7 @@ impl Kind {
             Self::Dropped if matches!(text, [b'{' | b'[' | b'(', ..] | b"empty") => return None,
             Self::Text(_) | Self::Enum(_) | Self::Dropped => json::string(out, text),
             Self::Decimal(mode, numeric) => decimal(out, text, *mode, *numeric, work)?,
-            Self::Money(mode) => money(out, text, *mode, work)?,
+            Self::Money(mode, numeric) => money(out, text, *mode, *numeric, work)?,
             Self::Bytes(mode) => {
                 work.bytes.clear();
                 binary::bytea(text, &mut work.bytes)?;
@@ -132,7 +132,7 @@ impl Kind {
                 scaled = numeric.scaled("0");
                 scaled.as_bytes()
             }
-            Self::Money(_) => b"$0.00",
+            Self::Money(..) => b"$0.00",
             Self::Bytes(_) => b"\\x",
             Self::Date(_) => b"1970-01-01",
             Self::Time(_) => b"00:00:00",
@@ -206,10 +206,16 @@ fn decimal(
     Some(())
 }
 
-fn money(out: &mut Vec<u8>, text: &[u8], mode: DecimalMode, work: &mut Scratch) -> Option<()> {
+fn money(
+    out: &mut Vec<u8>,
+    text: &[u8],
+    mode: DecimalMode,
+    numeric: Numeric,
+    work: &mut Scratch,
+) -> Option<()> {
     let mut amount = std::mem::take(&mut work.piece);
     number::money(text, &mut amount);
-    let written = decimal(out, &amount, mode, Numeric::MONEY, work);
+    let written = decimal(out, &amount, mode, numeric, work);
     work.piece = amount;
     written
 }
@@ -298,6 +304,15 @@ fn zoned_time(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
 }
 
 fn interval(out: &mut Vec<u8>, text: &[u8], mode: IntervalMode) -> Option<()> {
+    if let b"infinity" | b"-infinity" = text {
+        match mode {
+            IntervalMode::Numeric => {
+                texts::number(out, if text[0] == b'-' { i64::MIN } else { i64::MAX })
+            }
+            IntervalMode::String => json::string(out, text),
+        }
+        return Some(());
+    }
     let parts = temporal::interval(text)?;
     match mode {
         IntervalMode::Numeric => texts::number(out, interval_micros(parts)),

@@ -255,7 +255,7 @@ mod tests {
             identity: 'd',
             columns: types.map(column).into(),
             key_known: true,
-            key_proposal: None,
+
             key: vec![0],
             partition_columns: vec![0],
             unique_keys: vec![UniqueKey {

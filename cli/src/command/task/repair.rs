@@ -1,0 +1,113 @@
+//! Implements `tidewire task verify --repair` and `tidewire task dismiss`.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressFinish};
+use tidewire_client::task::{reports, tables};
+use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{Phase, TableReport, TaskName};
+
+use crate::args::goal::Goal;
+use crate::args::verify::{DismissArgs, VerifyArgs};
+use crate::command::{confirm, wait};
+use crate::output::repair::RepairView;
+use crate::output::{Format, print, progress};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often progress is printed if stderr is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Requests repairs and reports their results.
+pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
+    let VerifyArgs { name, tables, yes, .. } = args;
+    let object = format!("task {name}");
+    if !yes {
+        let effects = "a repair writes rows to the task's topics, and deletes for the keys that \
+                       only the topics have";
+        confirm::required(&object, effects, "Repair")?;
+    }
+    let response = request(client, &name, tables, false).await?;
+    let mut tables = follow(client, &name, &response, format).await?;
+    tables.retain(|table| is_requested(&response, table));
+    let view = RepairView::new(name.as_str(), &tables);
+    print(format, &view, |_| view.report())?;
+    match view.failures() {
+        0 => Ok(()),
+        count => {
+            let reason = format!("{count} of {} tables could not be repaired", tables.len());
+            Err(Failure::new(Exit::Refused, "not_repaired", object, reason)
+                .remedy("see the reasons in the report"))
+        }
+    }
+}
+
+/// Dismisses warnings, and returns the task once it has applied that.
+pub(super) async fn dismiss(
+    client: &Client,
+    DismissArgs { name, tables }: DismissArgs,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    request(client, &name, tables, true).await?;
+    wait::until(client, &name, Goal::RequestsApplied, format).await
+}
+
+async fn request(
+    client: &Client,
+    name: &TaskName,
+    tables: Vec<String>,
+    dismiss: bool,
+) -> Result<pb::RepairTaskResponse, Failure> {
+    let request =
+        pb::RepairTaskRequest { request_id: request_id(), name: name.to_string(), tables, dismiss };
+    client.call(&format!("task {name}"), request, Admin::repair_task).await
+}
+
+fn is_requested(response: &pb::RepairTaskResponse, table: &TableReport) -> bool {
+    table.published && (response.tables.is_empty() || response.tables.contains(&table.oid))
+}
+
+/// Shows the progress until the requested repairs have ended, and returns the task's tables.
+async fn follow(
+    client: &Client,
+    name: &TaskName,
+    response: &pb::RepairTaskResponse,
+    format: Format,
+) -> Result<Vec<TableReport>, Failure> {
+    // indicatif draws only on a terminal.
+    let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    let (mut printed_at, deadline) = (Instant::now(), client.deadline());
+    loop {
+        let task = wait::get(client, name).await?;
+        wait::check_active(name, &task)?;
+        let tables = tables(&task)?;
+        let is_applied = task.phase == Phase::Synchronizing.as_str()
+            && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
+        let running: Vec<_> = tables
+            .iter()
+            .filter(|it| it.is_being_repaired() && is_requested(response, it))
+            .collect();
+        let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {
+            _ if !is_applied => format!("waiting for task {name} to take the request"),
+            None => return Ok(tables),
+            Some(table) => {
+                let cause = table.fault.as_ref().map_or(&table.repair_activity, |it| &it.message);
+                let activity = if cause.is_empty() { "queued" } else { cause };
+                format!("{} to repair; {}: {activity}", running.len(), table.name)
+            }
+        };
+        if client.timeout_is_explicit && Instant::now() + POLL_INTERVAL >= deadline {
+            let reason = format!("was not repaired within the timeout: {line}");
+            return Err(Failure::new(Exit::Unreachable, "timeout", format!("task {name}"), reason)
+                .remedy(format!("the repair continues; see `tidewire task get {name}`")));
+        }
+        if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {
+            progress(format, &line);
+            printed_at = Instant::now();
+        }
+        spinner.set_message(line);
+        spinner.tick();
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

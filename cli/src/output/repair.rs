@@ -1,0 +1,71 @@
+//! The report of `tidewire task verify --repair`.
+
+use serde::Serialize;
+use tidewire_shared::{Repair, RepairFailure, TableReport};
+
+use super::Table;
+
+#[derive(Serialize)]
+pub(crate) struct RepairView {
+    task: String,
+    tables: Vec<TableView>,
+}
+
+#[derive(Serialize)]
+struct TableView {
+    table: String,
+    result: &'static str,
+    written: u64,
+    deleted: u64,
+    /// Why the table was not repaired.
+    reason: Option<RepairFailure>,
+    /// The warning that remains.
+    warning: Option<String>,
+}
+
+impl RepairView {
+    pub(crate) fn new(task: &str, tables: &[TableReport]) -> Self {
+        let view = |table: &TableReport| {
+            let Repair { written, deleted, failure, .. } =
+                table.repair.clone().unwrap_or_else(|| {
+                    let message = "the repair was cancelled, or the table is new".to_owned();
+                    let failure =
+                        Some(RepairFailure { message, remedy: "repair again".to_owned() });
+                    Repair { failure, ..Repair::default() }
+                });
+            let warning = table.warning(task).filter(|_| failure.is_none());
+            TableView {
+                table: table.name.clone(),
+                result: if failure.is_none() { "repaired" } else { "failed" },
+                written,
+                deleted,
+                reason: failure,
+                warning: warning.map(|it| format!("{}; {}", it.message, it.remedy)),
+            }
+        };
+        Self { task: task.to_owned(), tables: tables.iter().map(view).collect() }
+    }
+
+    /// The number of tables that were not repaired.
+    pub(crate) fn failures(&self) -> usize {
+        self.tables.iter().filter(|table| table.reason.is_some()).count()
+    }
+
+    pub(crate) fn report(&self) -> String {
+        let mut text = Table::of(&self.tables)
+            .column("TABLE", |it| &it.table)
+            .column("RESULT", |it| it.result)
+            .column("WRITTEN", |it| it.written)
+            .column("DELETED", |it| it.deleted)
+            .render_or("the task has no tables");
+        for TableView { table, reason, warning, .. } in &self.tables {
+            if let Some(RepairFailure { message, remedy }) = reason {
+                text.push_str(&format!("\n\n{table}\n  why: {message}\n  do:  {remedy}"));
+            }
+            if let Some(warning) = warning {
+                text.push_str(&format!("\n\nwarning: table {table}: {warning}"));
+            }
+        }
+        text
+    }
+}

@@ -1,0 +1,15 @@
+//! Keeps a task's table catalog in step with its stream (docs/guides/schema-changes.md).
+//!
+//! The catalog has two inputs. The stream supplies the *layout* with which each table is delivered.
+//! An [`Observation`] supplies the definitions in the source, and takes effect when the stream has
+//! passed the point at which they were read. A difference that changed rows without a trace in the
+//! stream becomes *drift*.
+
+mod compare;
+mod layout;
+mod observation;
+
+pub use layout::SchemaChange;
+pub use observation::{Observation, ObservedTable, Probe, RowAge};
+
+pub(crate) use layout::{destination, layout_of};

@@ -1,0 +1,154 @@
+//! Decides which differences between a catalog entry and the source are drift.
+
+use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause};
+
+use super::{ObservedTable, Probe, RowAge};
+use crate::cdc::schema::keys::precedes;
+
+/// `text` and `varchar`, between which a column can change without a new representation.
+const STRING_TYPES: [u32; 2] = [25, 1043];
+
+impl ObservedTable {
+    /// Returns the drift that has occurred since `entry` was written. The task delivers `money`
+    /// with `money_scale` decimal places.
+    pub(crate) fn drift(&self, entry: &CatalogEntry, money_scale: u32) -> Vec<Drift> {
+        if !self.operations.insert {
+            return Vec::new();
+        }
+        let column = entry
+            .definition
+            .as_ref()
+            .filter(|_| entry.has_records)
+            .and_then(|before| self.column_change(entry, before));
+        // A topic without deletes is not meant to lose rows when its table does.
+        let loses_rows = self.operations.delete;
+        let rewrite = self.rewrite(entry).filter(|_| loses_rows || column.is_some());
+        let has_lost_partition =
+            entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
+        let messages = [
+            (DriftCause::ColumnChanged, column.clone().filter(|_| rewrite.is_none())),
+            (DriftCause::Rewritten, rewrite.map(|it| column.unwrap_or_else(|| it.to_owned()))),
+            (
+                DriftCause::PartitionAttached,
+                self.has_attached_rows(entry)
+                    .then(|| "a partition with rows was attached".to_owned()),
+            ),
+            (
+                DriftCause::PartitionRemoved,
+                (has_lost_partition && entry.has_records && loses_rows)
+                    .then(|| "a partition with rows was detached or dropped".to_owned()),
+            ),
+            (DriftCause::MoneyScale, self.money_mismatch(entry, money_scale)),
+        ];
+        messages
+            .into_iter()
+            .filter_map(|(cause, message)| Some(Drift { cause, message: message? }))
+            .collect()
+    }
+
+    /// Brings `entry` up to date.
+    pub(crate) fn update(self, entry: &mut CatalogEntry) {
+        let before = entry.definition.take().unwrap_or_default();
+        let is_dropped = |old: &ColumnDefinition| {
+            old.is_delivered && self.definition.columns.iter().all(|column| column.name != old.name)
+        };
+        if entry.has_records {
+            entry
+                .dropped_columns
+                .extend(before.columns.into_iter().filter(is_dropped).map(|it| it.name));
+        }
+        entry
+            .occupied
+            .extend(self.storage.occupied.iter().filter(|it| !before.files.contains_key(it)));
+        entry.occupied.retain(|partition| self.definition.files.contains_key(partition));
+        (entry.definition, entry.keys) = (Some(self.definition), self.keys);
+        (entry.first_xid, entry.is_truncated) = (None, false);
+    }
+
+    fn rewrite(&self, entry: &CatalogEntry) -> Option<&'static str> {
+        let is_altered = entry
+            .first_xid
+            .zip(self.storage.altered_by)
+            .is_some_and(|(first, ddl)| precedes(first, ddl));
+        if is_altered {
+            return Some("was altered or truncated before the task had first read its definition");
+        }
+        let is_rewritten = |(relation, probe): (u32, Probe)| {
+            let had_rows =
+                entry.has_records && (!self.is_partitioned || entry.occupied.contains(&relation));
+            had_rows
+                && probe == Probe::LastComparison
+                && self.row_ages.get(&relation) != Some(&RowAge::Older)
+        };
+        self.probes(entry).into_iter().any(is_rewritten).then_some(match self.is_partitioned {
+            true => "a partition was truncated or rewritten",
+            false => "was truncated or rewritten",
+        })
+    }
+
+    fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {
+        let mut attached =
+            self.probes(entry).into_iter().filter(|(_, probe)| *probe == Probe::Attachment);
+        attached.any(|(partition, _)| match self.row_ages.get(&partition) {
+            Some(RowAge::Empty) => false,
+            Some(RowAge::Older) => true,
+            // Rows of a subtransaction look newer than the attachment, but were not streamed.
+            Some(RowAge::Newer) => !entry.occupied.contains(&partition) && !self.has_filter,
+            None => self.storage.occupied.contains(&partition),
+        })
+    }
+
+    /// Describes the first column whose existing values differ from those that were delivered.
+    fn column_change(&self, entry: &CatalogEntry, before: &TableDefinition) -> Option<String> {
+        let has_new_file = before
+            .files
+            .iter()
+            .any(|(it, file)| self.definition.files.get(it).is_some_and(|now| now != file));
+        self.definition.columns.iter().filter(|column| column.is_delivered).find_map(|column| {
+            let name = &column.name;
+            let change = match before.columns.iter().find(|old| old.number == column.number) {
+                Some(old) if !old.is_delivered => "is newly selected".to_owned(),
+                Some(old) if old.name != *name => format!("was renamed from {}", old.name),
+                Some(old) if has_other_type(old, column) => "has another type".to_owned(),
+                Some(old) if !keeps_labels(old, column) => "has a renamed enum label".to_owned(),
+                Some(_) => return None,
+                None if self.storage.filled_columns.contains(name)
+                    || (has_new_file && self.defaulted_columns.contains(name)) =>
+                {
+                    "was added with a value for the existing rows".to_owned()
+                }
+                None if entry.dropped_columns.contains(name)
+                    || before.columns.iter().any(|old| old.name == *name) =>
+                {
+                    "replaces an earlier column of that name".to_owned()
+                }
+                None => return None,
+            };
+            Some(format!("column {name} {change}"))
+        })
+    }
+
+    fn money_mismatch(&self, entry: &CatalogEntry, delivered: u32) -> Option<String> {
+        let is_new =
+            |scale: &u32| entry.definition.as_ref().is_none_or(|it| it.money_scale != Some(*scale));
+        let scale =
+            self.definition.money_scale.filter(|scale| *scale != delivered && is_new(scale))?;
+        Some(format!(
+            "money has {scale} decimal places under the database's lc_monetary, but this task \
+             delivers it with {delivered}, so its amounts are off by a power of ten"
+        ))
+    }
+}
+
+fn has_other_type(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
+    let types =
+        [old, new].map(|column| column.base.as_ref().map_or(column.type_oid, |base| base.oid));
+    types[0] != types[1] && !types.iter().all(|oid| STRING_TYPES.contains(oid))
+}
+
+/// Labels can only be added or renamed, so without a rename the old ones remain in order.
+fn keeps_labels(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
+    let mut labels = new.base.iter().flat_map(|base| &base.labels);
+    old.base.iter().flat_map(|base| &base.labels).all(|old| labels.any(|label| label == old))
+}

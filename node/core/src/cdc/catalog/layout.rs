@@ -1,0 +1,67 @@
+//! The layout with which a table is delivered, and the record that announces a new one.
+
+use serde_json::{Value, json};
+use tidewire_shared::Lsn;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::table_catalog::{LayoutColumn, RecordLayout};
+
+use crate::cdc::data_type::built_in;
+use crate::cdc::publication_mark::name_hash;
+use crate::cdc::schema::{Relation, RelationColumn};
+
+/// Under another name or in another topic, consumers see a table that has no earlier records.
+pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {
+    name_hash(&format!("{topic} {table}"))
+}
+
+pub(crate) fn layout_of(relation: &Relation, topic: &str) -> RecordLayout {
+    let column = |column: &RelationColumn| LayoutColumn {
+        name: column.out_name.clone(),
+        type_name: built_in::name_of(column.type_oid).unwrap_or_else(|| column.type_name.clone()),
+        type_modifier: column.detail.type_modifier,
+    };
+    RecordLayout {
+        schema: relation.out_name.schema.clone(),
+        table: relation.out_name.table.clone(),
+        destination: destination(topic, &relation.name),
+        columns: relation.columns.iter().map(column).collect(),
+        key: relation.key.iter().map(|at| relation.columns[*at].out_name.clone()).collect(),
+    }
+}
+
+/// A record for the topic of `schemaChanges`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaChange {
+    /// The table's qualified name.
+    pub key: String,
+    /// A JSON object.
+    pub value: String,
+}
+
+impl SchemaChange {
+    /// `lsn` is the commit LSN of the first row with the layout `after`, which goes to `topic`.
+    pub(crate) fn new(
+        topic: &str,
+        before: Option<&RecordLayout>,
+        after: &RecordLayout,
+        lsn: Lsn,
+    ) -> Self {
+        let table = format!("{}.{}", after.schema, after.table);
+        let value = json!({
+            "table": table,
+            "topic": topic,
+            "lsn": lsn.to_string(),
+            "before": before.map(to_json),
+            "after": to_json(after),
+        });
+        Self { key: table, value: value.to_string() }
+    }
+}
+
+fn to_json(layout: &RecordLayout) -> Value {
+    let columns = layout.columns.iter().map(|LayoutColumn { name, type_name, type_modifier }| {
+        json!({"name": name, "type": type_name, "typeModifier": type_modifier})
+    });
+    let RecordLayout { schema, table, key, .. } = layout;
+    json!({"schema": schema, "table": table, "columns": Vec::from_iter(columns), "key": key})
+}

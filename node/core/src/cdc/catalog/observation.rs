@@ -1,0 +1,142 @@
+//! The definitions that the source had at one moment, and the evidence about their rows.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::spec::Operations;
+use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
+use tidewire_shared::{CatalogEntry, Lsn};
+
+use crate::cdc::data_type::built_in;
+use crate::cdc::data_type::money::is_money;
+use crate::cdc::facts::{ColumnFacts, StorageFacts, TableFacts, UniqueKey};
+use crate::cdc::schema::TableRule;
+use crate::cdc::snapshot::Visibility;
+
+/// The tables whose catalog entries differ from the source.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The definitions are at least as new as this snapshot.
+    pub visibility: Visibility,
+    /// Everything that was read committed before this LSN.
+    pub fence: Lsn,
+    /// The tables that differ, by OID.
+    pub changed: BTreeMap<u32, ObservedTable>,
+    /// The tables that were dropped or have left the task.
+    pub gone: Vec<u32>,
+    /// Whether every table could be compared. A locked one cannot.
+    pub is_complete: bool,
+}
+
+impl Observation {
+    /// Whether no table differs.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.changed.is_empty() && self.gone.is_empty()
+    }
+}
+
+/// One table in the source.
+#[derive(Clone, Debug)]
+pub struct ObservedTable {
+    pub(super) definition: TableDefinition,
+    pub(super) keys: Vec<UniqueKey>,
+    pub(super) storage: StorageFacts,
+    pub(super) is_partitioned: bool,
+    pub(super) operations: Operations,
+    /// Whether the stream omits some of its inserts.
+    pub(super) has_filter: bool,
+    /// The columns in which a rewrite may have stored a value for every row.
+    pub(super) defaulted_columns: Vec<String>,
+    /// The results of [`Self::probes`], by relation. One that could not be read is absent.
+    pub row_ages: BTreeMap<u32, RowAge>,
+}
+
+/// The moment with which the rows of a relation are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Probe {
+    /// The last complete comparison. `VACUUM FULL` and `CLUSTER` replace the file but keep each
+    /// row's `xmin`; a truncate or a rewrite leaves no older row.
+    LastComparison,
+    /// The command that made the relation a partition.
+    Attachment,
+}
+
+/// How old the rows of a relation are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowAge {
+    /// There are none.
+    Empty,
+    /// None was found that precedes the moment.
+    Newer,
+    /// One precedes the moment.
+    Older,
+}
+
+impl ObservedTable {
+    /// `money_scale` is the number of decimal places that `money` has in the database.
+    #[must_use]
+    pub fn new(
+        table: TableFacts,
+        storage: StorageFacts,
+        rule: &TableRule,
+        money_scale: u32,
+    ) -> Self {
+        let is_delivered =
+            |column: &ColumnFacts| !column.generated && rule.includes_column(&column.name);
+        let numbers = (1..).filter(|number| !table.dropped_columns.contains(&(*number as usize)));
+        let columns = table.columns.iter().zip(numbers).map(|(column, number)| ColumnDefinition {
+            number,
+            name: column.name.clone(),
+            type_oid: column.type_oid,
+            base: built_in::name_of(column.type_oid).is_none().then(|| column.base.clone()),
+            is_delivered: is_delivered(column),
+        });
+        let has_money = table.columns.iter().any(|it| is_delivered(it) && is_money(&it.base));
+        let defaulted = table.columns.iter().filter(|it| it.default.is_some() || it.not_null);
+        Self {
+            definition: TableDefinition {
+                name: table.name.to_string(),
+                columns: columns.collect(),
+                files: storage.files.clone(),
+                money_scale: has_money.then_some(money_scale),
+            },
+            defaulted_columns: defaulted.map(|column| column.name.clone()).collect(),
+            // A stored key precedes every change that is still to be decoded.
+            keys: table
+                .unique_keys
+                .into_iter()
+                .map(|key| UniqueKey { created_by: None, ..key })
+                .collect(),
+            storage,
+            is_partitioned: table.kind == 'p',
+            operations: rule.operations,
+            has_filter: rule.filter.is_some(),
+            row_ages: BTreeMap::new(),
+        }
+    }
+
+    /// Whether `entry` needs no update.
+    #[must_use]
+    pub fn matches(&self, entry: &CatalogEntry) -> bool {
+        entry.definition.as_ref() == Some(&self.definition)
+            && entry.keys == self.keys
+            && !entry.is_truncated
+            && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
+    }
+
+    /// Returns the relations whose rows decide whether a difference from `entry` is drift.
+    #[must_use]
+    pub fn probes(&self, entry: &CatalogEntry) -> Vec<(u32, Probe)> {
+        let Some(before) = &entry.definition else { return Vec::new() };
+
+        let probes = self.definition.files.iter().filter_map(|(relation, file)| {
+            let probe = match before.files.get(relation) {
+                None => Probe::Attachment,
+                Some(old) if old != file && !entry.is_truncated => Probe::LastComparison,
+                Some(_) => return None,
+            };
+            Some((*relation, probe))
+        });
+        probes.collect()
+    }
+}

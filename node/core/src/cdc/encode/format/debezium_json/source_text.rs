@@ -1,0 +1,88 @@
+//! Turns a delivered key value back into text that PostgreSQL accepts, so that a repair can look up
+//! a row that only the topic has.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use serde::Deserialize;
+use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode};
+
+use super::kind::{Kind, Precision};
+use crate::cdc::data_type::number::Numeric;
+use crate::cdc::data_type::temporal::DAY_US;
+use crate::cdc::encode::text::{iso_date, iso_time};
+use crate::cdc::schema::RelationColumn;
+
+#[derive(Deserialize)]
+struct VariableDecimal {
+    scale: i32,
+    value: String,
+}
+
+/// Returns `None` if the encoding of `column` cannot be reversed.
+pub(crate) fn source_text(
+    column: &RelationColumn,
+    options: &DebeziumOptions,
+    value: &str,
+) -> Option<String> {
+    match Kind::of(column, options)? {
+        Kind::Date(Precision::Iso)
+        | Kind::Time(Precision::Iso)
+        | Kind::Timestamp(Precision::Iso)
+        | Kind::Integer(_)
+        | Kind::Bool
+        | Kind::Float(_)
+        | Kind::Text(_)
+        | Kind::Enum(_)
+        | Kind::ZonedTimestamp(_)
+        | Kind::Decimal(DecimalMode::String | DecimalMode::Double, _) => Some(value.to_owned()),
+        Kind::Decimal(_, Numeric::Fixed { scale, .. }) => decimal(value, scale),
+        Kind::Decimal(_, Numeric::Variable) => {
+            let VariableDecimal { scale, value } = serde_json::from_str(value).ok()?;
+            decimal(&value, scale)
+        }
+        Kind::Bytes(mode) => Some(format!("\\x{}", hex(value, mode)?)),
+        Kind::Unknown(BinaryMode::Bytes | BinaryMode::Base64) => {
+            String::from_utf8(STANDARD.decode(value).ok()?).ok()
+        }
+        Kind::Date(_) => date_and_time(Some(value.parse().ok()?), None),
+        Kind::Time(precision) => date_and_time(None, Some(micros(value, precision)?)),
+        Kind::Timestamp(precision) => {
+            let micros = micros(value, precision)?;
+            date_and_time(Some(micros.div_euclid(DAY_US)), Some(micros.rem_euclid(DAY_US)))
+        }
+        _ => None,
+    }
+}
+
+/// Reads an unscaled value of up to 128 bits, in two's complement.
+fn decimal(value: &str, scale: i32) -> Option<String> {
+    let bytes = STANDARD.decode(value).ok()?;
+    let mut wide = [if bytes.first()? & 0x80 == 0 { 0 } else { 0xFF }; 16];
+    wide[16_usize.checked_sub(bytes.len())?..].copy_from_slice(&bytes);
+    Some(format!("{}e{}", i128::from_be_bytes(wide), scale.checked_neg()?))
+}
+
+fn hex(value: &str, mode: BinaryMode) -> Option<String> {
+    let bytes = match mode {
+        BinaryMode::Hex => return Some(value.to_owned()),
+        BinaryMode::Bytes | BinaryMode::Base64 => STANDARD.decode(value),
+        BinaryMode::Base64UrlSafe => URL_SAFE.decode(value),
+    };
+    Some(bytes.ok()?.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+fn micros(value: &str, precision: Precision) -> Option<i64> {
+    value.parse::<i64>().ok()?.checked_mul(if precision == Precision::Micros { 1 } else { 1_000 })
+}
+
+fn date_and_time(days: Option<i64>, micros: Option<i64>) -> Option<String> {
+    let mut text = Vec::new();
+    if let Some(days) = days {
+        iso_date(&mut text, i32::try_from(days).ok()?.into());
+    }
+    if let Some(micros) = micros {
+        text.extend(days.map(|_| b' '));
+        iso_time(&mut text, Some(micros).filter(|it| (0..=DAY_US).contains(it))?, 0);
+    }
+    String::from_utf8(text).ok()
+}

@@ -1,0 +1,240 @@
+//! Updates the task's catalog at the right points of the stream, and raises drift.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tidewire_shared::spec::Operations;
+use tidewire_shared::table_catalog::RecordLayout;
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn};
+
+use super::Merger;
+use crate::cdc::catalog::Observation;
+use crate::cdc::data_type::money;
+use crate::cdc::facts::UniqueKey;
+use crate::cdc::schema::{Relation, record_key};
+use crate::cdc::snapshot::roster::{REPLACED, depart};
+
+/// The comparisons of the catalog with the source on one connection.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    pub(super) waiting: Option<Observation>,
+    pub(super) has_applied: bool,
+    xmin: u32,
+    /// The transaction with which the stream last changed each entry. An observation that does not
+    /// see it would undo that change.
+    changed_by: HashMap<u32, u32>,
+    /// The drift that has not been logged yet.
+    new_drift: Vec<(u32, String)>,
+}
+
+impl Merger {
+    pub(crate) fn catalog_xmin(&self) -> u32 {
+        self.observations.xmin
+    }
+
+    pub(crate) fn take_new_drift(&mut self) -> Vec<(u32, String)> {
+        std::mem::take(&mut self.observations.new_drift)
+    }
+
+    pub(super) fn observe_catalog(&mut self, observation: Observation) {
+        match &self.observations.waiting {
+            None if observation.is_empty() => self.apply(observation),
+            None => self.observations.waiting = Some(observation),
+            Some(_) => {}
+        }
+    }
+
+    /// Applies the waiting observation if the stream has passed it between two transactions.
+    #[inline]
+    pub(crate) fn apply_due_observation(&mut self, lsn: Lsn) {
+        if let Some(observation) = self.observations.waiting.take_if(|it| it.fence <= lsn) {
+            self.apply(observation);
+        }
+    }
+
+    #[cold]
+    fn apply(&mut self, observation: Observation) {
+        let Observation { visibility, changed, gone, is_complete, .. } = observation;
+        self.observations.changed_by.retain(|_, xid| !visibility.sees(*xid));
+        let money_scale = self.tables.money_scale.unwrap_or(money::C_SCALE);
+        for (table, observed) in changed {
+            let Some(entry) = self.tables.catalog.get(&table) else { continue };
+            if !self.observations.changed_by.contains_key(&table) {
+                let drift = observed.drift(entry, money_scale);
+                self.edit(table, |entry| observed.update(entry));
+                drift.iter().for_each(|it| self.raise(table, it.cause, &it.message));
+            }
+        }
+        for table in gone {
+            let entry = Arc::make_mut(&mut Arc::make_mut(&mut self.tables).catalog).remove(&table);
+            entry
+                .iter()
+                .flat_map(|it| &it.layout)
+                .for_each(|layout| self.depart(layout.destination));
+        }
+        self.observations.has_applied = true;
+        if is_complete && self.observations.changed_by.is_empty() {
+            self.observations.xmin = visibility.xmin();
+        }
+    }
+
+    /// Records that transaction `xid` has a row with this layout. Returns the previous layout.
+    pub(crate) fn note_layout(
+        &mut self,
+        relation: &Relation,
+        layout: &RecordLayout,
+        sent_columns: Vec<String>,
+        xid: u32,
+    ) -> Option<RecordLayout> {
+        let table = relation.oid;
+        let entry = self.tables.catalog.get(&table).cloned().unwrap_or_default();
+        let key: Vec<_> =
+            relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
+        let has_new_key =
+            relation.key_known && record_key(&entry.keys).map_or(&[][..], |it| &it.columns) != key;
+        if has_new_key {
+            self.observations.changed_by.insert(table, xid);
+        }
+        self.edit(table, |entry| {
+            if has_new_key {
+                let key = UniqueKey {
+                    primary: true,
+                    not_null: true,
+                    columns: key,
+                    ..UniqueKey::default()
+                };
+                entry.keys = Vec::from_iter((!key.columns.is_empty()).then_some(key));
+            }
+            if entry.definition.is_none() && !entry.has_records {
+                entry.first_xid = Some(xid);
+            }
+            (entry.layout, entry.sent_columns, entry.has_records) =
+                (Some(layout.clone()), sent_columns, true);
+        });
+        self.compare_layouts(relation, entry.layout.as_ref(), layout);
+        entry.layout.clone()
+    }
+
+    fn compare_layouts(
+        &mut self,
+        relation: &Relation,
+        before: Option<&RecordLayout>,
+        layout: &RecordLayout,
+    ) {
+        let (table, key) = (relation.oid, layout.key.join(", "));
+        if !relation.key_known {
+            let delivered = if key.is_empty() {
+                "without a key".to_owned()
+            } else {
+                format!("with the key ({key})")
+            };
+            let message = format!(
+                "rows were delivered {delivered}, because DDL had removed the key that they were written with"
+            );
+            self.raise(table, DriftCause::KeyChanged, &message);
+        }
+        match before {
+            Some(before) if before.destination != layout.destination => {
+                self.depart(before.destination)
+            }
+            Some(before) if before.key != layout.key => {
+                let message =
+                    format!("its key changes from ({}) to ({key})", before.key.join(", "));
+                self.raise(table, DriftCause::KeyChanged, &message);
+            }
+            _ => {}
+        }
+        // The stream can deliver rows of an earlier table after its successor has joined.
+        let known = Arc::clone(&self.tables.known);
+        if known.get(&table) != Some(&layout.destination)
+            && let Some((successor, _)) = known.iter().find(|(_, it)| **it == layout.destination)
+        {
+            self.raise(*successor, DriftCause::Replaced, REPLACED);
+        }
+    }
+
+    /// Records that transaction `xid` has a row in this partition.
+    pub(crate) fn note_partition(&mut self, table: u32, partition: u32, xid: u32) {
+        if self.tables.catalog.get(&table).is_some_and(|it| !it.occupied.contains(&partition)) {
+            self.observations.changed_by.insert(table, xid);
+            self.edit(table, |entry| entry.occupied.extend([partition]));
+        }
+    }
+
+    /// Records a truncate in the stream, which the task delivers if `operations` includes it.
+    pub(crate) fn note_truncate(&mut self, table: u32, xid: u32, operations: Operations) {
+        let Some(entry) = self.tables.catalog.get(&table) else { return };
+        if entry.has_records && !operations.truncate && operations.delete {
+            self.raise(
+                table,
+                DriftCause::Rewritten,
+                "was truncated, and `operations` omits truncate",
+            );
+        }
+        self.observations.changed_by.insert(table, xid);
+        self.edit(table, |entry| {
+            entry.occupied.clear();
+            entry.is_truncated = true;
+            entry.first_xid = entry.first_xid.map(|_| xid);
+        });
+    }
+
+    /// Records that an insert was delivered without an unchanged TOAST value.
+    pub(crate) fn note_missing_value(&mut self, table: u32) {
+        // A snapshot reads such a row again until its scan has ended.
+        let has_key = |scan: &tidewire_shared::Scan| !scan.scanned && !scan.range.key.is_empty();
+        if !self.tables.pending.contains(&table)
+            || !self.tables.scans.get(&table).is_none_or(has_key)
+        {
+            let message =
+                "a key change was delivered as an insert without its unchanged TOASTed value";
+            self.raise(table, DriftCause::ValueMissing, message);
+        }
+    }
+
+    /// Gives a table a lasting warning.
+    pub(crate) fn raise(&mut self, table: u32, cause: DriftCause, message: &str) {
+        if matches!(cause, DriftCause::ColumnChanged | DriftCause::PartitionAttached)
+            && self.tables.pending.contains(&table)
+        {
+            self.attempt.take_if(|attempt| attempt.table == table);
+            if self.tables.scans.contains_key(&table) {
+                self.start_over(table, "DDL changed or added rows");
+            }
+        }
+        let entry = self.tables.catalog.get(&table);
+        let is_new = entry.is_none_or(|entry| entry.drift.iter().all(|it| it.cause != cause));
+        let repair = entry.and_then(|entry| entry.repair.as_ref());
+        if !is_new && !repair.is_some_and(|repair| repair.running && !repair.outdated) {
+            return;
+        }
+        self.observations.new_drift.extend(is_new.then(|| (table, message.to_owned())));
+        self.edit(table, |entry| {
+            entry.drift.extend(is_new.then(|| Drift { cause, message: message.to_owned() }));
+            entry.repair.take_if(|repair| repair.failure.is_some());
+            entry.repair.iter_mut().for_each(|repair| repair.outdated = repair.running);
+        });
+    }
+
+    /// Removes the drift that a snapshot which begins now will correct.
+    pub(super) fn clear_drift_for_snapshot(&mut self, table: u32) {
+        if self.tables.catalog.contains_key(&table) {
+            self.edit(table, |entry| entry.drift.retain(|it| !it.cause.is_fixed_by_snapshot()));
+        }
+    }
+
+    /// Changes or creates a table's entry. One that stays the same is not written again.
+    pub(super) fn edit(&mut self, table: u32, change: impl FnOnce(&mut CatalogEntry)) {
+        let before = self.tables.catalog.get(&table).map(|entry| &**entry);
+        let mut entry = before.cloned().unwrap_or_default();
+        change(&mut entry);
+        if before != Some(&entry) {
+            Arc::make_mut(&mut Arc::make_mut(&mut self.tables).catalog)
+                .insert(table, Arc::new(entry));
+        }
+    }
+
+    fn depart(&mut self, destination: u32) {
+        depart(Arc::make_mut(&mut self.tables), destination);
+    }
+}

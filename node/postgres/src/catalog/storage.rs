@@ -1,0 +1,125 @@
+//! Collects the evidence from which a task tells whether DDL has changed rows of its tables.
+
+use std::collections::HashMap;
+
+use tidewire_node_core::cdc::catalog::{Probe, RowAge};
+use tidewire_node_core::cdc::facts::StorageFacts;
+use tidewire_shared::Fault;
+
+use crate::fault::query_error;
+use crate::row::Columns;
+use crate::{Sql, partitions, quote};
+
+/// The number of rows that [`row_age`] examines. The oldest rows are usually the first.
+const SAMPLE_ROWS: u32 = 1_000;
+
+/// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
+/// definition, its partitions and their files, and with any enum label.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn versions(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, String>, Fault> {
+    let statement = format!(
+        "SELECT c.oid, concat_ws('/', c.xmin, c.relfilenode, c.relnamespace, \
+         (SELECT sum(xmin::text::int8) FROM pg_enum), \
+         (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), \
+         (SELECT sum(xmin::text::int8) FROM pg_index WHERE indrelid = c.oid AND indisunique), \
+         CASE WHEN c.relkind = 'p' THEN (SELECT sum(l.relfilenode::int8) FROM {} AS p \
+         JOIN pg_class l ON l.oid = p.relid) END) \
+         FROM pg_class c WHERE c.oid = ANY ($1::oid[]) AND c.relpersistence = 'p'",
+        partitions::leaves("c.oid")
+    );
+    let rows = sql.all(&statement, &[&tables]).await?;
+    rows.iter().map(|row| Ok((row.value(0)?, row.value(1)?))).collect()
+}
+
+/// Returns the storage of the `tables` that exist. A partition that is locked counts as occupied,
+/// because measuring it would wait.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFacts>, Fault> {
+    let statement = format!(
+        "SELECT w.id, c.oid, CASE WHEN c.relkind = 'r' AND c.relpersistence = 'p' THEN c.relfilenode END, \
+         CASE WHEN c.oid = w.id THEN false WHEN c.oid = ANY (ARRAY(SELECT relation FROM pg_locks \
+         WHERE mode = 'AccessExclusiveLock')) THEN true ELSE (pg_relation_size(c.oid) > 0) IS TRUE END, \
+         ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
+         d.xmin::text::oid FROM unnest($1::oid[]) AS w(id) \
+         CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
+         LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
+         WHERE a.attrelid = c.oid AND a.attnum > 0 AND c.oid = w.id \
+         UNION ALL SELECT c.xmin WHERE c.relfilenode NOT IN (0, c.oid)) AS ddl \
+         WHERE age(x) >= 0 ORDER BY age(x) LIMIT 1) AS d ON true ORDER BY age(d.xmin)",
+        partitions::leaves("w.id")
+    );
+    let mut storage = HashMap::<u32, StorageFacts>::new();
+    for row in sql.all(&statement, &[&tables]).await? {
+        let (table, relation) = (storage.entry(row.value(0)?).or_default(), row.value(1)?);
+        if let Some(file) = row.value(2)? {
+            table.files.insert(relation, file);
+            table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
+        }
+        table.filled_columns.extend(row.value::<Vec<String>>(4)?);
+        table.filled_columns.sort_unstable();
+        table.filled_columns.dedup();
+        table.altered_by = table.altered_by.or(row.value(5)?);
+    }
+    Ok(storage)
+}
+
+/// Compares the first rows of a table or partition with the moment that `probe` names. For the last
+/// comparison, that is the start of transaction `catalog_xmin`.
+///
+/// # Errors
+/// `SourceDenied` if the role may not read the rows; `SourceState` if the relation is gone;
+/// `SourceBusy` if it stays locked.
+pub async fn row_age(
+    sql: &Sql,
+    relation: u32,
+    probe: Probe,
+    catalog_xmin: u32,
+) -> Result<RowAge, Fault> {
+    let name = "SELECT n.nspname::text, c.relname::text FROM pg_class c \
+        JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1";
+    let Some(name) = sql.all(name, &[&relation]).await?.pop() else { return Ok(RowAge::Empty) };
+    let moment = match probe {
+        Probe::LastComparison => format!("SELECT '{catalog_xmin}'::xid AS xid, 0 AS command"),
+        Probe::Attachment => format!(
+            "SELECT xmin AS xid, cmin::text::int8 AS command FROM pg_inherits WHERE inhrelid = {relation}::oid \
+             OR inhrelid IN {} ORDER BY age(xmin), 2 DESC LIMIT 1",
+            partitions::ancestors(sql.version_num(), &format!("{relation}::oid"))
+        ),
+    };
+    // A frozen row keeps its `xmin`, whose age can then be negative.
+    let statement = format!(
+        "SELECT bool_or(age(t.xmin) NOT BETWEEN 0 AND age(m.xid) \
+         OR (t.xmin = m.xid AND t.cmin::text::int8 < m.command)) \
+         FROM (SELECT xmin, cmin FROM {} LIMIT {SAMPLE_ROWS}) AS t, ({moment}) AS m",
+        quote::only(&name.table_name(0)?)?
+    );
+    Ok(match sql.one(&statement, &[]).await?.value(0)? {
+        None => RowAge::Empty,
+        Some(false) => RowAge::Newer,
+        Some(true) => RowAge::Older,
+    })
+}
+
+/// Returns the decimal places of `money` under the `lc_monetary` that the role has by default.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn money_scale(sql: &mut Sql) -> Result<u32, Fault> {
+    let (host, session) = (sql.host().to_owned(), sql.session().to_owned());
+    let failed = |error| query_error(&error, &host, &session);
+    let read = async {
+        let transaction = sql.snapshot().await?;
+        transaction.batch_execute("SET LOCAL lc_monetary TO DEFAULT").await.map_err(failed)?;
+        let row = transaction
+            .query_one("SELECT scale(1::int4::money::numeric)", &[])
+            .await
+            .map_err(failed)?;
+        transaction.rollback().await.map_err(failed)?;
+        Ok(row.value::<i32>(0)?.unsigned_abs())
+    };
+    Sql::with_timeout(&host, read).await
+}

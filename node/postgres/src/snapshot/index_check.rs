@@ -1,0 +1,62 @@
+//! Checks that an index finds every row of the heap.
+//!
+//! An index on text is sorted by a library outside PostgreSQL. If that library changes its order, a
+//! range scan skips rows without an error. A search finds every row only if the order still holds.
+
+use tidewire_node_core::cdc::precheck::qualified;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::activity::unreadable;
+use super::key_range::KeyRange;
+use super::page_range::PageRange;
+use super::plan::ScanPlan;
+use super::transaction::{Failure, Query, run};
+use crate::partitions;
+use crate::wire::Wire;
+
+/// The number of checked pages once the check is complete.
+pub(super) const CHECKED: u64 = u64::MAX;
+
+/// Checks some pages from `start` on, in every partition. Returns the next page, or [`CHECKED`].
+pub(super) async fn check_pages(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    index: &str,
+    start: u64,
+    version_num: u32,
+) -> Result<u64, Failure> {
+    let (facts, target, pages) = (&plan.shape.facts, &plan.target, PageRange::starting_at(start));
+    let (heap, is_last) = if facts.may_read("ctid") {
+        let table = format!("{}::oid", facts.oid);
+        let is_last = format!(
+            "(SELECT max(pg_relation_size(id)) FROM (SELECT {table} UNION {}) AS r(id)) \
+             <= {} * current_setting('block_size')::int8",
+            partitions::leaves(&table),
+            pages.end_page()
+        );
+        (format!("WHERE {}", pages.condition(version_num)), is_last)
+    } else {
+        // Sampling keeps the planner from reading the index instead of the heap.
+        ("TABLESAMPLE SYSTEM (100) WHERE true".to_owned(), "true".to_owned())
+    };
+    let same_key =
+        KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }.same_key();
+    let text = &format!(
+        "SELECT EXISTS (SELECT FROM {target} t {heap} \
+         AND (SELECT true FROM {target} i WHERE {same_key} LIMIT 1) IS NULL), ({is_last}) IS NOT FALSE"
+    );
+    let response = run(wire, plan, Query::plain(text, usize::MAX / 2)).await?;
+    let result = response.last_key(&[0, 1]).ok_or_else(|| unreadable(&wire.host, "index check"))?;
+    if result.0[0] == b"t" {
+        let index =
+            qualified(&TableName { schema: facts.name.schema.clone(), table: index.to_owned() });
+        let message = format!(
+            "index {index} does not find some of its rows: it is corrupt, or its collation sorts \
+             differently since an operating system change"
+        );
+        let fault = Fault::new(FaultKind::SourceState, format!("table {}", facts.name), message);
+        return Err(fault.remedy(format!("REINDEX INDEX {index};")).into());
+    }
+    Ok(if result.0[1] == b"t" { CHECKED } else { pages.end_page() })
+}

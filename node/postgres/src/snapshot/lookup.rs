@@ -1,0 +1,161 @@
+//! Reads the rows that have given keys, for a repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::decode::Charset;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
+
+use super::key_range::{KeyRange, literal};
+use super::plan::ScanPlan;
+use super::transaction::{Failure, Query, Response, run};
+use crate::quote;
+use crate::wire::Wire;
+
+/// The keys to look up.
+#[derive(Clone, Copy, Debug)]
+pub struct Lookup<'a> {
+    /// The columns of the record key, followed by any others that a delete needs.
+    pub columns: &'a [String],
+    /// The keys. Only some of the first may be read.
+    pub keys: &'a [LookupKey],
+}
+
+/// One key of a [`Lookup`].
+#[derive(Clone)]
+pub struct LookupKey {
+    /// For each column, text that the server accepts, or `None` for NULL.
+    pub values: Vec<Option<String>>,
+    /// Whether only the topic had the key.
+    pub is_extra: bool,
+}
+
+impl std::fmt::Debug for LookupKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LookupKey(…)")
+    }
+}
+
+/// What a [`Lookup`] found.
+#[derive(Debug)]
+pub struct LookupResult {
+    /// The rows, with the keys as the server prints them.
+    pub chunk: Chunk,
+    /// The number of keys that were looked up. It is 0 if their rows were too large.
+    pub consumed: usize,
+    /// The number of those for which only another comparison can show that the chunk corrects the
+    /// topic: the table's row was not found, or the server spells an extra key differently.
+    pub doubtful: usize,
+}
+
+/// Also returns whether the connection has unread rows.
+pub(super) async fn look_up(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    Lookup { columns, keys }: Lookup<'_>,
+    (charset, bytes): (Option<&Charset>, usize),
+) -> Result<(LookupResult, bool), Failure> {
+    let positions = positions(plan, columns)?;
+    let encode = |text: &String| {
+        charset.and_then(|it| it.encode(text)).map_or_else(|| text.clone().into_bytes(), Vec::from)
+    };
+    let given: Vec<Vec<_>> = keys
+        .iter()
+        .map(|key| key.values.iter().map(|it| it.as_ref().map(encode)).collect())
+        .collect();
+    let printed = print(wire, plan, columns, &given).await?;
+
+    let (mut wanted, mut present, mut doubtful) = (BTreeMap::new(), Vec::new(), 0);
+    for ((key, given), printed) in keys.iter().zip(given).zip(printed) {
+        let Some(row_key) =
+            printed.iter().take(plan.key.len()).cloned().collect::<Option<_>>().map(RowKey)
+        else {
+            doubtful += 1;
+            continue;
+        };
+        if key.is_extra {
+            let mut values = vec![None; plan.shape.columns.len()];
+            positions
+                .iter()
+                .zip(&printed)
+                .for_each(|(at, value)| values[*at] = Some(value.as_deref()));
+            doubtful += usize::from(given != printed);
+            wanted.insert(row_key.clone(), RepairKey::extra(row_key, &values));
+        } else {
+            present.push(row_key.clone());
+            wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::present(row_key));
+        }
+    }
+    let row_keys: Vec<_> = wanted.keys().cloned().collect();
+    let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+    let query = match row_keys.as_slice() {
+        [] => "SELECT WHERE false".to_owned(),
+        keys => format!(
+            "{} AND ({})",
+            by_key.reread(&plan.columns, keys, None),
+            plan.row_filter.as_deref().unwrap_or("true")
+        ),
+    };
+    let Response { visibility, fence, read_at_us, rows, is_cut, .. } =
+        run(wire, plan, Query::plain(&query, bytes)).await?;
+    let found: BTreeSet<_> =
+        (0..rows.len()).filter_map(|row| rows.cursor(row, &plan.key_indexes)).collect();
+    doubtful += present.iter().filter(|key| !found.contains(key)).count();
+    // After a cut, the absence of a row means nothing.
+    let (rows, wanted, consumed, doubtful) = match is_cut {
+        true => (ChunkRows::default(), Vec::new(), 0, 0),
+        false => (rows, wanted.into_values().collect(), keys.len(), doubtful),
+    };
+    let chunk = Chunk {
+        shape: Arc::clone(&plan.shape),
+        visibility,
+        fence,
+        read_at_us,
+        range: ScanRange {
+            relation: plan.relation,
+            key: plan.key_names.clone(),
+            ..ScanRange::default()
+        },
+        kind: ChunkKind::Repair(wanted),
+        rows,
+        scanned: false,
+        checked_pages: 0,
+    };
+    Ok((LookupResult { chunk, consumed, doubtful }, is_cut))
+}
+
+/// Returns the index of each of `columns` in the table's rows.
+fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
+    let position = |name: &String| plan.shape.columns.iter().position(|it| it.name == *name);
+    let positions: Option<Vec<_>> = columns.iter().map(position).collect();
+    positions.filter(|_| !plan.key.is_empty() && columns.starts_with(&plan.key_names)).ok_or_else(
+        || {
+            let object = format!("table {}", plan.shape.facts.name);
+            Fault::new(FaultKind::SourceBusy, object, "was altered during the repair")
+        },
+    )
+}
+
+/// Has the server read values as the types of `columns` and print them, as the stream would.
+async fn print(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    columns: &[String],
+    rows: &[Vec<Option<Vec<u8>>>],
+) -> Result<Vec<Vec<Option<Vec<u8>>>>, Failure> {
+    // The first row gives the others their types, without naming those.
+    let typed = columns
+        .iter()
+        .map(|name| Ok(format!("(SELECT t.{} {} LIMIT 0)", quote::identifier(name)?, plan.source)));
+    let mut list = vec![typed.collect::<Result<Vec<_>, Fault>>()?.join(", ")];
+    let value = |value: &Option<Vec<u8>>| {
+        value.as_ref().map_or_else(|| "NULL".to_owned(), |it| literal(it, wire.raw_text))
+    };
+    list.extend(rows.iter().map(|row| row.iter().map(value).collect::<Vec<_>>().join(", ")));
+    let query = format!("VALUES ({}) OFFSET 1", list.join("), ("));
+    let printed = run(wire, plan, Query::plain(&query, usize::MAX / 2)).await?.rows;
+    let row =
+        |row| (0..columns.len()).map(|column| printed.cursor(row, &[column])?.0.pop()).collect();
+    Ok((0..printed.len()).map(row).collect())
+}

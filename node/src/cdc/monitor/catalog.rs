@@ -1,0 +1,192 @@
+//! Compares the task's catalog with the source, and sends the differences to the decode stage.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::catalog::{Observation, ObservedTable, Probe};
+use tidewire_node_core::cdc::schema::TableMatch;
+use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
+use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
+use tidewire_postgres::{Sql, catalog};
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{CatalogEntry, Fault, FaultKind, Lsn, RetryClass};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::SourceMonitor;
+use crate::cdc::snapshot::{MergerLink, flush_wal};
+
+/// The number of tables that one statement describes.
+const DESCRIBED_TABLES: usize = 500;
+
+pub(super) struct CatalogMonitor<'a> {
+    monitor: &'a SourceMonitor,
+    link: MergerLink,
+    /// The names under which the stream delivers the published tables.
+    names: HashMap<u32, TableName>,
+    /// Each table with the version at which it was read.
+    descriptions: HashMap<u32, (String, Description)>,
+    /// The exclusive locks at the previous poll.
+    locks: BTreeMap<u32, Fault>,
+    /// Passes the last observation to the decode stage, which may be busy for a long time.
+    sending: Option<AbortOnDropHandle<()>>,
+    fence: Lsn,
+    last_error: Option<Fault>,
+}
+
+enum Description {
+    Table(Box<ObservedTable>),
+    /// The table has a topic that only the next startup resolves.
+    Unresolved,
+    /// The task does not select the table.
+    Excluded,
+}
+
+impl<'a> CatalogMonitor<'a> {
+    pub(super) fn new(monitor: &'a SourceMonitor, link: MergerLink) -> Self {
+        let (descriptions, locks, names) =
+            (HashMap::new(), BTreeMap::new(), monitor.objects.published());
+        Self {
+            monitor,
+            link,
+            names,
+            descriptions,
+            locks,
+            sending: None,
+            fence: Lsn::ZERO,
+            last_error: None,
+        }
+    }
+
+    /// An error is logged, and never stops the pipeline.
+    pub(super) async fn poll(&mut self, open: &mut Option<Sql>) {
+        let result = async { self.compare(self.monitor.source.reconnect(open).await?).await };
+        let error = result.await.err().filter(|it| it.retry_class() != RetryClass::Connection);
+        if let Some(fault) = error.as_ref().filter(|_| error != self.last_error) {
+            self.monitor
+                .meter
+                .log()
+                .warn(fault, "could not check the tables for changes that the WAL does not carry");
+        }
+        self.last_error = error;
+    }
+
+    async fn compare(&mut self, sql: &mut Sql) -> Result<(), Fault> {
+        self.report_locks(sql).await?;
+        let view = self.link.view();
+        let mut is_waiting =
+            view.has_observation || self.sending.as_ref().is_some_and(|it| !it.is_finished());
+        if !is_waiting {
+            let observation = self.observe(sql, &view).await?;
+            (self.fence, is_waiting) = (observation.fence, !observation.is_empty());
+            let link = self.link.clone();
+            let send = async move { link.send(ReaderEvent::Observed(Box::new(observation))).await };
+            self.sending = Some(AbortOnDropHandle::new(actix_rt::spawn(send)));
+        }
+        if is_waiting {
+            flush_wal(
+                &self.monitor.feedback,
+                self.monitor.heartbeat_request.as_deref(),
+                self.fence,
+            );
+        }
+        Ok(())
+    }
+
+    /// Shows the tables that one session has kept locked since the previous poll as waiting.
+    async fn report_locks(&mut self, sql: &Sql) -> Result<(), Fault> {
+        let tables: Vec<_> = self.names.iter().map(|(oid, name)| (*oid, name)).collect();
+        let mut faults = BTreeMap::from_iter(exclusive_lock_faults(sql, &tables).await?);
+        let locks = tables.iter().filter_map(|(oid, name)| Some((*oid, faults.remove(name)?)));
+        let mut lasting = std::mem::replace(&mut self.locks, locks.collect());
+        lasting.retain(|oid, fault| self.locks.get(oid) == Some(fault));
+        self.monitor.tables.set_locks(lasting);
+        Ok(())
+    }
+
+    async fn observe(&mut self, sql: &mut Sql, view: &MergerView) -> Result<Observation, Fault> {
+        let mut observation = Observation {
+            visibility: visibility(sql).await?,
+            is_complete: true,
+            ..Observation::default()
+        };
+        let entries = &view.tables.catalog;
+        let versions = catalog::versions(sql, &Vec::from_iter(entries.keys().copied())).await?;
+        self.describe(sql, &versions).await?;
+        let catalog_xmin =
+            Some(view.catalog_xmin).filter(|it| *it != 0).unwrap_or(self.monitor.catalog_xmin);
+        for (oid, entry) in entries.iter() {
+            match self.descriptions.get(oid).map(|(_, description)| description) {
+                None | Some(Description::Excluded) => observation.gone.push(*oid),
+                Some(Description::Unresolved) => {
+                    observation.is_complete &= entry.definition.is_none()
+                }
+                Some(Description::Table(table)) if table.matches(entry) => {}
+                Some(Description::Table(table)) => {
+                    match self.probe(sql, (*oid, entry), table, catalog_xmin).await? {
+                        Some(probed) => drop(observation.changed.insert(*oid, probed)),
+                        None => observation.is_complete = false,
+                    }
+                }
+            }
+        }
+        Ok(Observation { fence: fence(sql).await?, ..observation })
+    }
+
+    /// Reads the tables whose versions have changed, and forgets those that have none.
+    async fn describe(
+        &mut self,
+        sql: &mut Sql,
+        versions: &HashMap<u32, String>,
+    ) -> Result<(), Fault> {
+        self.descriptions.retain(|oid, (version, _)| versions.get(oid) == Some(version));
+        let outdated: Vec<u32> =
+            versions.keys().filter(|it| !self.descriptions.contains_key(it)).copied().collect();
+        for oids in outdated.chunks(DESCRIBED_TABLES) {
+            let (money_scale, tables) =
+                (catalog::money_scale(sql).await?, catalog::tables_by_oid(sql, oids).await?);
+            let mut storage = catalog::storage(sql, oids).await?;
+            for table in tables {
+                let (oid, name) = (table.oid, self.names.get(&table.oid).unwrap_or(&table.name));
+                let Some(storage) = storage.remove(&oid) else { continue };
+                let description =
+                    match self.monitor.objects.tables().match_table(name)? {
+                        TableMatch::Included(rule) => Description::Table(Box::new(
+                            ObservedTable::new(table, storage, &rule, money_scale),
+                        )),
+                        TableMatch::NewTopic(_) | TableMatch::MissingTopic(_) => {
+                            Description::Unresolved
+                        }
+                        TableMatch::Excluded => Description::Excluded,
+                    };
+                self.descriptions.insert(oid, (versions[&oid].clone(), description));
+            }
+        }
+        Ok(())
+    }
+
+    /// Examines the rows of a table that has changed. Returns `None` if that has to wait.
+    async fn probe(
+        &self,
+        sql: &Sql,
+        (oid, entry): (u32, &Arc<CatalogEntry>),
+        table: &ObservedTable,
+        catalog_xmin: u32,
+    ) -> Result<Option<ObservedTable>, Fault> {
+        let mut probed = table.clone();
+        for (relation, probe) in table.probes(entry) {
+            if self.locks.contains_key(&oid) {
+                return Ok(None);
+            }
+            if probe == Probe::LastComparison && catalog_xmin == 0 {
+                continue;
+            }
+            match catalog::row_age(sql, relation, probe, catalog_xmin).await {
+                Ok(age) => drop(probed.row_ages.insert(relation, age)),
+                Err(fault) if fault.kind == FaultKind::SourceDenied => {}
+                Err(fault) if fault.kind == FaultKind::SourceUnreachable => return Err(fault),
+                Err(_) => return Ok(None),
+            }
+        }
+        Ok(Some(probed))
+    }
+}

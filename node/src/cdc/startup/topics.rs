@@ -1,0 +1,196 @@
+//! Finds and creates the target topics of a PostgreSQL task.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::delivery::takeover::TopicPin;
+use tidewire_node_core::facts::TopicFacts;
+use tidewire_shared::spec::{PostgresTask, TopicChange};
+use tidewire_shared::{Fault, FaultKind, RetryClass, topic_name};
+
+use super::policy;
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+
+/// The topics of a task at startup.
+pub(super) struct TargetTopics {
+    /// Those that it writes to. `None` stops the task.
+    pub(super) described: Vec<(String, Option<TopicFacts>)>,
+    /// Those whose tables wait, each with the reason.
+    pub(super) missing: BTreeMap<String, Fault>,
+}
+
+/// Describes the topics of `tables` and the `streamed` ones, and creates missing ones if the task is
+/// configured to. Afterwards, `tables` has exactly the topics that the task writes to.
+///
+/// Once a task `has_started`, it can do without a new topic that only patterns lead to.
+pub(super) async fn resolve(
+    task: &PostgresTask,
+    target: &TargetSide,
+    tables: &mut TaskTables,
+    streamed: BTreeSet<String>,
+    has_started: bool,
+) -> Result<TargetTopics, Fault> {
+    let mut missing = BTreeMap::new();
+    for topic in task.auxiliary_topics() {
+        tables.add_topic(topic)?;
+    }
+    for topic in streamed {
+        match topic_name::check_target(&topic) {
+            Ok(()) => tables.add_topic(&topic)?,
+            Err(_) => drop(missing.insert(topic.clone(), not_found(&topic))),
+        }
+    }
+    let pins: BTreeMap<_, _> = target.pins.iter().map(|pin| (pin.name.as_str(), pin)).collect();
+    let named = tables.iter().filter(|(name, _)| tables.names_explicitly(name));
+    let required: BTreeSet<_> =
+        named.map(|(_, rule)| tables.topic_of(rule)).chain(task.auxiliary_topics()).collect();
+    let is_optional =
+        |name: &str| has_started && !pins.contains_key(name) && !required.contains(name);
+    let request = TopicRequest {
+        task: task.clone(),
+        needed: tables.topics().to_vec(),
+        optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
+        pins: target.pins.clone(),
+    };
+    let (needed, optional) =
+        (BTreeSet::from_iter(request.needed.clone()), request.optional.clone());
+    let settings = target.settings.clone();
+    let mut described = Vec::new();
+    for (name, response) in blocking(move || request.run(&settings)).await? {
+        let matches_pin = |topic: &TopicFacts| {
+            let difference = pins
+                .get(name.as_str())
+                .and_then(|pin| pin.difference((topic.id, topic.partitions)));
+            difference.is_none_or(|difference| difference.is_accepted(policy(task)))
+        };
+        match response {
+            Ok(None) if optional.contains(&name) => {
+                drop(missing.insert(name.clone(), not_found(&name)))
+            }
+            Err(fault) if optional.contains(&name) && is_permanent(&fault) => {
+                drop(missing.insert(name, fault))
+            }
+            response if needed.contains(&name) => described.push((name, response?)),
+            // No table is routed to this topic now, but the WAL may still hold changes of one that was.
+            Ok(Some(facts)) if matches_pin(&facts) => {
+                tables.add_topic(&name)?;
+                described.push((name, Some(facts)));
+            }
+            _ => {}
+        }
+    }
+    tables.remove_topics(missing.keys().cloned().collect());
+    Ok(TargetTopics { described, missing })
+}
+
+struct TopicRequest {
+    task: PostgresTask,
+    needed: Vec<String>,
+    optional: BTreeSet<String>,
+    pins: Vec<TopicPin>,
+}
+
+impl TopicRequest {
+    /// Describes the needed and the pinned topics. Blocks.
+    fn run(&self, settings: &Settings) -> Result<Vec<TopicResponse>, Fault> {
+        let needed = self.needed.iter().map(String::as_str);
+        let pinned: BTreeSet<_> = self.pins.iter().map(|pin| pin.name.as_str()).collect();
+        let names =
+            Vec::from_iter(BTreeSet::from_iter(needed.clone().chain(pinned.iter().copied())));
+        // A deleted topic that the task has written to is recreated only if the task accepts topic
+        // changes.
+        let recreate = self.task.target.on_topic_change == TopicChange::Accept;
+        let creatable: Vec<_> = needed.filter(|name| recreate || !pinned.contains(name)).collect();
+        let topics = Topics::new(settings)?;
+        // A broker that has just started may have stale topic metadata.
+        topics.retry_if_stale(
+            || self.describe(&topics, &names, &creatable),
+            |responses| may_be_stale(responses, &self.needed, &self.pins),
+        )
+    }
+
+    fn describe(
+        &self,
+        topics: &Topics,
+        names: &[&str],
+        creatable: &[&str],
+    ) -> Result<Vec<TopicResponse>, Fault> {
+        let Some(form) = self.task.target.create_topics else {
+            return topics.describe(names, REQUEST_TIMEOUT);
+        };
+        let create = |names: &[&str], wanted: &[&str]| {
+            topics.describe_or_create(names, wanted, form, &self.task.limits, REQUEST_TIMEOUT)
+        };
+        match create(names, creatable) {
+            Err(fault) if is_permanent(&fault) && !self.optional.is_empty() => {}
+            result => return result,
+        }
+        // The refusal may concern a topic that the task can do without.
+        let required: Vec<_> =
+            creatable.iter().copied().filter(|it| !self.optional.contains(*it)).collect();
+        let mut responses = create(names, &required)?;
+        for (name, response) in
+            responses.iter_mut().filter(|(name, _)| self.optional.contains(name))
+        {
+            let created = create(&[name], &[name]);
+            *response =
+                created.and_then(|mut created| created.pop().map_or(Ok(None), |(_, it)| it));
+        }
+        Ok(responses)
+    }
+}
+
+fn is_permanent(fault: &Fault) -> bool {
+    fault.retry_class() == RetryClass::Permanent
+}
+
+fn not_found(topic: &str) -> Fault {
+    Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(format!(
+        "kafka-topics.sh --create --topic {topic} --partitions N, or set target.createTopics, or \
+         exclude the table in objects"
+    ))
+}
+
+/// A topic name and the broker's description of that topic.
+type TopicResponse = (String, Result<Option<TopicFacts>, Fault>);
+
+/// Returns whether the broker reports a pinned topic as missing or with too few partitions. Ignores
+/// topics that are no longer `needed`, which may have been deleted on purpose.
+fn may_be_stale(responses: &[TopicResponse], needed: &[String], pins: &[TopicPin]) -> bool {
+    let is_incomplete = |pin: &TopicPin, described: &Option<TopicFacts>| {
+        described.as_ref().is_none_or(|facts| facts.partitions < pin.partitions)
+    };
+    responses.iter().filter(|(name, _)| needed.contains(name)).any(|(name, response)| {
+        let pin = pins.iter().find(|pin| pin.name == *name);
+        pin.zip(response.as_ref().ok())
+            .is_some_and(|(pin, described)| is_incomplete(pin, described))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_needed_topics_are_rechecked() {
+        let facts = |partitions| TopicFacts {
+            name: "t".into(),
+            id: (1, 2),
+            partitions,
+            cleanup_policy: "delete".into(),
+            max_message_bytes: 1 << 20,
+            min_insync_replicas: 1,
+            replication_factor: 1,
+            unclean_elections: false,
+        };
+        let pins = [TopicPin { name: "t".into(), id: (1, 2), partitions: 3 }];
+        let needed = ["t".to_owned()];
+        let recheck =
+            |described, needed| may_be_stale(&[("t".to_owned(), Ok(described))], needed, &pins);
+        assert!(recheck(None, &needed) && recheck(Some(facts(2)), &needed));
+        assert!(!recheck(Some(facts(3)), &needed));
+        assert!(!recheck(None, &[]), "an unused topic may be deleted");
+    }
+}

@@ -1,0 +1,45 @@
+//! What a CDC shard keeps from one pipeline to the next on the same node.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tidewire_proto::node::v1::ConfirmOwnershipRequest;
+use tidewire_shared::Fault;
+
+use super::verify::RepairComparison;
+use crate::leader::Leader;
+
+/// A shared handle to that state. Another owner finds all of it again by itself.
+#[derive(Clone, Default)]
+pub(crate) struct CdcState(Arc<Mutex<State>>);
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The topics of tables that the stream has changes for, although the catalog may no longer
+    /// have those tables.
+    pub(super) streamed_topics: BTreeSet<String>,
+    /// It outlives a rebuild, which can be more frequent than a large table can be compared.
+    pub(super) comparison: Option<RepairComparison>,
+}
+
+impl CdcState {
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Asks the leader about the cluster's other tasks.
+#[derive(Clone)]
+pub(crate) struct Neighbours {
+    pub(crate) leader: Leader,
+    /// Identifies the shard.
+    pub(crate) request: ConfirmOwnershipRequest,
+}
+
+impl Neighbours {
+    /// Returns the names and patterns of the topics that they may share with this task.
+    pub(super) async fn topics(&self) -> Result<Vec<String>, Fault> {
+        let request = ConfirmOwnershipRequest { with_other_topics: true, ..self.request.clone() };
+        Ok(self.leader.confirm(request).await?.other_topics)
+    }
+}

@@ -1,0 +1,256 @@
+//! Compares tables for a repair, and keeps the keys that differ in temporary files.
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, BufWriter, Seek};
+
+use bincode::config::standard;
+use tempfile::SpooledTempFile;
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::encode::source_text;
+use tidewire_node_core::cdc::verify::{Caveat, Difference, Tally};
+use tidewire_postgres::Source;
+use tidewire_postgres::snapshot::LookupKey;
+use tidewire_proto::node::v1::VerifyStart;
+use tidewire_proto::verify::v1::VerifyTaskRequest;
+use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
+use tidewire_shared::{Fault, FaultKind, Lsn};
+use tokio::sync::{Semaphore, oneshot};
+
+use super::spill::{self, IN_MEMORY_BYTES};
+use super::{Run, Table, Window};
+use crate::cdc::publication::SourceObjects;
+use crate::runtime::verification::{self, Verification};
+
+/// The number of keys that are read ahead from a file.
+const BUFFERED_KEYS: usize = 1_000;
+
+/// The repairs of a node compare one at a time, which bounds their memory.
+static THREADS: Semaphore = Semaphore::const_new(1);
+
+/// The result for each table. A permanent error ends its repair.
+pub(crate) type RepairOutcomes = Vec<(u32, Result<Differences, Fault>)>;
+
+/// What a comparison needs from the running pipeline.
+pub(crate) struct RepairInput {
+    pub(crate) task: PostgresTask,
+    pub(crate) source: Source,
+    pub(crate) target: Settings,
+    pub(crate) objects: SourceObjects,
+    pub(crate) other_topics: Vec<String>,
+    pub(crate) money_scale: Option<u32>,
+    /// Tables that share a topic.
+    pub(crate) tables: Vec<u32>,
+}
+
+/// A comparison on its own thread. Dropping it stops the thread.
+pub(crate) struct RepairComparison {
+    pub(crate) tables: Vec<u32>,
+    verification: Verification,
+    result: oneshot::Receiver<Result<RepairOutcomes, Fault>>,
+}
+
+impl RepairComparison {
+    /// Waits for the node's other repairs, and starts the comparison.
+    pub(crate) async fn start(input: RepairInput) -> Result<Self, Fault> {
+        let (permit, tables) =
+            (THREADS.acquire().await.map_err(|_| ended())?, input.tables.clone());
+        let (sender, result) = oneshot::channel();
+        let verification =
+            verification::spawn(permit, async move |verification: &Verification| {
+                drop(sender.send(Box::pin(compare(verification, input)).await));
+                Ok(())
+            })?;
+        Ok(Self { tables, verification, result })
+    }
+
+    /// Passes on how far the task has delivered. Returns the activity, and the result at the end.
+    pub(crate) fn poll(
+        &mut self,
+        delivered: Lsn,
+    ) -> (String, Option<Result<RepairOutcomes, Fault>>) {
+        let result = match self.result.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            result => Some(result.unwrap_or_else(|_| Err(ended()))),
+        };
+        (self.verification.keep_alive(delivered), result)
+    }
+}
+
+impl Drop for RepairComparison {
+    fn drop(&mut self) {
+        self.verification.cancel();
+    }
+}
+
+fn ended() -> Fault {
+    Fault::new(FaultKind::Internal, "comparison", "ended unexpectedly").remedy("see the node's log")
+}
+
+/// The keys under which a topic differs from one table.
+pub(crate) struct Differences {
+    /// The source columns of each key's values.
+    pub(crate) columns: Vec<String>,
+    pub(crate) count: usize,
+    /// Whether these are all differences, because no truncate interfered.
+    pub(crate) is_complete: bool,
+    /// Why further differences cannot be repaired.
+    pub(crate) leftover: Option<Fault>,
+    file: BufReader<SpooledTempFile>,
+    unread: usize,
+}
+
+impl Differences {
+    /// Tops up `keys`. Returns whether it has any.
+    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>) -> Result<bool, Fault> {
+        while self.unread > 0 && keys.len() < BUFFERED_KEYS {
+            let (is_extra, values) =
+                bincode::decode_from_std_read(&mut self.file, standard()).map_err(spill::fault)?;
+            keys.push(LookupKey { values, is_extra });
+            self.unread -= 1;
+        }
+        Ok(!keys.is_empty())
+    }
+}
+
+/// The differences of one table while they are found.
+struct Collected {
+    file: BufWriter<SpooledTempFile>,
+    count: usize,
+    /// Why an extra row was left out, and the remedy.
+    kept_extra: Option<(&'static str, &'static str)>,
+}
+
+impl Default for Collected {
+    fn default() -> Self {
+        Self {
+            file: BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES)),
+            count: 0,
+            kept_extra: None,
+        }
+    }
+}
+
+impl Collected {
+    fn add(
+        &mut self,
+        task: &PostgresTask,
+        table: &Table,
+        difference: Difference,
+    ) -> Result<(), Fault> {
+        let Difference { is_extra, mut locator, .. } = difference;
+        let Some(relation) = table.relation.as_ref() else { return Ok(()) };
+        if is_extra && table.caveats.contains(&Caveat::SharedTopic) {
+            self.kept_extra = Some(Caveat::SharedTopic.explain());
+            return Ok(());
+        }
+        for (value, at) in locator.iter_mut().zip(relation.locating_columns()).filter(|_| is_extra)
+        {
+            let Some(delivered) = value else { continue };
+            let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
+                self.kept_extra = Some((
+                    "the format does not preserve the values of its key",
+                    "delete them in the consumer",
+                ));
+                return Ok(());
+            };
+            *delivered = text;
+        }
+        self.count += 1;
+        bincode::encode_into_std_write((is_extra, locator), &mut self.file, standard())
+            .map(drop)
+            .map_err(spill::fault)
+    }
+
+    fn finish(
+        self,
+        task: &PostgresTask,
+        table: Table,
+        tally: Option<&Tally>,
+    ) -> Result<Differences, Fault> {
+        let refusal = |message: &str, remedy: &str| {
+            Fault::new(FaultKind::SourceState, format!("table {}", table.name), message)
+                .remedy(remedy)
+        };
+        let (None, Some(relation), Some(tally)) = (&table.obstacle, &table.relation, tally) else {
+            return Err(table.obstacle.unwrap_or_else(ended));
+        };
+
+        let unencodable = (tally.unverified > 0).then(|| {
+            let message = format!(
+                "has {} rows that cannot be encoded, or that the format does not tell apart",
+                tally.unverified
+            );
+            refusal(&message, "correct those rows, or raise limits.recordBytes")
+        });
+        if let Some(fault) = unencodable.clone().filter(|_| task.on_bad_record == BadRecord::Stop) {
+            return Err(fault);
+        }
+        let kept_extra = self.kept_extra.map(|(why, remedy)| {
+            refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
+        });
+        let mut file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
+        file.rewind().map_err(spill::fault)?;
+        Ok(Differences {
+            columns: relation
+                .locating_columns()
+                .iter()
+                .map(|at| relation.columns[*at].name.clone())
+                .collect(),
+            count: self.count,
+            is_complete: !tally.caveats.contains(&Caveat::Truncated),
+            leftover: unencodable.or(kept_extra),
+            file: BufReader::new(file),
+            unread: self.count,
+        })
+    }
+}
+
+pub(super) fn no_key(table: &TableName) -> Fault {
+    Fault::new(FaultKind::SourceState, format!("table {table}"), "has no key, which a repair needs")
+        .remedy("add a primary key or a unique index on NOT NULL columns")
+}
+
+async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
+    let RepairInput { task, source, target, objects, other_topics, money_scale, tables } = input;
+    let names = objects.published();
+    let tables = tables.iter().filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
+    let (order, request) = (
+        VerifyStart { other_topics, ..VerifyStart::default() },
+        VerifyTaskRequest { tables, ..VerifyTaskRequest::default() },
+    );
+    let (task, rules) = (&task, objects.tables().clone());
+    let mut run = Run {
+        verification,
+        task,
+        order,
+        request,
+        source,
+        sql: None,
+        objects,
+        money_scale,
+        repairs: true,
+    };
+    let (topics, mut outcomes) = (Topics::new(&target)?, Vec::new());
+    for (topic, mut tables) in run.select()? {
+        run.wait_for_delivery().await?;
+        let window = Window::open(&target, &topics, &topic)?;
+        let mut collected = BTreeMap::<u32, Collected>::new();
+        let mut accept = |table: &Table, difference: Difference| {
+            // A topic without deletes is meant to keep the rows that its table has lost.
+            if difference.is_extra
+                && rules.rule(&table.name).is_some_and(|it| !it.operations.delete)
+            {
+                return Ok(());
+            }
+            collected.entry(table.oid).or_default().add(task, table, difference)
+        };
+        let tallies = run.compare(&topic, &window, &mut tables, &mut accept).await?;
+        for table in tables {
+            let (oid, tally) = (table.oid, table.index.and_then(|index| tallies.get(index)));
+            outcomes
+                .push((oid, collected.remove(&oid).unwrap_or_default().finish(task, table, tally)));
+        }
+    }
+    Ok(outcomes)
+}

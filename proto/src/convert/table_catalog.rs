@@ -1,0 +1,54 @@
+//! Protobuf conversions for the entries of a task's table catalog.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use tidewire_shared::table_catalog::{
+    ColumnDefinition, LayoutColumn, RecordLayout, TableDefinition, TypeFacts, UniqueKey,
+};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure};
+
+use super::mapping::{map_message, map_value};
+use crate::position::v1 as pb;
+
+map_message!(CatalogEntry => pb::CatalogEntry {
+    keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
+    sent_columns, drift, repair,
+});
+map_message!(UniqueKey => pb::UniqueKey {
+    name, primary, replica_identity, not_null, columns, created_by,
+});
+map_message!(TableDefinition => pb::TableDefinition { name, columns, files, money_scale });
+map_message!(ColumnDefinition => pb::ColumnDefinition { number, name, type_oid, base, is_delivered });
+map_message!(TypeFacts => pb::BaseType {
+    oid, name, schema, kind, element, element_kind, element_name, inner_arrays, domain_modifier, labels,
+});
+map_message!(RecordLayout => pb::RecordLayout { schema, table, destination, columns, key });
+map_message!(LayoutColumn => pb::LayoutColumn { name, type_name, type_modifier });
+map_message!(Drift => pb::Drift { cause, message });
+map_message!(Repair => pb::Repair { running, outdated, written, deleted, failure });
+map_message!(RepairFailure => pb::RepairFailure { message, remedy });
+
+map_value!(DriftCause => String,
+    |cause| cause.as_str().to_owned(),
+    |name, _| Some(name.parse().unwrap_or_default())
+);
+map_value!(i32 => i32, |value| value, |wire, _| Some(wire));
+map_value!(char => u32, |value| value.into(), |wire, decoder| decoder.check(wire.try_into()));
+map_value!(usize => u64, |value| value as u64, |wire, decoder| decoder.check(wire.try_into()));
+map_value!(BTreeSet<u32> => Vec<u32>, |set| Vec::from_iter(set), |wire, _| Some(Self::from_iter(wire)));
+map_value!(BTreeSet<String> => Vec<String>,
+    |set| Vec::from_iter(set),
+    |wire, _| Some(Self::from_iter(wire))
+);
+map_value!(BTreeMap<u32, u32> => HashMap<u32, u32>,
+    |map| map.into_iter().collect(),
+    |wire, _| Some(wire.into_iter().collect())
+);
+
+impl pb::CatalogRecord {
+    /// Encodes the entry of the table with this OID.
+    #[must_use]
+    pub fn new(table: u32, entry: &CatalogEntry) -> Self {
+        Self { table, entry: Some(entry.clone().into()) }
+    }
+}

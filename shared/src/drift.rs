@@ -1,0 +1,106 @@
+//! Differences between a table and its topic that the stream does not correct, and their repair
+//! (docs/guides/repair.md).
+
+use serde::{Deserialize, Serialize};
+
+/// A reason to believe that a topic no longer matches its table.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Drift {
+    /// The kind of event.
+    pub cause: DriftCause,
+    /// What happened, as a fragment that follows the table's name.
+    pub message: String,
+}
+
+/// The kinds of [`Drift`]. Their names are stored in position records.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::EnumString,
+    strum::IntoStaticStr,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum DriftCause {
+    /// The table or a partition was truncated or rewritten. Also stands for a cause of a later
+    /// release.
+    #[default]
+    Rewritten,
+    /// DDL gave a column of existing rows another value or name.
+    ColumnChanged,
+    /// A partition with rows was attached.
+    PartitionAttached,
+    /// A partition with rows was detached or dropped.
+    PartitionRemoved,
+    /// An insert was delivered without an unchanged TOAST value.
+    ValueMissing,
+    /// The topic has earlier records under the table's name, which the table does not continue.
+    Replaced,
+    /// Changes were left out because the task's rule did not fit the table.
+    ChangesSkipped,
+    /// Records have another key than earlier ones, or their key could not be determined.
+    KeyChanged,
+    /// What remains of [`Self::KeyChanged`] after a repair.
+    EarlierKeys,
+    /// `money` values are delivered with the wrong number of decimal places.
+    MoneyScale,
+}
+
+impl DriftCause {
+    /// Returns the name used in JSON output and metric labels.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+
+    /// Whether a repair addresses it.
+    #[must_use]
+    pub fn is_repairable(self) -> bool {
+        !matches!(self, Self::EarlierKeys | Self::MoneyScale)
+    }
+
+    /// Whether delivering all rows again is enough, because the topic has no extra ones.
+    #[must_use]
+    pub fn is_fixed_by_snapshot(self) -> bool {
+        matches!(self, Self::ColumnChanged | Self::PartitionAttached | Self::ValueMissing)
+    }
+}
+
+/// The state of a table's repair.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Repair {
+    /// Whether it is queued or running.
+    pub running: bool,
+    /// Whether new drift has occurred since its comparison began.
+    pub outdated: bool,
+    /// The number of rows written.
+    pub written: u64,
+    /// The number of deletes written.
+    pub deleted: u64,
+    /// Why it ended without success.
+    pub failure: Option<RepairFailure>,
+}
+
+impl Repair {
+    /// A repair that has not begun.
+    #[must_use]
+    pub fn queued() -> Self {
+        Self { running: true, ..Self::default() }
+    }
+}
+
+/// Why a table could not be repaired.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RepairFailure {
+    /// The cause.
+    pub message: String,
+    /// What makes a repair possible.
+    pub remedy: String,
+}

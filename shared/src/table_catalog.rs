@@ -1,0 +1,134 @@
+//! What a CDC task remembers about each table (docs/guides/schema-changes.md).
+//!
+//! The catalog is part of the task's position, but an entry is written only when it changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::drift::{Drift, Repair};
+
+/// The entries of a task's tables, by OID.
+pub type Catalog = BTreeMap<u32, Arc<CatalogEntry>>;
+
+/// One table, as of the position that holds the entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct CatalogEntry {
+    /// The table's unique keys.
+    pub keys: Vec<UniqueKey>,
+    /// The definition at the last comparison with the source; `None` before the first.
+    pub definition: Option<TableDefinition>,
+    /// The layout of the table's latest record.
+    pub layout: Option<RecordLayout>,
+    /// Whether the topic may have records of the table.
+    pub has_records: bool,
+    /// The transaction of the first record, while there is no `definition`.
+    pub first_xid: Option<u32>,
+    /// The partitions that may have rows.
+    pub occupied: BTreeSet<u32>,
+    /// The names of dropped columns, which earlier records carry.
+    pub dropped_columns: BTreeSet<String>,
+    /// Whether a streamed truncate explains that the files differ from those in `definition`.
+    pub is_truncated: bool,
+    /// The columns that the server last sent, if the task excludes some. They reveal a rename.
+    pub sent_columns: Vec<String>,
+    /// Why the topic may not match the table. Each cause occurs at most once.
+    pub drift: Vec<Drift>,
+    /// The running or the last repair.
+    pub repair: Option<Repair>,
+}
+
+/// A table in the source's catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TableDefinition {
+    /// The qualified name.
+    pub name: String,
+    /// The columns, without dropped ones.
+    pub columns: Vec<ColumnDefinition>,
+    /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
+    pub files: BTreeMap<u32, u32>,
+    /// The decimal places of `money` in the database, if a delivered column has that type.
+    pub money_scale: Option<u32>,
+}
+
+/// A column in the source's catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ColumnDefinition {
+    /// `pg_attribute.attnum`, which identifies the column across renames.
+    pub number: u32,
+    /// Name.
+    pub name: String,
+    /// The declared type.
+    pub type_oid: u32,
+    /// The description of that type, unless it is built in.
+    pub base: Option<TypeFacts>,
+    /// Whether records carry the column.
+    pub is_delivered: bool,
+}
+
+/// A table as its records present it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RecordLayout {
+    /// The schema name in records.
+    pub schema: String,
+    /// The table name in records.
+    pub table: String,
+    /// A hash of the source table's name and its topic.
+    pub destination: u32,
+    /// The columns, in order.
+    pub columns: Vec<LayoutColumn>,
+    /// The names of the key columns, in key order.
+    pub key: Vec<String>,
+}
+
+/// A column as records present it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct LayoutColumn {
+    /// The name in records.
+    pub name: String,
+    /// The name of the base type.
+    pub type_name: String,
+    /// The type modifier, or −1 for none.
+    pub type_modifier: i32,
+}
+
+/// A type with domains resolved to their base type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TypeFacts {
+    /// Object id of the base type.
+    pub oid: u32,
+    /// Name of the base type.
+    pub name: String,
+    /// Schema of the base type.
+    pub schema: String,
+    /// `pg_type.typtype` of the base type: `b` base, `e` enum, `c` composite, `r` range, `m` multirange, `p` pseudo.
+    pub kind: char,
+    /// Base type of the innermost elements when it is an array, else 0.
+    pub element: u32,
+    /// `pg_type.typtype` of the element type; `b` for non-array types.
+    pub element_kind: char,
+    /// Name of the element type.
+    pub element_name: String,
+    /// Array levels between the array and `element`: 1 for an array of a domain over an array.
+    pub inner_arrays: usize,
+    /// The type modifier that a domain gives the base or element type.
+    pub domain_modifier: Option<i32>,
+    /// Labels in sort order, for an enum or an array of enums.
+    pub labels: Vec<String>,
+}
+
+/// A unique index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct UniqueKey {
+    /// Name of the index.
+    pub name: String,
+    /// PRIMARY KEY.
+    pub primary: bool,
+    /// Chosen as replica identity.
+    pub replica_identity: bool,
+    /// Every column is NOT NULL.
+    pub not_null: bool,
+    /// Key columns in key order (INCLUDE columns left out).
+    pub columns: Vec<String>,
+    /// The transaction that added the key to its table, if a slot may still hold older changes.
+    pub created_by: Option<u32>,
+}
