@@ -25,6 +25,7 @@ mod idle;
 mod interruption;
 mod latency;
 mod peers;
+mod repair;
 mod report;
 mod scale;
 mod snapshot;
@@ -41,6 +42,8 @@ enum Measurement {
     FarCatchUp,
     /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile (one round).
     Snapshot,
+    /// Time and node memory for a repair of 1,000 rows, compared with a verification (one round).
+    Repair,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
     Latency,
     /// Delivery gap when the owning node is killed, frozen or drained.
@@ -144,6 +147,9 @@ fn main() -> Result<()> {
     }
     if wanted(Measurement::CatchUp) {
         report::print(&catch_up::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
+    }
+    if wanted(Measurement::Repair) {
+        report::print(&repair::measure(&servers()?, arguments.rows)?);
     }
     if wanted(Measurement::FarCatchUp) {
         let mut servers = start_servers(arguments.tls, Distance::Far)?;

@@ -76,7 +76,7 @@ pub(crate) fn measure(servers: &Servers, key: Key, rows: u64, peers: bool) -> Re
 }
 
 /// Fills `orders`, and creates the table `live` like it.
-fn load(sql: &mut Client, key: Key, rows: u64) -> Result<()> {
+pub(crate) fn load(sql: &mut Client, key: Key, rows: u64) -> Result<()> {
     let (key_type, id) = match key {
         Key::Bigint => ("bigint", "i"),
         Key::Uuid => ("uuid", "md5(i::text)::uuid"),

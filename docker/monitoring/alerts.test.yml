@@ -251,6 +251,7 @@ tests:
       - {series: 'tidewire_task_dead_letters_total{task="f",instance="c1"}', values: 7x2 stale}
       - {series: 'tidewire_task_dead_letters_total{task="f",instance="c2"}', values: _x3 8x3}
       - {series: 'tidewire_task_failovers_total{task="g"}', values: 0 1 2 3x3}
+      - {series: 'tidewire_task_table_drift{task="i",table="public.t",cause="rewritten"}', values: 1x6}
       - {series: 'tidewire_task_health{task="h",health="degraded",instance="c1"}', values: 1x4 stale}
       - {series: 'tidewire_task_health{task="h",health="degraded",instance="c2"}', values: _x5 1x1}
     promql_expr_test:
@@ -266,3 +267,4 @@ tests:
           - {labels: '{alertname="TidewireDeadLetters",task="f"}', value: 1}
           - {labels: '{alertname="TidewireFrequentFailovers",task="g"}', value: 1}
           - {labels: '{alertname="TidewireTaskDegraded",task="h"}', value: 1}
+          - {labels: '{alertname="TidewireTableDrift",task="i",table="public.t"}', value: 1}

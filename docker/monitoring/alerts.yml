@@ -152,6 +152,14 @@ groups:
           summary: Task {{ $labels.task }} has been degraded for 2 minutes
           description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
+      - alert: TidewireTableDrift
+        expr: max by (cluster, task, table) (tidewire_task_table_drift)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Table {{ $labels.table }} of task {{ $labels.task }} may not match its topic
+          description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
+
       - alert: TidewireTaskRetrying
         # Only a leader of release 0.2.0 reports a retrying task as anything but degraded.
         expr: |

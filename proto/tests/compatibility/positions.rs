@@ -194,5 +194,5 @@ fn catalog_record_is_read_whole() {
         ..PositionRecord::default()
     };
     let stored = read("0.3.0/position-catalog.binpb", &record).table.and_then(|it| it.entry);
-    assert_eq!(CatalogEntry::from(stored.expect("an entry")), entry);
+    assert_eq!(CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
 }

@@ -38,6 +38,9 @@ pub struct PostgresOptions {
     pub settings: Vec<(String, String)>,
 }
 
+/// The directory for a server's own locales.
+const LOCALES: &str = "locales";
+
 impl Default for PostgresOptions {
     fn default() -> Self {
         Self { version: POSTGRES_VERSION.to_owned(), settings: Vec::new() }
@@ -146,6 +149,27 @@ impl Postgres {
         started.wait_ready()?;
         started.address.connect_to("postgres")?.batch_execute("CREATE DATABASE shop")?;
         Ok(started)
+    }
+
+    /// Defines a locale for `lc_monetary` whose currency has no decimal places, like the yen.
+    ///
+    /// # Errors
+    /// Fails if `localedef` cannot be run.
+    pub fn define_currency_without_cents(&self, locale: &str) -> Result<()> {
+        let folder = self.folder.path().join(LOCALES);
+        fs::create_dir_all(&folder)?;
+        let characters = (0..128).map(|code| format!("<U{code:04X}> \\x{code:02x}\n"));
+        let charmap = format!(
+            "<code_set_name> UTF-8\nCHARMAP\n{}END CHARMAP\n",
+            String::from_iter(characters)
+        );
+        fs::write(folder.join("charmap"), charmap)?;
+        let monetary = "LC_MONETARY\ncurrency_symbol \"Y\"\nfrac_digits 0\nEND LC_MONETARY\n";
+        fs::write(folder.join("source"), monetary)?;
+        // The missing categories are warnings, which make the exit code 1.
+        let mut localedef = Command::new("localedef");
+        localedef.current_dir(&folder).args(["-c", "-f", "./charmap", "-i", "./source"]);
+        Ok(localedef.arg(folder.join(locale)).output().map(drop)?)
     }
 
     /// Returns the connection parameters.
@@ -462,6 +486,7 @@ fn initialize(programs: &Path, folder: &Path, major: u32) -> Result<()> {
 fn launch(programs: &Path, folder: &Path, options: &PostgresOptions, port: u16) -> Result<Process> {
     let mut command = as_server_user(&programs.join("postgres"))?;
     command.current_dir(folder.join("home")).arg("-D").arg(folder.join("home/data"));
+    command.env("LOCPATH", folder.join(LOCALES));
     let port = port.to_string();
     let defaults = [
         ("port", port.as_str()),

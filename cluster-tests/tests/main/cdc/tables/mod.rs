@@ -1,17 +1,24 @@
 //! The tables of a task: their selection, changes to their definitions, and their existing rows.
 
+mod catalog;
 mod children;
+mod drift;
 mod objects;
+mod random_ddl;
+mod repair;
 mod replica_identity;
+mod scans;
 mod schema_changes;
 mod snapshot_faults;
 mod snapshots;
 mod verify;
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use postgres::SimpleQueryMessage;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::cluster::CliOutput;
 use tidewire_testbed::oracle::fold::{Fold, FoldedRow};
 
 const PUBLISHED: &str = "SELECT tablename::text FROM pg_publication_tables ORDER BY 1";
@@ -40,4 +47,78 @@ fn assert_folds_to(task: &mut CdcTask, format: Format, topic: &str, query: &str)
         expected.keys().chain(fold.rows.keys()).find(|id| expected.get(*id) != fold.rows.get(*id));
     assert_eq!(differs.map(|id| (expected.get(id), fold.rows.get(id))), None, "in {topic}");
     fold
+}
+
+/// Runs one `task verify` at a time, because the tests share a node that refuses a third.
+#[track_caller]
+fn verify(task: &CdcTask, flags: &str, code: i32, fragments: &[&str]) -> CliOutput {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    task.exits(&format!("verify {flags}"), code, fragments)
+}
+
+#[track_caller]
+fn report(task: &CdcTask, flags: &str, code: i32) -> Value {
+    serde_json::from_str(&verify(task, &format!("-o json {flags}"), code, &[]).stdout).unwrap()
+}
+
+/// Returns the tables' reports.
+#[track_caller]
+fn assert_matches(task: &CdcTask, flags: &str) -> Value {
+    let mut report = report(task, flags, 0);
+    assert_eq!(report["result"], "match", "{report}");
+    report["tables"].take()
+}
+
+#[track_caller]
+fn assert_inconclusive(task: &CdcTask, flags: &str, reason: &str) {
+    assert_mentions(&report(task, flags, 4)["tables"][0]["reasons"].to_string(), &[reason]);
+}
+
+/// Returns the status of the table `public.NAME`, or null.
+fn table_status<'a>(status: &'a Value, name: &str) -> &'a Value {
+    let name = format!("public.{name}");
+    items(&status["tables"]).find(|table| table["name"] == name).unwrap_or(&Value::Null)
+}
+
+/// Waits until a table's status satisfies `condition`, and returns it. The task must not fail.
+#[track_caller]
+fn wait_for_table(task: &CdcTask, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    let status = task.wait_for(|status| {
+        assert_ne!(status["phase"], "Failed", "{status}");
+        condition(table_status(status, name))
+    });
+    table_status(&status, name).clone()
+}
+
+#[track_caller]
+fn wait_for_drift(task: &CdcTask, name: &str, cause: &str) -> Value {
+    wait_for_table(task, name, |table| table.to_string().contains(&format!(r#""cause":"{cause}""#)))
+}
+
+/// Folds the Debezium records of one table by `id`, as a consumer that replaces whole rows would.
+/// Returns the first row in which the result and the table differ.
+fn first_difference(task: &mut CdcTask, table: &str) -> Option<String> {
+    let without_nulls = |mut row: Value| {
+        row.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        (row["id"].to_string(), row)
+    };
+    let mut records = task.kafka.records(&task.name);
+    records.retain(|record| record.value.is_some());
+    records.sort_by_key(|record| (record.partition, record.offset));
+    let mut folded = BTreeMap::new();
+    for event in records.iter().map(Record::json).filter(|it| it["source"]["table"] == table) {
+        folded.remove(&event["before"]["id"].to_string());
+        folded.extend((event["op"] != "d").then(|| without_nulls(event["after"].clone())));
+    }
+    let rows = task.texts(&format!("SELECT to_json(r)::text FROM {table} r"));
+    let rows: BTreeMap<_, _> = rows.iter().map(|row| without_nulls(row.parse().unwrap())).collect();
+    let id = rows.keys().chain(folded.keys()).find(|id| rows.get(*id) != folded.get(*id))?;
+    Some(format!("{table} has {:?}, the topic {:?}", rows.get(id), folded.get(id)))
+}
+
+#[track_caller]
+fn assert_topic_equals(task: &mut CdcTask, table: &str) {
+    task.catch_up();
+    assert_eq!(first_difference(task, table), None);
 }

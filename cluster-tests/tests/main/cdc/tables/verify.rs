@@ -1,41 +1,13 @@
 //! Compares topics with their tables by `task verify`.
 
-use std::sync::{Mutex, PoisonError};
-
 use tidewire_cluster_tests::prelude::*;
-use tidewire_testbed::cluster::CliOutput;
 
+use super::{assert_inconclusive, assert_matches, report, verify};
 use crate::cdc::support::{DEBEZIUM, V17, open_transaction, while_writing};
 
 /// Stores long values of `body` out of line, so that updates do not send them.
 const TOASTED: &str = "CREATE TABLE t (id int PRIMARY KEY, note text, body text); \
                        ALTER TABLE t ALTER body SET STORAGE EXTERNAL";
-
-/// Runs one `task verify` at a time, because the tests share a node that refuses a third.
-#[track_caller]
-fn verify(task: &CdcTask, flags: &str, code: i32, fragments: &[&str]) -> CliOutput {
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    task.exits(&format!("verify {flags}"), code, fragments)
-}
-
-#[track_caller]
-fn report(task: &CdcTask, flags: &str, code: i32) -> Value {
-    serde_json::from_str(&verify(task, &format!("-o json {flags}"), code, &[]).stdout).unwrap()
-}
-
-/// Returns the tables' reports.
-#[track_caller]
-fn assert_matches(task: &CdcTask, flags: &str) -> Value {
-    let mut report = report(task, flags, 0);
-    assert_eq!(report["result"], "match", "{report}");
-    report["tables"].take()
-}
-
-#[track_caller]
-fn assert_inconclusive(task: &CdcTask, flags: &str, reason: &str) {
-    assert_mentions(&report(task, flags, 4)["tables"][0]["reasons"].to_string(), &[reason]);
-}
 
 /// Asserts that row 1 is missing, row 2 is extra and row 3 is different, and nothing else.
 #[track_caller]

@@ -1,8 +1,9 @@
 //! Rate limits.
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::postgres::StopMode;
 
-use crate::cdc::support::deliver;
+use crate::cdc::support::{V17, deliver};
 
 #[test]
 fn rows_arrive_no_faster_than_the_row_limit() {
@@ -30,4 +31,20 @@ fn backlog_drains_no_faster_than_the_byte_limit_until_it_is_lifted() {
     });
     task.update("limits: {}");
     assert_eq!(task.verify_inserts(), 2_000);
+}
+
+#[test]
+fn backlog_does_not_keep_the_source_from_shutting_down() {
+    let mut server = dedicated_postgres(V17, &[]);
+    let task = CdcTask::named("held-shutdown").server(&server);
+    let mut task = task.with("limits.rowsPerSecond: 5").start();
+    // At this rate, the rows would take longer than the testbed waits for a shutdown.
+    task.insert(1..=20_000);
+    task.wait_for_delivery(0).unwrap();
+    let started = Instant::now();
+    server.restart(StopMode::Fast).unwrap();
+    assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
+    task.reconnect(server.address());
+    task.update("limits: {}");
+    assert_eq!(task.verify_inserts(), 20_000);
 }

@@ -1,0 +1,100 @@
+//! Changes that the WAL does not carry. Each gives its table a lasting warning.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{assert_topic_equals, table_status, wait_for_drift, wait_for_table};
+use crate::cdc::support::DEBEZIUM;
+
+const PLAIN: &str = "CREATE TABLE # (id int PRIMARY KEY, n int, doc text);
+     ALTER TABLE # ALTER doc SET STORAGE EXTERNAL";
+const PARTITIONED: &str =
+    "CREATE TABLE # (id int PRIMARY KEY, n int, doc text) PARTITION BY RANGE (id);
+     CREATE TABLE other.#1 PARTITION OF # FOR VALUES FROM (0) TO (2);
+     CREATE TABLE other.#2 PARTITION OF # FOR VALUES FROM (2) TO (9);
+     CREATE TABLE other.#3 (LIKE # INCLUDING ALL); INSERT INTO other.#3 VALUES (9)";
+
+/// A table, its definition, a statement, and the cause of the drift if there is any. `#` is the name.
+const CASES: &[(&str, &str, &str, Option<&str>)] = &[
+    ("truncated", PLAIN, "TRUNCATE #", Some("rewritten")),
+    ("filled", PLAIN, "ALTER TABLE # ADD c text NOT NULL DEFAULT 'EUR'", Some("column_changed")),
+    ("retyped", PLAIN, "ALTER TABLE # ALTER n TYPE text USING n || '!'", Some("rewritten")),
+    ("recomputed", PLAIN, "ALTER TABLE # ALTER n TYPE int USING n * 2", Some("rewritten")),
+    ("rekeyed", PLAIN, "UPDATE # SET id = 5 WHERE id = 1", Some("value_missing")),
+    (
+        "attached",
+        PARTITIONED,
+        "ALTER TABLE # ATTACH PARTITION other.#3 DEFAULT",
+        Some("partition_attached"),
+    ),
+    ("detached", PARTITIONED, "ALTER TABLE # DETACH PARTITION other.#1", Some("partition_removed")),
+    ("emptied", PARTITIONED, "TRUNCATE other.#1", Some("rewritten")),
+    ("shortened", PARTITIONED, "DROP TABLE other.#1", Some("partition_removed")),
+    ("widened", PLAIN, "ALTER TABLE # ADD c text", None),
+    ("vacuumed", PLAIN, "VACUUM FULL #", None),
+    ("extended", PARTITIONED, "CREATE TABLE other.#4 PARTITION OF # DEFAULT", None),
+];
+
+#[test]
+fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
+    let schema = CASES.iter().map(|(name, definition, ..)| definition.replace('#', name) + ";");
+    let task = CdcTask::named("drift")
+        .schema(&format!("CREATE SCHEMA other; {}", String::from_iter(schema)));
+    let mut task = task.with(DEBEZIUM).with("objects.0.tables: ['public.*']").start();
+    for (name, ..) in CASES {
+        task.sql(&format!("INSERT INTO {name} VALUES (1, 1, repeat('x', 3000)), (2, 2, 'y')"));
+    }
+    task.catch_up();
+    // A comparison must have followed the inserts, or VACUUM FULL looks like a rewrite.
+    task.sql("ALTER TABLE filled ADD early int DEFAULT 1");
+    wait_for_drift(&task, "filled", "column_changed");
+    task.run("dismiss --table filled");
+    assert_eq!(table_status(&task.status(), "filled")["drift"], json!([]));
+
+    task.pause();
+    CASES.iter().for_each(|(name, _, statement, _)| task.sql(&statement.replace('#', name)));
+    task.resume();
+    for (name, .., cause) in CASES {
+        let Some(cause) = cause else { continue };
+        let command = format!("tidewire task verify drift --repair --table public.{name} --yes");
+        assert_mentions(&wait_for_drift(&task, name, cause)["warning"].to_string(), &[&command]);
+    }
+    task.pause();
+    task.resume();
+    let status = task.status();
+    for (name, .., cause) in CASES {
+        let causes = Vec::from_iter(
+            items(&table_status(&status, name)["drift"]).map(|it| it["cause"].as_str()),
+        );
+        assert_eq!(causes, Vec::from_iter(cause.map(Some)), "{name}");
+    }
+    cluster().wait_for_sample(
+        r#"tidewire_task_table_drift{task="drift",table="public.truncated",cause="rewritten"} 1"#,
+    );
+
+    task.run("verify --repair --yes");
+    CASES.iter().for_each(|(name, ..)| assert_topic_equals(&mut task, name));
+    task.wait_for(|status| items(&status["tables"]).all(|table| table["warning"].is_null()));
+}
+
+#[test]
+fn warning_fires_an_alert() {
+    let task = CdcTask::named("drift-alert");
+    let mut task = task.with("alerts: [{name: drifted, when: {warning: true}, for: 0s}]").start();
+    task.sql("INSERT INTO t VALUES (1); TRUNCATE t");
+    let firing = |status: &Value| status["alerts"].to_string().contains("truncated");
+    task.wait_for(firing);
+    task.run("dismiss");
+    task.wait_for(|status| !firing(status));
+}
+
+#[test]
+fn rewrite_restarts_a_running_snapshot() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'old' FROM generate_series(1, 400) g");
+    let task = CdcTask::named("drift-snapshot").schema(&schema).with(DEBEZIUM);
+    let mut task = task.with("snapshot: {mode: initial, rowsPerSecond: 100}").start();
+    let table = wait_for_table(&task, "t", |table| table["snapshot"]["rows"].as_u64() > Some(0));
+    assert_eq!(table["state"], "snapshotting");
+    task.sql("ALTER TABLE t ALTER note TYPE text USING 'new'");
+    task.wait_for_log(&["starts over"]);
+    assert_topic_equals(&mut task, "t");
+}

@@ -1,0 +1,109 @@
+//! `task verify --repair`.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{assert_topic_equals, wait_for_table};
+use crate::cdc::support::{AT_LEAST_ONCE, DEBEZIUM, json_values, tolerant_writer, while_writing};
+
+/// Loses the slot while `statements` run.
+fn lose(task: &mut CdcTask, statements: &str) {
+    task.catch_up();
+    task.pause();
+    task.sql(&format!("SELECT pg_drop_replication_slot('{}')", task.slot));
+    task.sql(statements);
+    task.assert_resume_fails(&["--repair"]);
+    task.rewind_as_suggested();
+}
+
+#[test]
+fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
+    let task = CdcTask::named("repaired").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
+    let mut task = task.partitions(3).with(DEBEZIUM).with("snapshot.rowsPerSecond: 400").start();
+    task.insert(1..=1_500);
+    // Multiples of 3 are never touched. The writer competes for the rows that need a repair.
+    let mut sql = tolerant_writer(&task);
+    let write = move |round: i32| {
+        let id = round * 37 % 500 * 3 + 1 + round % 2;
+        sql(&match round % 3 {
+            0 => format!("DELETE FROM t WHERE id = {id}"),
+            _ => {
+                format!("INSERT INTO t VALUES ({id}) ON CONFLICT (id) DO UPDATE SET note = {round}")
+            }
+        });
+    };
+    while_writing(write, || {
+        lose(
+            &mut task,
+            "UPDATE t SET note = 'lost' WHERE id % 3 = 1; DELETE FROM t WHERE id % 3 = 2;
+             INSERT INTO t SELECT g, 'lost' FROM generate_series(2001, 2300) g",
+        );
+        task.cluster.points.arm("between_repair_chunks").unwrap();
+        task.exits("verify --repair --yes --timeout 1s", 6, &["the repair continues"]);
+        let owner = faults::wait_blocked_at(&task, "between_repair_chunks").unwrap();
+        wait_for_table(&task, "t", |table| table["repair"]["written"].as_u64() > Some(0));
+        faults::kill_node(&mut task, &owner).unwrap();
+        task.cluster.points.release("between_repair_chunks").unwrap();
+        task.wait_for(|it| it["phase"] == "Synchronizing" && it["tables"][0]["repair"].is_null());
+    });
+    assert_topic_equals(&mut task, "t");
+    let records = task.kafka.records("repaired");
+    let events = records.iter().filter(|record| record.value.is_some()).map(Record::json);
+    let mut ids: Vec<_> =
+        events.filter(|it| it["op"] == "r").map(|it| it["after"]["id"].as_i64().unwrap()).collect();
+    assert!(ids.len() >= 300 && ids.iter().all(|id| id % 3 != 0 || *id > 2_000), "{ids:?}");
+    ids.sort_unstable();
+    assert!(ids.is_sorted_by(|a, b| a < b), "a row was repaired twice");
+    assert_mentions(&task.cluster.run("audit task repaired"), &["repair"]);
+}
+
+#[test]
+fn writes_only_the_differences_in_every_format() {
+    let schema =
+        "CREATE TABLE t (id int, day date, name text, note text, PRIMARY KEY (day, name, id));
+         ALTER TABLE t REPLICA IDENTITY FULL";
+    for format in ["debezium_json", "dts_avro", "canal_json", "shareplex_json"] {
+        let name = format!("repaired-{}", format.replace('_', "-"));
+        let task = CdcTask::named(&name).schema(schema).partitions(2);
+        let mut task = task.with(&format!("format: {{type: {format}}}")).start();
+        task.sql(
+            "INSERT INTO t SELECT g, '2024-02-29', 'o''\\ é', 'x' FROM generate_series(1, 9) g",
+        );
+        lose(&mut task, "DELETE FROM t WHERE id < 3; UPDATE t SET note = 'y' WHERE id = 3");
+        task.exits("verify --repair", 2, &["--yes"]);
+        let counts = || {
+            let table = &task.query("verify --repair --yes")["tables"][0];
+            json!([table["result"], table["written"], table["deleted"]])
+        };
+        assert_eq!(
+            [counts(), counts()],
+            [json!(["repaired", 1, 2]), json!(["repaired", 0, 0])],
+            "{format}"
+        );
+        super::assert_matches(&task, "");
+    }
+}
+
+#[test]
+fn says_why_a_repair_is_impossible() {
+    let schema =
+        format!("{TABLE}; CREATE TABLE log (line text); ALTER TABLE log REPLICA IDENTITY FULL");
+    let task = CdcTask::named("unrepairable").schema(&schema).with(DEBEZIUM);
+    let mut task = task.with("objects.0.tables: [public.t, public.log]").start();
+    let output = task.exits("verify --repair --table log --yes", 4, &[]);
+    assert_mentions(&(output.stdout + &output.stderr), &["no key"]);
+
+    // The rows of another task's table of the same name are not extra.
+    let other =
+        CdcTask::named("unrepairable-other").with(DEBEZIUM).with("objects.0.topic: unrepairable");
+    let mut other = other.with(AT_LEAST_ONCE).create();
+    other.launch("--override topic_collision");
+    other.exits("verify --repair --yes", 4, &["exactly_once"]);
+    other.insert(1..=1);
+    other.catch_up();
+    task.insert(2..=2);
+    assert_mentions(
+        &task.exits("verify --repair --table t --yes", 4, &[]).stdout,
+        &["were not deleted"],
+    );
+    assert_eq!(json_values(&task, "unrepairable").len(), 2);
+}
