@@ -46,6 +46,8 @@ pub struct TableDefinition {
     pub columns: Vec<ColumnDefinition>,
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
     pub files: BTreeMap<u32, u32>,
+    /// The transaction that attached each partition.
+    pub attached_by: BTreeMap<u32, u32>,
     /// The decimal places of `money` in the database, if a delivered column has that type.
     pub money_scale: Option<u32>,
 }

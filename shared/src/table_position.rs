@@ -59,8 +59,10 @@ pub struct ScanRange {
     pub relation: u32,
     /// A hash of everything that determines the order: the key's definition, or the relation's file.
     pub order: u32,
-    /// A hash of the files that were read, or 0 if unknown. A rewrite changes it.
-    pub files: u32,
+    /// The table or its first partition, whose file reveals a rewrite. It is 0 if unknown.
+    pub file_of: u32,
+    /// The `relfilenode` of that relation.
+    pub file: u32,
     /// The key columns. Empty for a table without a key, which is read in `ctid` order.
     pub key: Vec<String>,
     /// The largest key when the scan began, or `None` if there were no rows.

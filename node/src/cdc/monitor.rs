@@ -150,7 +150,7 @@ impl SourceMonitor {
             (None, CatalogMonitor::new(self, link), Instant::now());
         loop {
             catalog.poll(&mut sql).await;
-            let result = self.poll_objects(&mut sql, &mut tracker).await;
+            let result = self.poll_objects(&mut sql, &mut tracker, catalog.forgotten()).await;
             if self.trip_if_permanent(result, &mut sql) {
                 return;
             }
@@ -230,6 +230,7 @@ impl SourceMonitor {
         &self,
         open: &mut Option<Sql>,
         tracker: &mut ObjectTracker,
+        forgotten: Vec<TableName>,
     ) -> Result<(), Fault> {
         let sql = self.source.reconnect(open).await?;
         let end = server::facts(sql).await?.flush_lsn;
@@ -240,7 +241,9 @@ impl SourceMonitor {
         }
         let departed = self.objects.compare(sql, tracker.published, end).await?;
         tracker.published = end;
-        let appeared = self.objects.find_new_tables(sql).await?;
+        let mut appeared = self.objects.find_new_tables(sql).await?;
+        let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
+        appeared.extend(returned.map(ToString::to_string));
         // Startup knows a table only by its new name, so deliver its pending changes first.
         let flushed = self.feedback.flushed();
         let is_delivered =

@@ -112,6 +112,9 @@ impl RouteStartup for PostgresStartup<'_> {
         known: Option<PgPosition>,
     ) -> Result<Fact<PgPosition>, Fault> {
         let mut tables = self.source.resolve().await?;
+        // A pinned topic is used if it exists, and may be deleted once no table needs it.
+        let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
+        self.state.lock().streamed_topics.retain(|topic| !is_pinned(topic));
         let streamed = self.state.lock().streamed_topics.clone();
         let TargetTopics { described, missing } =
             topics::resolve(self.task, &self.target, &mut tables, streamed, known.is_some())

@@ -171,6 +171,10 @@ impl Run<'_> {
 
     fn table(&self, name: &TableName, rule: &TableRule, topic: &str, oid: Option<u32>) -> Table {
         let later = "verify again when `tidewire task get <task>` shows the table as streaming";
+        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
+        let has_namesake = tables.any(|(other, its)| {
+            other != name && output_name(other, its) == output_name(name, rule)
+        });
         let obstacle = match oid {
             None => Some(("the table is not published", later)),
             Some(oid) if self.order.pending_tables.contains(&oid) => {
@@ -178,12 +182,9 @@ impl Run<'_> {
             }
             // The decoder would also filter out every row of the scan.
             Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
+            Some(_) if has_namesake && self.repairs => Some(Caveat::SharedTopic.explain()),
             Some(_) => None,
         };
-        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
-        let has_namesake = tables.any(|(other, its)| {
-            other != name && output_name(other, its) == output_name(name, rule)
-        });
         let all_operations = rule.operations.update && rule.operations.delete;
         let caveats = [
             (has_namesake || self.has_other_task(topic)).then_some(Caveat::SharedTopic),

@@ -17,7 +17,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });
-map_message!(TableDefinition => pb::TableDefinition { name, columns, files, money_scale });
+map_message!(TableDefinition => pb::TableDefinition { name, columns, files, attached_by, money_scale });
 map_message!(ColumnDefinition => pb::ColumnDefinition { number, name, type_oid, base, is_delivered });
 map_message!(TypeFacts => pb::BaseType {
     oid, name, schema, kind, element, element_kind, element_name, inner_arrays, domain_modifier, labels,

@@ -111,7 +111,8 @@ fn snapshot_state_is_read_whole() {
         range: ScanRange {
             relation: 16_411,
             order: 77,
-            files: 0,
+            file_of: 0,
+            file: 0,
             key: columns,
             upper: Some(key("z")),
         },
@@ -167,6 +168,7 @@ fn catalog_record_is_read_whole() {
             name: "public.t".into(),
             columns: vec![column],
             files: [(16_410, 16_500)].into(),
+            attached_by: [(16_410, 899)].into(),
             money_scale: Some(0),
         }),
         layout: Some(RecordLayout {

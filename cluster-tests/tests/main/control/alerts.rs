@@ -194,3 +194,15 @@ fn check_alerts_of_a_paused_task(
     assert_eq!(task.verify_inserts(), 3);
     Ok(())
 }
+
+#[test]
+fn warning_of_a_table_fires_until_it_is_dismissed() -> Result<()> {
+    let (cluster, ops) = start_cluster()?;
+    let task = CdcTask::named("alerted-drift").cluster(cluster);
+    let mut task = task.with("alerts: [{name: drift, when: {warning: true}, to: [ops]}]").start();
+    task.sql("INSERT INTO t VALUES (1); TRUNCATE t");
+    ops.wait_for("drift", "fired");
+    task.run("dismiss");
+    ops.wait_for("drift", "resolved");
+    Ok(())
+}

@@ -488,11 +488,7 @@ fn partition_without_own_rows_needs_no_topic() {
         let error = decoder().feed(&stream.bytes, &mut Default::default()).expect_err("new topic");
         assert_eq!(error.kind, FaultKind::SourceBusy);
         assert!(error.message.contains("public.orders_1"), "{error}");
-        assert!(
-            error.remedy.contains("exclude"),
-            "the remedy covers a dropped table: {}",
-            error.remedy
-        );
+        assert_eq!(error.new_topic.as_deref(), Some("public.orders_1"));
     }
 }
 

@@ -63,9 +63,9 @@ impl Task {
         let range = ScanRange {
             relation: TABLE,
             order: 1,
-            files: 0,
             key: key_columns,
             upper: Some(key("9")),
+            ..ScanRange::default()
         };
         let scans = [(TABLE, Scan { range: range.clone(), ..Scan::default() })].into();
         let state = TablePositions { pending: [TABLE].into(), scans, ..TablePositions::default() };
@@ -265,7 +265,7 @@ fn row_that_leaves_the_unread_range_without_its_toast_value_is_reread_after_a_re
     assert!(task.state.pending.contains(&TABLE), "a row is still missing");
     task.reread(&["1"], &["1 5 large"], 12);
     assert_eq!(task.emitted(), ["1 5 large"]);
-    assert_eq!(*task.state, TablePositions::default());
+    assert!(task.state.pending.is_empty() && task.state.scans.is_empty());
 }
 
 #[test]

@@ -24,8 +24,8 @@ pub async fn versions(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, String>,
          (SELECT sum(xmin::text::int8) FROM pg_enum), \
          (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), \
          (SELECT sum(xmin::text::int8) FROM pg_index WHERE indrelid = c.oid AND indisunique), \
-         CASE WHEN c.relkind = 'p' THEN (SELECT sum(l.relfilenode::int8) FROM {} AS p \
-         JOIN pg_class l ON l.oid = p.relid) END) \
+         CASE WHEN c.relkind = 'p' THEN (SELECT sum(l.relfilenode::int8 + i.xmin::text::int8) FROM {} AS p \
+         JOIN pg_class l ON l.oid = p.relid JOIN pg_inherits i ON i.inhrelid = l.oid) END) \
          FROM pg_class c WHERE c.oid = ANY ($1::oid[]) AND c.relpersistence = 'p'",
         partitions::leaves("c.oid")
     );
@@ -44,7 +44,9 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
          CASE WHEN c.oid = w.id THEN false WHEN c.oid = ANY (ARRAY(SELECT relation FROM pg_locks \
          WHERE mode = 'AccessExclusiveLock')) THEN true ELSE (pg_relation_size(c.oid) > 0) IS TRUE END, \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
-         d.xmin::text::oid FROM unnest($1::oid[]) AS w(id) \
+         d.xmin::text::oid, \
+           (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id) \
+         FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
          WHERE a.attrelid = c.oid AND a.attnum > 0 AND c.oid = w.id \
@@ -57,6 +59,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
         let (table, relation) = (storage.entry(row.value(0)?).or_default(), row.value(1)?);
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
+            table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, xid)));
             table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
         }
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);

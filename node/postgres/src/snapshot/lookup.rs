@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey};
-use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
+use tidewire_shared::{Fault, FaultKind, RowKey};
 
 use super::key_range::{KeyRange, literal};
 use super::plan::ScanPlan;
@@ -112,11 +112,7 @@ pub(super) async fn look_up(
         visibility,
         fence,
         read_at_us,
-        range: ScanRange {
-            relation: plan.relation,
-            key: plan.key_names.clone(),
-            ..ScanRange::default()
-        },
+        range: plan.range(None),
         kind: ChunkKind::Repair(wanted),
         rows,
         scanned: false,

@@ -10,7 +10,7 @@ use tidewire_node_core::cdc::publication_mark::name_hash;
 use tidewire_node_core::cdc::schema::{TableRule, record_key};
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, ScanRange};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
 
 use super::key_range::KeyColumn;
 use crate::row::Columns;
@@ -101,8 +101,9 @@ pub(super) struct ScanPlan {
     pub(super) key_indexes: Vec<usize>,
     /// A hash of everything that the meaning of a cursor depends on.
     pub(super) order: u32,
-    /// A hash of the file of the table or of its first partition, which a rewrite replaces.
-    pub(super) files: u32,
+    /// See [`ScanRange::file_of`].
+    pub(super) file_of: u32,
+    pub(super) file: u32,
     /// The name of the key's index, if it must be checked against the heap.
     pub(super) checked_index: Option<String>,
     /// An SQL expression that is true while this plan is valid.
@@ -150,10 +151,16 @@ impl PublishedPart {
 }
 
 impl ScanPlan {
+    /// Returns the range of a new scan that ends at `upper`.
+    pub(super) fn range(&self, upper: Option<RowKey>) -> ScanRange {
+        let Self { relation, order, file_of, file, .. } = *self;
+        ScanRange { relation, order, file_of, file, key: self.key_names.clone(), upper }
+    }
+
     /// Returns whether a scan of `range` can go on with this plan.
     pub(super) fn continues(&self, range: &ScanRange) -> bool {
         (range.relation, range.order) == (self.relation, self.order)
-            && [0, self.files].contains(&range.files)
+            && (range.file_of != self.file_of || range.file == self.file)
     }
 
     /// Plans a scan, or returns `None` if the table does not exist. `raw_text` is whether values arrive
@@ -212,7 +219,8 @@ impl ScanPlan {
         Ok(Some(Self {
             relation,
             next_relation: next_relation.filter(|_| index.is_none()),
-            files: name_hash(&file.to_string()),
+            file_of: stored,
+            file,
             checked_index: index.filter(|_| is_checked).map(|index| index.name.clone()),
             source: format!("FROM {target} t WHERE true"),
             row_filter: part.row_filter,
@@ -243,7 +251,7 @@ impl Version {
              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = {oid}::oid)"
         );
         let statement = format!(
-            "SELECT n.nspname::text, c.relname::text, c.relfilenode, {version} \
+            "SELECT n.nspname::text, c.relname::text, coalesce(pg_relation_filenode(c.oid), 0), {version} \
              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1"
         );
         let Some(row) = sql.all(&statement, &[&oid]).await?.pop() else { return Ok(None) };

@@ -7,7 +7,7 @@ use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::precheck::{identifier, read_remedy, select_grant};
 use tidewire_node_core::cdc::schema::TableRule;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
-use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange};
+use tidewire_shared::{Fault, FaultKind, RowKey, Scan};
 use tokio::time::timeout;
 
 use super::activity::{lock_faults, unreadable};
@@ -275,10 +275,9 @@ impl TableReader {
                 let columns: Vec<_> = (0..plan.key.len().max(1)).collect();
                 let upper = bounds.last_key(&columns);
                 bounds.rows = ChunkRows::default();
-                let (relation, order, key) = (plan.relation, plan.order, plan.key_names.clone());
+
                 is_exhausted = upper.is_none() && (unchecked.is_none() || checked_pages == CHECKED);
-                let range = ScanRange { relation, order, files: plan.files, key, upper };
-                scan = Scan { range, checked_pages, ..Scan::default() };
+                scan = Scan { range: plan.range(upper), checked_pages, ..Scan::default() };
                 (kind, response) = (ChunkKind::Bounds, bounds);
             }
             Some(valid) if !keys.is_empty() => {

@@ -70,6 +70,13 @@ impl<'a> CatalogMonitor<'a> {
         self.last_error = error;
     }
 
+    /// Returns the task's tables that the catalog has forgotten since startup.
+    pub(super) fn forgotten(&self) -> Vec<TableName> {
+        let known = Arc::clone(&self.link.view().tables.known);
+        let tables = self.monitor.objects.task_tables().into_iter();
+        tables.filter(|table| !known.contains_key(&table.oid)).map(|table| table.name).collect()
+    }
+
     async fn compare(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         self.report_locks(sql).await?;
         let view = self.link.view();

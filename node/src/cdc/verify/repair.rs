@@ -98,16 +98,24 @@ pub(crate) struct Differences {
     pub(crate) leftover: Option<Fault>,
     file: BufReader<SpooledTempFile>,
     unread: usize,
+    /// Whether the file is being read for the second time, for the extra keys.
+    reads_extras: bool,
 }
 
 impl Differences {
-    /// Tops up `keys`. Returns whether it has any.
+    /// Tops up `keys`. Returns whether it has any. Extra keys come last, because their lookup fails if
+    /// the column no longer accepts their values.
     pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>) -> Result<bool, Fault> {
         while self.unread > 0 && keys.len() < BUFFERED_KEYS {
             let (is_extra, values) =
                 bincode::decode_from_std_read(&mut self.file, standard()).map_err(spill::fault)?;
-            keys.push(LookupKey { values, is_extra });
+            keys.extend((is_extra == self.reads_extras).then_some(LookupKey { values, is_extra }));
             self.unread -= 1;
+        }
+        if keys.is_empty() && !self.reads_extras {
+            self.file.rewind().map_err(spill::fault)?;
+            (self.unread, self.reads_extras) = (self.count, true);
+            return self.fill(keys);
         }
         Ok(!keys.is_empty())
     }
@@ -186,7 +194,8 @@ impl Collected {
         if let Some(fault) = unencodable.clone().filter(|_| task.on_bad_record == BadRecord::Stop) {
             return Err(fault);
         }
-        let kept_extra = self.kept_extra.map(|(why, remedy)| {
+        let unreadable = tally.caveats.get(&Caveat::Unreadable).map(|caveat| caveat.explain());
+        let kept_extra = self.kept_extra.or(unreadable).map(|(why, remedy)| {
             refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
         });
         let mut file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
@@ -202,6 +211,7 @@ impl Collected {
             leftover: unencodable.or(kept_extra),
             file: BufReader::new(file),
             unread: self.count,
+            reads_extras: false,
         })
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
+use tidewire_node_core::cdc::schema::Relation;
 use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::verify::Collector;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
@@ -56,10 +57,13 @@ impl Run<'_> {
                 return Err(super::repair::no_key(name));
             }
             let first = table.relation.get_or_insert_with(|| Arc::clone(relation));
-            let ScanRange { relation: scanned, order: hash, files, .. } = chunk.range;
-            let previous = order.replace((scanned, (hash, files)));
-            let restarted = previous.is_some_and(|it| it.0 == scanned && it.1 != (hash, files));
-            if restarted || (&first.columns, &first.key) != (&relation.columns, &relation.key) {
+            let ScanRange { relation: scanned, order: hash, file, .. } = chunk.range;
+            let previous = order.replace((scanned, (hash, file)));
+            let restarted = previous.is_some_and(|it| it.0 == scanned && it.1 != (hash, file));
+            let types = |it: &Relation| {
+                Vec::from_iter(it.columns.iter().map(|it| (it.name.clone(), it.type_oid)))
+            };
+            if restarted || first.key != relation.key || types(first) != types(relation) {
                 return Err(altered());
             }
             let database = &self.task.source.database;

@@ -29,6 +29,13 @@ const CASES: &[(&str, &str, &str, Option<&str>)] = &[
     ("detached", PARTITIONED, "ALTER TABLE # DETACH PARTITION other.#1", Some("partition_removed")),
     ("emptied", PARTITIONED, "TRUNCATE other.#1", Some("rewritten")),
     ("shortened", PARTITIONED, "DROP TABLE other.#1", Some("partition_removed")),
+    (
+        "returned",
+        PARTITIONED,
+        "ALTER TABLE # DETACH PARTITION other.#1; UPDATE other.#1 SET n = 0;
+         ALTER TABLE # ATTACH PARTITION other.#1 FOR VALUES FROM (0) TO (2)",
+        Some("partition_removed"),
+    ),
     ("widened", PLAIN, "ALTER TABLE # ADD c text", None),
     ("vacuumed", PLAIN, "VACUUM FULL #", None),
     ("extended", PARTITIONED, "CREATE TABLE other.#4 PARTITION OF # DEFAULT", None),
@@ -77,17 +84,6 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
 }
 
 #[test]
-fn warning_fires_an_alert() {
-    let task = CdcTask::named("drift-alert");
-    let mut task = task.with("alerts: [{name: drifted, when: {warning: true}, for: 0s}]").start();
-    task.sql("INSERT INTO t VALUES (1); TRUNCATE t");
-    let firing = |status: &Value| status["alerts"].to_string().contains("truncated");
-    task.wait_for(firing);
-    task.run("dismiss");
-    task.wait_for(|status| !firing(status));
-}
-
-#[test]
 fn rewrite_restarts_a_running_snapshot() {
     let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'old' FROM generate_series(1, 400) g");
     let task = CdcTask::named("drift-snapshot").schema(&schema).with(DEBEZIUM);
@@ -97,4 +93,34 @@ fn rewrite_restarts_a_running_snapshot() {
     task.sql("ALTER TABLE t ALTER note TYPE text USING 'new'");
     task.wait_for_log(&["starts over"]);
     assert_topic_equals(&mut task, "t");
+}
+
+#[test]
+fn table_that_was_unlogged_for_a_while_joins_again_with_a_warning() {
+    let schema = format!(
+        "{TABLE}; CREATE TABLE kept (id int PRIMARY KEY); CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)"
+    );
+    let task =
+        CdcTask::named("drift-unlogged").schema(&schema).with("objects.0.tables: ['public.*']");
+    let mut task = task.with("source.publication: {mode: existing, name: theirs}").start();
+    task.insert(1..=1);
+    task.catch_up();
+    task.sql("ALTER TABLE t SET UNLOGGED");
+    wait_for_table(&task, "t", Value::is_null);
+    task.sql("DELETE FROM t; ALTER TABLE t SET LOGGED");
+    wait_for_table(&task, "t", |table| table["drift"][0].is_object());
+}
+
+#[test]
+fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
+    let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
+    let task =
+        CdcTask::named("drift-excluded").schema(&schema).with("objects.0.tables: ['public.*']");
+    let mut task = task.with("objects.0.columns: {exclude: [note]}").start();
+    task.sql(
+        "INSERT INTO u VALUES (1); ALTER TABLE u RENAME note TO secret; INSERT INTO u VALUES (2)",
+    );
+    task.sql("ALTER TABLE u ADD more int; INSERT INTO u VALUES (3); INSERT INTO t VALUES (4)");
+    wait_for_drift(&task, "u", "changes_skipped");
+    assert_eq!(task.ids(), [1, 4]);
 }

@@ -60,9 +60,7 @@ fn try_one(task: &mut CdcTask, random: &mut StdRng, templates: &[&str], step: u3
         .replace("$u", NAMES.choose(random).unwrap())
         .replace("$id", &random.random_range(1..30).to_string())
         .replace("$n", &step.to_string());
-    let is_done = task.client.batch_execute(&statements).is_ok();
-    println!("{step} {is_done}: {statements}");
-    is_done
+    task.client.batch_execute(&statements).is_ok()
 }
 
 fn run(name: &str, publication: &str, lines: &str) {

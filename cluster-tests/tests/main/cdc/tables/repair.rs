@@ -18,7 +18,7 @@ fn lose(task: &mut CdcTask, statements: &str) {
 #[test]
 fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
     let task = CdcTask::named("repaired").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
-    let mut task = task.partitions(3).with(DEBEZIUM).with("snapshot.rowsPerSecond: 400").start();
+    let mut task = task.partitions(3).with(DEBEZIUM).start();
     task.insert(1..=1_500);
     // Multiples of 3 are never touched. The writer competes for the rows that need a repair.
     let mut sql = tolerant_writer(&task);
@@ -37,12 +37,13 @@ fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
             "UPDATE t SET note = 'lost' WHERE id % 3 = 1; DELETE FROM t WHERE id % 3 = 2;
              INSERT INTO t SELECT g, 'lost' FROM generate_series(2001, 2300) g",
         );
-        task.cluster.points.arm("between_repair_chunks").unwrap();
+        task.update("limits.rowsPerSecond: 100");
+        task.wait("Synchronizing");
         task.exits("verify --repair --yes --timeout 1s", 6, &["the repair continues"]);
-        let owner = faults::wait_blocked_at(&task, "between_repair_chunks").unwrap();
         wait_for_table(&task, "t", |table| table["repair"]["written"].as_u64() > Some(0));
-        faults::kill_node(&mut task, &owner).unwrap();
-        task.cluster.points.release("between_repair_chunks").unwrap();
+        faults::kill_owner(&mut task).unwrap();
+        wait_for_table(&task, "t", |table| table["repair"].is_object());
+        task.update("limits: {}");
         task.wait_for(|it| it["phase"] == "Synchronizing" && it["tables"][0]["repair"].is_null());
     });
     assert_topic_equals(&mut task, "t");
@@ -95,7 +96,8 @@ fn says_why_a_repair_is_impossible() {
     // The rows of another task's table of the same name are not extra.
     let other =
         CdcTask::named("unrepairable-other").with(DEBEZIUM).with("objects.0.topic: unrepairable");
-    let mut other = other.with(AT_LEAST_ONCE).create();
+    let mut other =
+        other.with("objects.0.rename: {database: unrepairable}").with(AT_LEAST_ONCE).create();
     other.launch("--override topic_collision");
     other.exits("verify --repair --yes", 4, &["exactly_once"]);
     other.insert(1..=1);

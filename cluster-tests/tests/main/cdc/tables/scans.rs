@@ -69,7 +69,7 @@ fn renamed_enum_label_in_the_key_does_not_stop_the_snapshot() {
 #[test]
 fn column_privileges_suffice_for_a_matching_column_list() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, plan text, secret text); INSERT INTO t VALUES (1, 'a', 'b')";
-    let task = restricted("column_grant", schema, "SELECT (id, plan) ON t", "t (id, plan)");
+    let task = restricted("columnwise", schema, "SELECT (id, plan) ON t", "t (id, plan)");
     let task = task.with("objects.0.columns: {include: [id, plan]}").start();
     assert_eq!(json_values(&task, &task.name)[0]["after"], json!({"id": 1, "plan": "a"}));
     assert_matches(&task, "");
@@ -79,8 +79,8 @@ fn column_privileges_suffice_for_a_matching_column_list() {
 fn precheck_gives_the_grant_for_the_schema_of_a_key_type() {
     let schema = "CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions;
          CREATE TABLE t (id extensions.citext PRIMARY KEY); INSERT INTO t VALUES ('a'), ('B')";
-    let mut task = restricted("key_schema", schema, "SELECT ON t", "t").create();
-    let grant = r#"GRANT USAGE ON SCHEMA "extensions" TO "key_schema";"#;
+    let mut task = restricted("keyschema", schema, "SELECT ON t", "t").create();
+    let grant = r#"GRANT USAGE ON SCHEMA "extensions" TO "keyschema";"#;
     let (_, checks) = cluster().precheck(&task.document);
     assert!(checks.iter().any(|it| it["result"] == "fail" && it["remedy"] == grant), "{checks:?}");
     task.sql(grant);
@@ -94,7 +94,7 @@ fn rows_of_an_inheritance_child_make_verify_inconclusive() {
         format!("{TABLE}; CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (1)");
     let task = loading("child-rows", &schema).start();
     task.catch_up();
-    assert_inconclusive(&task, "", "inherit");
+    assert_inconclusive(&task, "", "child table");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn money_has_the_decimal_places_of_the_database() {
     task.sql("ALTER DATABASE yen RESET lc_monetary");
     task.resume();
     wait_for_drift(&task, "t", "money_scale");
-    assert_inconclusive(&task, "", "money");
+    assert_eq!(super::report(&task, "", 1)["tables"][0]["columns"], json!(["price"]));
 }
 
 #[test]

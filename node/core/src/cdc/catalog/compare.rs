@@ -26,6 +26,11 @@ impl ObservedTable {
         let rewrite = self.rewrite(entry).filter(|_| loses_rows || column.is_some());
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
+        let was_away = |(partition, by): (&u32, &u32)| {
+            self.definition.attached_by.get(partition).is_some_and(|now| now != by)
+                && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
+        };
+        let has_returned = entry.definition.iter().flat_map(|it| &it.attached_by).any(was_away);
         let messages = [
             (DriftCause::ColumnChanged, column.clone().filter(|_| rewrite.is_none())),
             (DriftCause::Rewritten, rewrite.map(|it| column.unwrap_or_else(|| it.to_owned()))),
@@ -36,7 +41,7 @@ impl ObservedTable {
             ),
             (
                 DriftCause::PartitionRemoved,
-                (has_lost_partition && entry.has_records && loses_rows)
+                (has_returned || (has_lost_partition && entry.has_records && loses_rows))
                     .then(|| "a partition with rows was detached or dropped".to_owned()),
             ),
             (DriftCause::MoneyScale, self.money_mismatch(entry, money_scale)),

@@ -98,6 +98,7 @@ impl ObservedTable {
                 name: table.name.to_string(),
                 columns: columns.collect(),
                 files: storage.files.clone(),
+                attached_by: storage.attached_by.clone(),
                 money_scale: has_money.then_some(money_scale),
             },
             defaulted_columns: defaulted.map(|column| column.name.clone()).collect(),

@@ -487,6 +487,7 @@ impl Decoder {
         length: u64,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
+        // The server describes a partition before its first change.
         let partition = self.described.take().filter(|described| *described != oid);
         let Some(xid) = self.count(length)?.map(|open| open.transaction.xid) else { return Ok(()) };
         let at = self.current_lsn();
@@ -519,17 +520,16 @@ impl Decoder {
         if self.merger.is_active() {
             self.merger.observe(&included.streamed(xid, operation, rows.remaining()));
         }
+        if let Some(partition) = partition {
+            self.merger.note_partition(oid, partition, xid);
+        }
         let Some(open) = &mut self.open else { return Ok(()) };
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
             Ok(Some((operation, images))) => {
                 push(operation, images, included, open, batch);
-                if !included.is_recorded || images.has_unchanged || partition.is_some() {
-                    let record = catalog::Record {
-                        xid,
-                        lsn: at,
-                        partition,
-                        has_unchanged: images.has_unchanged,
-                    };
+                if !included.is_recorded || images.has_unchanged {
+                    let record =
+                        catalog::Record { xid, lsn: at, has_unchanged: images.has_unchanged };
                     catalog::note(record, included, &self.options, &mut self.merger, batch);
                 }
             }

@@ -49,6 +49,8 @@ pub(super) struct SkippedTable {
     pub(super) has_topic: bool,
     /// Whether a skipped change has been reported.
     pub(super) is_reported: bool,
+    /// The [`IncludedTable::sent_columns`] from before it was skipped.
+    sent_columns: Vec<String>,
 }
 
 /// A table that the task replicates.
@@ -207,6 +209,11 @@ impl Relations {
         relations
     }
 
+    /// Knows only the task's catalog.
+    pub(super) fn with_catalog(stored: Arc<Catalog>) -> Self {
+        Self { stored, ..Self::default() }
+    }
+
     /// The column types of `message` that no lookup has described yet.
     pub(super) fn unresolved_types(
         &self,
@@ -270,7 +277,13 @@ impl Relations {
             return Ok(false);
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
-        self.check_exclusions(message, &rule, None, lsn)?;
+        match self.check_exclusions(message, &rule, None, lsn) {
+            Err(error) if !options.tables.names_explicitly(&name) => {
+                self.skip(message, format!("changes were not replicated: {}", error.message), true);
+                return Ok(true);
+            }
+            result => result?,
+        }
         let table = facts.as_ref();
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
         let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
@@ -361,13 +374,22 @@ impl Relations {
     }
 
     fn skip(&mut self, relation: &RelationMessage<'_>, message: String, has_topic: bool) {
-        let table =
-            SkippedTable { name: relation.table_name(), message, has_topic, is_reported: false };
+        let (name, sent_columns) = (relation.table_name(), self.sent_columns(relation.oid));
+        let table = SkippedTable { name, message, has_topic, is_reported: false, sent_columns };
         self.put(relation.oid, RelationEntry::Skipped(table));
     }
 
-    /// Fails if an excluded column was renamed and would now be replicated. Compares with the table
-    /// in the stream or else in the catalog and, if given, with `earlier`.
+    /// The columns of the table as it was last replicated, in this stream or else in the catalog.
+    fn sent_columns(&mut self, oid: u32) -> Vec<String> {
+        match self.get(oid) {
+            Some(RelationEntry::IncludedTable(table)) => table.sent_columns(),
+            Some(RelationEntry::Skipped(table)) => table.sent_columns.clone(),
+            _ => self.stored.get(&oid).map(|entry| entry.sent_columns.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Fails if an excluded column was renamed and would now be replicated. Compares with
+    /// [`Self::sent_columns`] and, if given, with `earlier`.
     fn check_exclusions(
         &mut self,
         message: &RelationMessage<'_>,
@@ -375,11 +397,8 @@ impl Relations {
         earlier: Option<&IncludedTable>,
         lsn: Lsn,
     ) -> Result<(), DecodeError> {
-        let streamed = match self.get(message.oid) {
-            Some(RelationEntry::IncludedTable(table)) => Some(table.sent_columns()),
-            _ => self.stored.get(&message.oid).map(|entry| entry.sent_columns.clone()),
-        };
-        let mut known = streamed.into_iter().chain(earlier.map(IncludedTable::sent_columns));
+        let mut known = std::iter::once(self.sent_columns(message.oid))
+            .chain(earlier.map(IncludedTable::sent_columns));
         let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
         let Some((before, now)) = renamed else { return Ok(()) };
         let reason = format!("excluded column {before} appears to have been renamed to {now}");

@@ -118,6 +118,8 @@ pub struct ColumnFacts {
 pub struct StorageFacts {
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
     pub files: BTreeMap<u32, u32>,
+    /// The transaction that attached each partition.
+    pub attached_by: BTreeMap<u32, u32>,
     /// The partitions that may have rows.
     pub occupied: BTreeSet<u32>,
     /// The columns that were added with a value for the existing rows.

@@ -79,7 +79,7 @@ struct Keyed {
     partitions: Vec<KeyInPartition>,
     /// A record in the window left the key equal to the source.
     matched: bool,
-    /// An update in the window moved the row in the heap, so the scan can see it twice or never.
+    /// A change in the window moved the row in the heap, so the scan can see it twice or never.
     moved: bool,
 }
 
@@ -252,7 +252,7 @@ impl Keyed {
         }
         state.position = event.position.unwrap_or(state.position);
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
-        self.moved |= event.in_window && event.effect == Effect::Update;
+        self.moved |= event.in_window && event.effect != Effect::Insert;
         let previous = state.row.take();
         state.row = match (event.effect, &previous) {
             (Effect::Delete, _) => None,

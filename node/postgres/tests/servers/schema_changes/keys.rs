@@ -18,17 +18,13 @@ const UNKNOWN: &str = "unknown";
 
 /// The record keys without quotes, on which all formats must agree.
 fn keys(decoded: &Decoded) -> String {
-    let keys = FORMATS.map(|format| match decoded.encode(format) {
-        Ok(out) => {
-            let keys: Vec<_> =
-                out.records.iter().map(|it| out.key(it).unwrap_or(b"null")).collect();
-            String::from_utf8_lossy(&keys.join(&b' ')).replace('"', "")
-        }
-        Err(fault) => {
-            assert!(fault.object.starts_with("table public.t at 0/"), "{fault}");
-            assert!(fault.message.contains("key is not known"), "{fault}");
-            UNKNOWN.to_owned()
-        }
+    if decoded.warnings.iter().any(|warning| warning.contains("had removed the key")) {
+        return UNKNOWN.to_owned();
+    }
+    let keys = FORMATS.map(|format| {
+        let out = decoded.encode(format).expect("encodes");
+        let keys: Vec<_> = out.records.iter().map(|it| out.key(it).unwrap_or(b"null")).collect();
+        String::from_utf8_lossy(&keys.join(&b' ')).replace('"', "")
     });
     assert!(keys.iter().all(|key| *key == keys[0]), "{keys:?}");
     keys[0].clone()
@@ -41,7 +37,7 @@ async fn key_before(server: &Postgres, task: Task, setup: &str, actions: &[&str]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_has_the_key_it_was_written_with_or_is_refused() {
+async fn a_change_has_the_key_it_was_written_with_or_a_warning() {
     let server = server(VERSIONS[0], &[]);
     let indexed = format!("{KEYLESS}; CREATE INDEX ON t (b)");
     let cases: &[(Task, &str, &[&str], &str)] = &[
@@ -81,7 +77,7 @@ async fn a_new_key_applies_from_its_creation_and_is_reported() {
     let decoded = decode_after(&server, Lagging, FULL, &statements).await;
     assert_eq!(keys(&decoded), "{id:2} {b:6}");
     let [warning] = decoded.warnings.as_slice() else { panic!("{:?}", decoded.warnings) };
-    assert!(warning.contains("public.t changes from (id) to (b)"), "{warning}");
+    assert!(warning.contains("changes from (id) to (b)"), "{warning}");
 
     let rebuilt = [INSERT, "REINDEX TABLE CONCURRENTLY t", "VACUUM FULL t"];
     let decoded = decode_after(&server, Paused, FULL, &rebuilt).await;

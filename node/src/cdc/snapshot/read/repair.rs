@@ -232,9 +232,6 @@ impl ReadLoop<'_> {
             }
             doubtful += found.doubtful.min(consumed);
             done += keys.drain(..consumed).len();
-            if done > 0 && done < total {
-                fault_point::reach("between_repair_chunks");
-            }
         }
         self.begin_attempt(0).await;
         let counts =

@@ -15,8 +15,7 @@ use crate::cdc::snapshot::Merger;
 pub(super) struct Record {
     pub(super) xid: u32,
     pub(super) lsn: Lsn,
-    /// The partition that holds the row. The server describes it before its first change.
-    pub(super) partition: Option<u32>,
+
     /// Whether the server left out an unchanged TOAST value.
     pub(super) has_unchanged: bool,
 }
@@ -45,9 +44,7 @@ pub(super) fn note(
             ));
         }
     }
-    if let Some(partition) = record.partition {
-        merger.note_partition(oid, partition, record.xid);
-    }
+
     if record.has_unchanged && inserts_without_value(batch, options.splits_key_changes) {
         merger.note_missing_value(oid);
     }

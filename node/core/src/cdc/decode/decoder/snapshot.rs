@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
+use tidewire_shared::{Catalog, Lsn};
 
 use super::super::pgoutput::Rows;
 use super::super::relations::{IncludedTable, Relations};
@@ -54,7 +54,7 @@ impl Decoder {
             };
             if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
                 let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
-                let record = Record { xid, lsn, partition: None, has_unchanged: false };
+                let record = Record { xid, lsn, has_unchanged: false };
                 note(record, table, &self.options, &mut merger, batch);
             }
             (self.merger, self.snapshot_table) = (merger, Some(table));
@@ -88,9 +88,13 @@ impl Decoder {
     ///
     /// # Errors
     /// The error with which [`Self::emit_snapshot`] would stop the stream.
-    pub fn check_shape(tables: &TaskTables, chunk: &Chunk) -> Result<(), DecodeError> {
+    pub fn check_shape(
+        tables: &TaskTables,
+        catalog: Arc<Catalog>,
+        chunk: &Chunk,
+    ) -> Result<(), DecodeError> {
         let (shape, at) = (&chunk.shape, (chunk.fence, chunk.visibility.xmax()));
-        Relations::default()
+        Relations::with_catalog(catalog)
             .describe_current(&shape.message(), &shape.facts, tables, None, at)
             .map(drop)
     }

@@ -66,11 +66,16 @@ impl Merger {
             }
         }
         for table in gone {
-            let entry = Arc::make_mut(&mut Arc::make_mut(&mut self.tables).catalog).remove(&table);
-            entry
-                .iter()
-                .flat_map(|it| &it.layout)
-                .for_each(|layout| self.depart(layout.destination));
+            // A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
+            let tables = Arc::make_mut(&mut self.tables);
+            let known = Arc::make_mut(&mut tables.known).remove(&table);
+            if let Some(entry) = Arc::make_mut(&mut tables.catalog).remove(&table) {
+                let delivered = entry.layout.as_ref().map(|layout| layout.destination);
+                for destination in known.filter(|_| entry.has_records).into_iter().chain(delivered)
+                {
+                    depart(tables, destination);
+                }
+            }
         }
         self.observations.has_applied = true;
         if is_complete && self.observations.changed_by.is_empty() {

@@ -24,7 +24,11 @@ pub(crate) fn source_text(
     options: &DebeziumOptions,
     value: &str,
 ) -> Option<String> {
+    let has_micros = !(0..=3).contains(&column.detail.type_modifier);
     match Kind::of(column, options)? {
+        // These round. A lookup would miss the row, which would then be deleted.
+        Kind::Decimal(DecimalMode::Double, _) => None,
+        Kind::Time(Precision::Connect) | Kind::Timestamp(Precision::Connect) if has_micros => None,
         Kind::Date(Precision::Iso)
         | Kind::Time(Precision::Iso)
         | Kind::Timestamp(Precision::Iso)
@@ -34,7 +38,7 @@ pub(crate) fn source_text(
         | Kind::Text(_)
         | Kind::Enum(_)
         | Kind::ZonedTimestamp(_)
-        | Kind::Decimal(DecimalMode::String | DecimalMode::Double, _) => Some(value.to_owned()),
+        | Kind::Decimal(DecimalMode::String, _) => Some(value.to_owned()),
         Kind::Decimal(_, Numeric::Fixed { scale, .. }) => decimal(value, scale),
         Kind::Decimal(_, Numeric::Variable) => {
             let VariableDecimal { scale, value } = serde_json::from_str(value).ok()?;
