@@ -53,6 +53,8 @@ pub(crate) struct PostgresBatchWriter {
     split_lsn: Option<Lsn>,
     /// The latest LSN received, whether or not it produced records.
     received: Lsn,
+    /// The latest commit time that was reported for a transaction without output.
+    complete_until_us: i64,
     server_end: Lsn,
     /// Committed positions that may not be persisted yet, oldest first. The lease bounds the queue:
     /// while it is valid, the coordinators receive a position every few seconds.
@@ -94,6 +96,7 @@ impl PostgresBatchWriter {
         let start = parts.progress.durable().position();
         Self {
             received: start.lsn,
+            complete_until_us: 0,
             atomic: parts.atomic,
             split_lsn: start.inside.map(|inside| inside.final_lsn),
             incarnation: (start.incarnation > 0).then(|| start.incarnation.to_string()),
@@ -167,7 +170,9 @@ impl PostgresBatchWriter {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
             });
-            if end.last_commit_time_us > 0 && !self.progress.has_unsealed() {
+            // A batch that only repeats the time, as after a look at the catalog, is no progress.
+            if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
+                self.complete_until_us = end.last_commit_time_us;
                 self.meter.complete_until(end.last_commit_time_us / 1_000);
             }
             return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));

@@ -159,7 +159,9 @@ fn prometheus_scrapes_a_secure_cluster() {
     task.sql("ANALYZE t");
     let throttled = "snapshot: {mode: initial, rowsPerSecond: 1}";
     task.start_sibling("scraped-loading", Format::DtsAvro, throttled).unwrap();
+    task.sql("ALTER TABLE t ADD drifted int DEFAULT 1");
     assert_metrics_are_complete_and_valid(cluster);
+    task.run("dismiss");
     cluster.run("task delete scraped-loading --yes");
     prometheus.wait_for(
         "tidewire_task_error{task='broken'} unless on (task) tidewire_task_delay_seconds",

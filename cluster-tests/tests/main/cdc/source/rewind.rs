@@ -82,7 +82,7 @@ fn check_dropped_slot(name: &str, lines: &str) {
         slot,
         "does not exist any more",
         "--to now --yes`; then `tidewire task resume",
-        "afterwards, `tidewire task snapshot",
+        "--repair --yes",
     ]);
     task.exits("rewind --to slot --yes", 4, &["--to now --yes"]);
     assert_mentions(&task.rewind_as_suggested(), &[&format!("slot {slot} is recreated")]);

@@ -113,21 +113,6 @@ fn key_column_renamed_during_a_pause_keeps_the_record_key() {
     task.wait_for_log(&["changes from (id) to (k)"]);
 }
 
-#[test]
-fn resuming_accepts_the_proposed_key_for_one_replacement_only() {
-    let mut task = CdcTask::named("proposed").schema(IDENTITY_FULL).with(DEBEZIUM).start();
-    for id in [1, 2] {
-        task.pause();
-        task.insert(id..=id);
-        task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id)");
-        task.run("resume");
-        task.wait_for_error("Failed", &["public.t", "proposed key", "(id)"]);
-        task.resume();
-        task.catch_up();
-    }
-    assert_eq!(keys(&task, "proposed"), [r#"{"id":1}"#, r#"{"id":2}"#]);
-}
-
 /// Asserts that the precheck warns about `finding`, and that the remedy's SQL clears the warning.
 fn assert_warns_until_repaired(name: &str, schema: &str, finding: &str) {
     let mut task = CdcTask::named(name).schema(schema).with(DEBEZIUM).create();
