@@ -1,0 +1,155 @@
+//! Turns the row and truncate messages of a transaction into the changes of a batch.
+
+use tidewire_shared::Lsn;
+
+use super::super::DecodeError;
+use super::super::pgoutput::{Rows, Truncate};
+use super::super::relations::{IncludedTable, RelationEntry};
+use super::super::rows::{self, Images};
+use super::{Decoder, OpenTransaction, catalog};
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Change, Operation};
+
+impl Decoder {
+    /// Counts a row message. Returns the open transaction, or `None` if the row is already durable.
+    #[inline]
+    fn count(&mut self, length: u64) -> Result<Option<&mut OpenTransaction>, DecodeError> {
+        let at = self.current_lsn();
+        let Some(open) = &mut self.open else {
+            return Err(DecodeError::malformed(at, "row message outside a transaction"));
+        };
+        open.sequence += 1;
+        open.bytes = open.bytes.saturating_add(length);
+        let durable = self.resume.is_some_and(|resume| open.sequence <= resume.sequence);
+        Ok((!durable).then_some(open))
+    }
+
+    #[inline]
+    pub(super) fn row(
+        &mut self,
+        operation: Operation,
+        oid: u32,
+        rows: Rows<'_>,
+        length: u64,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        // The server describes a partition before its first change.
+        let partition = self.described.take().filter(|described| *described != oid);
+        let Some(xid) = self.count(length)?.map(|open| open.transaction.xid) else { return Ok(()) };
+        let at = self.current_lsn();
+        let Some(entry) = self.relations.get(oid) else {
+            return Err(unknown_relation(at));
+        };
+        let included = match entry {
+            RelationEntry::IncludedTable(included) => {
+                included.variant_for_row(xid, operation, rows)
+            }
+            RelationEntry::ExcludedTable => {
+                batch.end.filtered += 1;
+                return Ok(());
+            }
+            RelationEntry::Skipped(_) => {
+                batch.end.filtered += 1;
+                self.report_skipped(oid);
+                return Ok(());
+            }
+            RelationEntry::Heartbeat => {
+                if let Some(open) = &mut self.open {
+                    open.heartbeats += 1;
+                }
+                return Ok(());
+            }
+            RelationEntry::NewTopic(name, topic) => {
+                return Err(DecodeError::new_topic(at, name, topic));
+            }
+        };
+        if self.merger.is_active() {
+            self.merger.observe(&included.streamed(xid, operation, rows.remaining()));
+        }
+        if let Some(partition) = partition {
+            self.merger.note_partition(oid, partition, xid);
+        }
+        let Some(open) = &mut self.open else { return Ok(()) };
+        match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
+            Ok(Some((operation, images))) => {
+                push(operation, images, included, open, batch);
+                if !included.is_recorded || images.has_unchanged {
+                    let record =
+                        catalog::Record { xid, lsn: at, has_unchanged: images.has_unchanged };
+                    catalog::note(record, included, &self.options, &mut self.merger, batch);
+                }
+            }
+            Ok(None) => batch.end.filtered += 1,
+            Err(rows::RowError { reason, remedy }) => {
+                let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);
+                return Err(match remedy {
+                    Some(remedy) => error.remedy(remedy),
+                    None => error,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn truncate(
+        &mut self,
+        truncate: Truncate<'_>,
+        length: u64,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        self.described = None;
+        if self.count(length)?.is_none() {
+            return Ok(());
+        }
+        let at = self.current_lsn();
+        for oid in truncate.relations() {
+            let (Some(entry), Some(open)) = (self.relations.get(oid), &mut self.open) else {
+                return Err(unknown_relation(at));
+            };
+            if let RelationEntry::IncludedTable(included) = entry {
+                let xid = open.transaction.xid;
+                self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
+                self.merger.note_truncate(oid, xid, included.operations);
+            }
+            match entry {
+                RelationEntry::IncludedTable(included) if included.operations.truncate => {
+                    push(Operation::Truncate, Images::NONE, included, open, batch);
+                }
+                RelationEntry::IncludedTable(_)
+                | RelationEntry::ExcludedTable
+                | RelationEntry::Skipped(_) => batch.end.filtered += 1,
+                RelationEntry::Heartbeat => {}
+                RelationEntry::NewTopic(name, topic) => {
+                    return Err(DecodeError::new_topic(at, name, topic));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[inline]
+pub(super) fn push(
+    operation: Operation,
+    images: Images,
+    included: &mut IncludedTable,
+    open: &mut OpenTransaction,
+    batch: &mut ChangeBatch,
+) {
+    if images.unexpected_null {
+        included.allow_nulls(images, batch);
+    }
+    if !included.money_columns.is_empty() {
+        included.rescale_money(images, batch);
+    }
+    let relation = included.index_in(batch);
+    let transaction = open.index_in(batch);
+    let Images { old_row, old, new, defect, .. } = images;
+    let sequence = open.sequence;
+    let change = Change { operation, old_row, relation, transaction, sequence, old, new, defect };
+    batch.changes.push(change);
+}
+
+fn unknown_relation(at: Lsn) -> DecodeError {
+    DecodeError::malformed(at, "received a change before the Relation message of its table")
+}
