@@ -99,8 +99,8 @@ impl TableReport {
                 format!("run `tidewire task verify {task} --repair --table {table} --yes`")
             }
             _ if can_repair => format!(
-                "a repair needs delivery: exactly_once and a key; correct the consumers' data, \
-                 then run {dismiss}"
+                "only a table with a key in an exactly_once task can be repaired; correct the \
+                 consumers' data, then run {dismiss}"
             ),
             _ => format!(
                 "load the table into a new topic with a new task, or accept this with {dismiss}"

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
+use tidewire_shared::table_report::shell_word;
 
 use crate::args::verify::VerifyArgs;
 use crate::output::verify::{Verdict, VerificationView};
@@ -17,6 +18,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
     let VerifyArgs { name, tables, topics, show_keys, .. } = args;
     let object = format!("task {name}");
+    let selection: String =
+        tables.iter().map(|it| format!(" --table {}", shell_word(it))).collect();
     let request = VerifyTaskRequest { name: name.to_string(), tables, topics, show_keys };
     let comparisons = tokio::select! {
         comparisons = Box::pin(compare(client, &object, request, format)) => comparisons,
@@ -47,7 +50,7 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
             Exit::Failed,
             "differs",
             format!(
-                "{}`tidewire task verify {name} --repair` writes the records that make the topics match",
+                "{}`tidewire task verify {name} --repair{selection}` writes the records that make the topics match",
                 if show_keys { "" } else { "list keys with --show-keys; " }
             ),
         ),

@@ -167,7 +167,8 @@ pub(super) fn render(tables: &[TableView], task: &str) -> Option<String> {
         }
         if let Some(RepairProgress { written, deleted, activity }) = repair {
             let activity = if activity.is_empty() { "queued" } else { activity };
-            text.push_str(&format!("\n\nrepair of table {name}: {activity}; {written} rows and {deleted} deletes written"));
+            let counts = format!("{written} written, {deleted} deleted");
+            text.push_str(&format!("\n\nrepair of table {name}: {activity}; {counts}"));
         }
         if let Some(warning) = warning {
             text.push_str(&format!("\n\nwarning: table {name}: {warning}"));

@@ -42,6 +42,7 @@ const MAX_LOOKUP_KEYS: usize = 1_000;
 const MAX_TRIES: usize = 3;
 /// The SQLSTATEs of a missing table, column, type, operator or schema.
 const UNDEFINED_OBJECT: [&str; 5] = ["42P01", "42703", "42704", "42883", "3F000"];
+const DATA_EXCEPTION: &str = "22";
 const INVALID_TEXT: &str = "22P02";
 const QUERY_CANCELED: &str = "57014";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
@@ -207,6 +208,17 @@ impl TableReader {
             let session = wire.session.clone();
             drop(wire);
             tries += 1;
+            if let (Request::Lookup(_), Failure::Server(error)) = (request, &failure)
+                && error.code.starts_with(DATA_EXCEPTION)
+            {
+                let message = "its topic has extra keys that the key's columns no longer accept";
+                let fault = Fault::new(
+                    FaultKind::SourceState,
+                    format!("table {}", plan.shape.facts.name),
+                    message,
+                );
+                return Err(fault.remedy("delete those rows in the consumers"));
+            }
             let may_be_outdated = match &failure {
                 Failure::Outdated => true,
                 // The cursor has an enum label that was renamed, so the scan starts over.

@@ -193,7 +193,7 @@ async fn new_order_or_file_starts_the_scan_over(server: &Postgres) {
     for (setup, change, first) in [
         (FORTY, "ALTER TABLE t ALTER id TYPE text", 1),
         (&keyless, "VACUUM FULL t", 1),
-        (FORTY, "VACUUM FULL t", 8),
+        (FORTY, "VACUUM FULL t", 1),
         (FORTY, "ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t", 8),
     ] {
         let mut scanner = Scanner::new(server, setup).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::snapshot::{StatusBoard, TaskTable, UnpublishedTable};
-use tidewire_shared::{Fault, PgPosition, Repair, TablePositions};
+use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TablePositions};
 
 use crate::clock::mono_ms;
 use crate::runtime::meter::Meter;
@@ -135,12 +135,21 @@ impl TableStatus {
                 if started.pending.contains(oid) && !now.pending.contains(oid) {
                     log.info(format!("the snapshot of table {name} is complete"));
                 }
-let [earlier, repair] = [&started, now].map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
-match repair.filter(|it| !it.running && earlier != repair) {
-Some(Repair { failure: Some(failure), .. }) => log.notice(format!("the repair of table {name} failed: {}; {}", failure.message, failure.remedy)),
-Some(Repair { written, deleted, .. }) => log.info(format!("table {name} is repaired: {written} rows and {deleted} deletes were written")),
-None => {}
-}
+                let [earlier, repair] = [&started, now]
+                    .map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
+                match repair.filter(|it| !it.running && earlier != repair) {
+                    Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
+                        log.notice(format!(
+                            "the repair of table {name} failed: {message}; {remedy}"
+                        ));
+                    }
+                    Some(Repair { written, deleted, .. }) => {
+                        log.info(format!(
+                            "table {name} is repaired: {written} written, {deleted} deleted"
+                        ));
+                    }
+                    None => {}
+                }
             }
             true
         });

@@ -98,7 +98,8 @@ fn rewrite_restarts_a_running_snapshot() {
 #[test]
 fn table_that_was_unlogged_for_a_while_joins_again_with_a_warning() {
     let schema = format!(
-        "{TABLE}; CREATE TABLE kept (id int PRIMARY KEY); CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)"
+        "{TABLE}; CREATE TABLE kept (id int PRIMARY KEY);
+         CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)"
     );
     let task =
         CdcTask::named("drift-unlogged").schema(&schema).with("objects.0.tables: ['public.*']");

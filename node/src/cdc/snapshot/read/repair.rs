@@ -80,7 +80,7 @@ impl ReadLoop<'_> {
                 return self.postpone(reader, table, fault);
             }
             Err(fault) => Err(RepairFailure {
-                message: fault.to_string(),
+                message: if fault.object.starts_with("table ") { fault.message.clone() } else { fault.to_string() },
                 remedy: fault.of_task(&self.snapshots.task.name).remedy,
             }),
             Ok(is_certain)
@@ -91,8 +91,8 @@ impl ReadLoop<'_> {
             Ok(true) => Ok(()),
             Ok(false) => Err(RepairFailure {
                 message: format!("rows still differed in round {MAX_ROUNDS}"),
-                remedy: "check the task's dead letters, and the index of the table's key"
-                    .to_owned(),
+                remedy: "if a key column has another type now, delete the earlier keys in the consumers; \
+                         otherwise check the dead letters and the key's index".to_owned(),
             }),
         };
         self.repairs.rounds.remove(&table);
@@ -218,8 +218,8 @@ impl ReadLoop<'_> {
             self.accept(&found.chunk)?;
             let (fence, before) = (found.chunk.fence, self.link.view().repair_chunks);
             self.link.send(ReaderEvent::Chunk(Box::new(found.chunk))).await;
-            while matches!(self.link.view(), MergerView { emitted: Some(_), repair_chunks, .. } if repair_chunks == before)
-            {
+            let is_waiting = |it: MergerView| it.emitted.is_some() && it.repair_chunks == before;
+            while is_waiting(self.link.view()) {
                 snapshots.flush_wal(fence);
                 self.link.changed().await;
             }

@@ -49,7 +49,8 @@ impl Merger {
                     let mut earlier = entry.drift.remove(drift);
                     earlier.cause = DriftCause::EarlierKeys;
                     earlier.message +=
-                        ", and a repair cannot remove the records with the other key";
+                        "; the records with the other key remain, and are the only ones of \
+                                        unchanged rows until `tidewire task snapshot` delivers those again";
                     entry.drift.retain(|it| it.cause != earlier.cause);
                     entry.drift.push(earlier);
                 }
