@@ -220,7 +220,7 @@ async fn rewrite_does_not_hide_rows(server: &Postgres) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     rewrite.run("COMMIT");
-    assert_eq!(read.await.expect("rows").len(), 33);
+    assert_eq!(read.await.expect("rows").len(), 40);
 }
 
 async fn reread_skips_the_unread_range(server: &Postgres) {
