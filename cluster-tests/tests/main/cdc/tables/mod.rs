@@ -107,8 +107,11 @@ fn first_difference(task: &mut CdcTask, table: &str) -> Option<String> {
     records.retain(|record| record.value.is_some());
     records.sort_by_key(|record| (record.partition, record.offset));
     let mut folded = BTreeMap::new();
-    for event in records.iter().map(Record::json).filter(|it| it["source"]["table"] == table) {
-        folded.remove(&event["before"]["id"].to_string());
+    let events = records.iter().map(|record| (record.key.as_deref(), record.json()));
+    for (key, event) in events.filter(|(_, it)| it["source"]["table"] == table) {
+        // A delete has only the key. Where that is the column `code`, it equals `id`.
+        let key: Value = key.map(|key| serde_json::from_slice(key).unwrap()).unwrap_or_default();
+        folded.remove(&key.get("code").unwrap_or_else(|| &event["before"]["id"]).to_string());
         folded.extend((event["op"] != "d").then(|| without_nulls(event["after"].clone())));
     }
     let rows = task.texts(&format!("SELECT to_json(r)::text FROM {table} r"));
