@@ -170,7 +170,7 @@ impl PostgresBatchWriter {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
             });
-            // A batch that only repeats the time, as after a look at the catalog, is no progress.
+            // A batch that only repeats the time, as after a catalog comparison, is no progress.
             if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
                 self.complete_until_us = end.last_commit_time_us;
                 self.meter.complete_until(end.last_commit_time_us / 1_000);

@@ -33,7 +33,10 @@ impl PartitionReader {
     ///
     /// See [`Consumer::open`].
     pub fn open(settings: &Settings, fetch_wait: Duration) -> Result<Self, Fault> {
-        Self::with_limits(settings, SourceLimits { fetch_wait, ..SourceLimits::default() })
+        // The limit applies before decompression, and change records compress more than tenfold.
+        let (fetch_bytes, queue_bytes) = (1 << 20, 4 << 20);
+        let limits = SourceLimits { fetch_bytes, queue_bytes, fetch_wait, ..Default::default() };
+        Self::with_limits(settings, limits)
     }
 
     fn with_limits(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {

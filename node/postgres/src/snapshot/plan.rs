@@ -157,7 +157,7 @@ impl ScanPlan {
         ScanRange { relation, order, file_of, file, key: self.key_names.clone(), upper }
     }
 
-    /// Returns whether a scan of `range` can go on with this plan.
+    /// Returns whether a scan of `range` can continue with this plan.
     pub(super) fn continues(&self, range: &ScanRange) -> bool {
         (range.relation, range.order) == (self.relation, self.order)
             && (range.file_of != self.file_of || range.file == self.file)
