@@ -68,6 +68,7 @@ fn copy_records(
                 value: record.value,
                 headers: Headers::Of(record.headers),
                 timestamp: Some(record.timestamp.millis()),
+                tag: None,
             };
             while producer.send_record(&topic, &record)? == Sent::Full {
                 ensure!(

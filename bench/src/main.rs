@@ -21,6 +21,7 @@ mod client_copy;
 mod console;
 mod copy;
 mod copy_interruption;
+mod groups;
 mod idle;
 mod interruption;
 mod latency;
@@ -54,6 +55,8 @@ enum Measurement {
     Copy,
     /// Per-partition delivery gap when one node of a copy task is killed.
     CopyInterruption,
+    /// One round of synchronizing 1,000 consumer groups on 1,000 partitions.
+    Groups,
     /// Overhead of a copy task with a thousand idle topics and one busy topic.
     Idle,
     /// CPU and memory of the leader with 20 and with 200 simulated nodes.
@@ -87,6 +90,9 @@ struct Arguments {
     /// with --peers]
     #[arg(long, value_delimiter = ',')]
     copy_reader: Vec<copy::Reader>,
+    /// Number of topics, with ten partitions each, that each consumer group reads
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    topics_per_group: u32,
     /// Repetitions of each measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -165,6 +171,9 @@ fn main() -> Result<()> {
     }
     if wanted(Measurement::CopyInterruption) {
         report::print(&copy_interruption::measure(arguments.rounds)?);
+    }
+    if wanted(Measurement::Groups) {
+        report::print(&groups::measure(arguments.topics_per_group)?);
     }
     if wanted(Measurement::Transaction) {
         report::print(&transaction::measure(&mut servers()?, arguments.transaction_rows)?);

@@ -23,6 +23,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, 
 use crate::cdc::work_order::parse_postgres;
 use crate::clock::now_ms;
 use crate::copy::groups::failback;
+use crate::copy::maps::MapStore;
 use crate::drill::DrillRoles;
 use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::target::blocking;
@@ -44,7 +45,9 @@ pub(crate) async fn run(
 ) -> Outcome {
     let task = work.as_ref().and_then(task_of);
     let outcome = match work {
-        Some(Work::Precheck(order)) => precheck(cluster, order).await.map(Outcome::Precheck),
+        Some(Work::Precheck(order)) => {
+            Box::pin(precheck(cluster, order)).await.map(Outcome::Precheck)
+        }
         Some(Work::CleanUp(order)) => clean_up(cluster, order)
             .await
             .map(|leftovers| Outcome::CleanUp(pb::CleanUpDone { left: leftovers })),
@@ -126,6 +129,8 @@ async fn precheck(
 ) -> Result<tidewire_proto::task::v1::PrecheckReport, Fault> {
     let shard = first_shard(&order.task_id)?;
     let origin = TaskOrigin { cluster, restored_at_ms: order.restored_at_ms, task: &shard.task };
+    let cut_over =
+        order.neighbours.iter().map(|it| parse_rules(it.cut_over_rules.clone())).collect();
     let other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
     let owners: Vec<_> = order.slot_owners.into_iter().map(slot_owner).collect();
     let known = order.position.map(|hint| (hint.topic_id_high, hint.topic_id_low));
@@ -149,6 +154,13 @@ async fn precheck(
         }
         TaskSpec::KafkaToKafka(task) => {
             let known = copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
+            let other_tasks = copy::work_order::with_unskipped_topics(
+                &task,
+                other_tasks,
+                cut_over,
+                order.started_before,
+            )
+            .await;
             copy::work_order::precheck(origin, &task, positions_in, known, other_tasks).await?
         }
     };
@@ -168,16 +180,19 @@ fn check_secrets(spec: &TaskSpec) -> Result<(), Fault> {
 }
 
 fn other_task(other: pb::Neighbour) -> OtherTask {
-    let rules = other.rules.into_iter().map(TopicRule::try_from);
     OtherTask {
         task: other.task,
         brokers: other.brokers,
         topics: other.topics,
         source_brokers: other.source_brokers,
-        // Skip rules from a later release that cannot be parsed; the rest can still be checked.
-        rules: rules.filter_map(Result::ok).collect(),
+        rules: parse_rules(other.rules),
         clusters: other.clusters.unwrap_or_default().into(),
     }
+}
+
+/// Skips rules from a later release that cannot be parsed. The rest can still be checked.
+fn parse_rules(rules: Vec<tidewire_proto::task::v1::TopicRule>) -> Vec<TopicRule> {
+    rules.into_iter().filter_map(|rule| rule.try_into().ok()).collect()
 }
 
 fn slot_owner(owner: pb::SlotOwner) -> SlotOwner {
@@ -193,6 +208,12 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
     let mut leftovers = Vec::new();
     if let TaskSpec::PostgresToKafka(task) = &spec {
         cdc::work_order::clean_source(cluster, task, &first, &order.in_use, &mut leftovers).await;
+    }
+    if let TaskSpec::KafkaToKafka(task) = spec.clone() {
+        let (cluster, id) = (cluster.clone(), first.task.clone());
+        if let Err(fault) = blocking(move || MapStore::open(&task, &cluster, &id)?.erase()).await {
+            tracing::info!(%fault, "could not remove the offset maps of a deleted task");
+        }
     }
     // An at_least_once task stores its position only in the coordinators.
     if spec.delivery() == Delivery::AtLeastOnce {

@@ -16,6 +16,7 @@ pub mod health;
 pub mod id;
 pub mod key_path;
 pub mod lsn;
+pub mod offset_map;
 pub mod phase;
 pub mod position;
 pub mod precheck;
@@ -48,6 +49,7 @@ pub use id::{
     TaskName, TokenName,
 };
 pub use lsn::Lsn;
+pub use offset_map::{MapPoint, OffsetMap};
 pub use phase::{Desired, Phase};
 pub use position::{
     Clearing, InTransaction, KafkaPosition, PartitionPosition, PgPosition, TopicPosition,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::lsn::Lsn;
+use crate::offset_map::OffsetMap;
 use crate::publication_mark::PublicationMark;
 use crate::table_position::TablePositions;
 
@@ -92,6 +93,10 @@ pub struct TopicPosition {
     /// Whether compaction may have removed tombstones before they were copied.
     #[serde(default)]
     pub missed_tombstones: bool,
+    /// A few points of each partition's offset map, including its first and its last. A partition that
+    /// release 0.2.0 or earlier copied last has none.
+    #[serde(skip)]
+    pub maps: BTreeMap<u32, OffsetMap>,
 }
 
 /// The position in one source partition.

@@ -27,7 +27,7 @@ pub use format::{
 };
 pub use kafka_task::{
     BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
-    StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal,
+    StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of,
 };
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,

@@ -115,7 +115,9 @@ impl TableReport {
 /// Quotes `text` for a POSIX shell if necessary.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.')) {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | ':' | '='))
+        && !text.is_empty()
+    {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))

@@ -74,6 +74,8 @@ impl Feature {
     pub const SCHEMA_CHANGES: Self = Self { version: 3, name: "`schemaChanges`" };
     /// The `warning` condition of an alert rule.
     pub const WARNING_ALERTS: Self = Self { version: 3, name: "alerting on warnings" };
+    /// The work orders of cutover and failback that read offset maps and report findings.
+    pub const OFFSET_MAPS: Self = Self { version: 3, name: "translating offsets for a cutover" };
 }
 
 impl fmt::Display for Feature {

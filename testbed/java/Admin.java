@@ -92,6 +92,8 @@ public final class Admin {
             case "grant" -> grant(new ResourcePattern(ResourceType.TOPIC, topic, PatternType.LITERAL), command);
             case "grant-transactions" -> grant(new ResourcePattern(ResourceType.TRANSACTIONAL_ID,
                 command.path("prefix").asText(), PatternType.PREFIXED), command);
+            case "grant-group" -> grant(new ResourcePattern(ResourceType.GROUP,
+                    command.path("group").asText(), PatternType.LITERAL), command);
             case "ends" -> ends(topic, answer);
             case "group" -> admin.listConsumerGroupOffsets(command.path("group").asText())
                 .partitionsToOffsetAndMetadata().get().forEach((partition, at) -> {

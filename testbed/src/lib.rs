@@ -21,6 +21,7 @@
 //!
 //! All APIs are blocking, so tests can be written as sequential code.
 
+pub mod application;
 pub mod authority;
 pub mod cluster;
 pub mod copy_load;

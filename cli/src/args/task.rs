@@ -252,8 +252,12 @@ pub(crate) struct CutoverArgs {
     /// Only check and report; exits with 4 if something prevents the cutover.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Stop at the offsets copied so far, even if the source is unreachable or still in use. Later
-    /// records are not copied.
+    /// Continue despite this finding, such as `missed:billing` or `not_synchronized:test-*`; can be
+    /// repeated.
+    #[arg(long, value_name = "FINDING")]
+    pub(crate) accept: Vec<String>,
+    /// Stop at the offsets copied so far, even if the source is unreachable or still in use, and accept
+    /// all findings. Later records are not copied.
     #[arg(long)]
     pub(crate) force: bool,
 }

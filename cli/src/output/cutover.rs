@@ -15,6 +15,7 @@ pub(crate) struct CutoverView<'a> {
     target_brokers: &'a [String],
     partitions: Vec<PartitionView<'a>>,
     groups: Vec<GroupView<'a>>,
+    findings: Vec<FindingView<'a>>,
     warnings: &'a [String],
     #[serde(skip)]
     response: &'a pb::CutOverTaskResponse,
@@ -47,6 +48,16 @@ struct OffsetView<'a> {
     target_offset: Option<i64>,
 }
 
+#[derive(Serialize)]
+struct FindingView<'a> {
+    name: &'a str,
+    message: String,
+    remedy: &'a str,
+    /// Null if unknown.
+    records: Option<u64>,
+    accepted: bool,
+}
+
 impl<'a> CutoverView<'a> {
     pub(crate) fn new(task: &'a str, response: &'a pb::CutOverTaskResponse) -> Self {
         let partition = |it: &'a pb::Partition| PartitionView {
@@ -67,6 +78,17 @@ impl<'a> CutoverView<'a> {
             state: describe_group(it).0,
             offsets: it.offsets.iter().map(offset).collect(),
         };
+        let finding = |it: &'a pb::Finding| {
+            let fault = it.fault.as_ref()?;
+            let (message, remedy) = (format!("{} {}", fault.object, fault.message), &fault.remedy);
+            Some(FindingView {
+                name: &it.name,
+                message,
+                remedy,
+                records: it.records,
+                accepted: it.is_accepted,
+            })
+        };
         Self {
             task,
             result: match response.stage() {
@@ -77,6 +99,7 @@ impl<'a> CutoverView<'a> {
             target_brokers: &response.target_brokers,
             partitions: response.partitions.iter().map(partition).collect(),
             groups: response.groups.iter().map(group).collect(),
+            findings: response.findings.iter().filter_map(finding).collect(),
             warnings: &response.warnings,
             response,
         }

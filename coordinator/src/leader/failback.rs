@@ -77,7 +77,7 @@ fn opposite_tasks(state: &ClusterState) -> Vec<(&Task, &Task)> {
 }
 
 /// Compares cluster IDs if they distinguish the two clusters, and broker addresses otherwise.
-fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task) -> Option<bool> {
+pub(crate) fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task) -> Option<bool> {
     let ids = |task: &Task| match state.clusters_of(task.id())? {
         ClusterIds { source: Some(source), target: Some(target) } if source != target => {
             Some((source, target))

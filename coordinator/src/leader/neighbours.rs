@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
 use tidewire_shared::spec::{
-    Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule,
+    Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule, rule_of,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
@@ -30,10 +30,30 @@ pub(super) fn neighbours(
         let may_loop = spec.as_copy().is_some() && other.as_copy().is_some();
         if may_loop || topics.iter().any(|topic| ours.may_overlap(topic)) {
             let clusters = state.clusters_of(task.id()).cloned().map(Into::into);
-            neighbours.push(Neighbour { topics, clusters, ..neighbour(&other) });
+            let mut neighbour = Neighbour { topics, clusters, ..neighbour(&other) };
+            separate_cut_over(state, task, &mut neighbour);
+            neighbours.push(neighbour);
         }
     }
     neighbours
+}
+
+/// Lets topics be copied back after their cutover. A paused task that has cut topics over is checked for
+/// loops when it is resumed instead.
+fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbour) {
+    let cut_over = state.cut_over_topics(task.spec());
+    let Some(copy) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return };
+    let exact = cut_over.into_iter().filter_map(|topic| {
+        let rename = rule_of(&copy.topics, &topic)?.renamed(&topic);
+        Some(
+            TopicRule { topics: vec![NamePattern::Exact(topic)], exclude: Vec::new(), rename }
+                .into(),
+        )
+    });
+    neighbour.cut_over_rules = exact.collect();
+    let (running, _) = state.apply_topic_holds(task.spec());
+    let rules = running.as_copy().into_iter().flat_map(|it| &it.topics).filter(|_| task.may_run());
+    neighbour.rules = rules.cloned().map(Into::into).collect();
 }
 
 /// Returns the topics of other tasks that may write to the same topics in the target cluster.

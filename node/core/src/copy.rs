@@ -7,14 +7,17 @@
 mod acls;
 mod blocks;
 mod configs;
+pub mod cutover;
 mod dead_letter;
 pub mod facts;
 mod groups;
 mod layout;
 mod new_partitions;
+pub mod offset_map;
 pub mod precheck;
 mod predecessors;
 mod progress;
+mod record;
 mod resume;
 mod rewind;
 mod start;
@@ -23,7 +26,7 @@ mod tombstones;
 pub mod verify;
 mod waiting;
 
-pub use acls::{MissingAcls, TopicAcl, missing_acls};
+pub use acls::{Acl, MissingAcls, missing_acls};
 pub use blocks::Blocks;
 pub use configs::{
     compacts, config_changes, defer_compaction, is_synced_config, may_relax, new_topic_configs,
@@ -31,14 +34,14 @@ pub use configs::{
 };
 pub use dead_letter::RejectedRecord;
 pub use groups::{
-    RecordFingerprint, TailSearch, TranslatedOffset, TranslationBounds, UnreadSample,
+    Commit, CommitHistory, Group, Membership, OffsetState, PartitionKey, PartitionOffsets,
+    TranslatedOffset,
 };
-pub use layout::{
-    CopiedPartition, CopiedTopic, Layout, SourceTopic, rule_of, selected_topics, shard_of,
-};
+pub use layout::{CopiedPartition, CopiedTopic, Layout, SourceTopic, selected_topics, shard_of};
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use predecessors::{LastPosition, PredecessorPositions};
 pub use progress::CopyProgress;
+pub use record::{LogRecord, RecordFingerprint};
 pub use resume::{
     PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
     check_same_topic, source_faults, unlisted, verify_source,
@@ -46,6 +49,7 @@ pub use resume::{
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};
+pub use tidewire_shared::spec::rule_of;
 pub use tombstones::TombstoneWatch;
 pub use waiting::{PartitionEnds, WaitingRecords};
 

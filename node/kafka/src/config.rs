@@ -336,9 +336,9 @@ impl Settings {
     }
 
     /// Returns the properties of an admin client with a `group.id`. It never joins the group.
-    pub(crate) fn group_admin(&self, group: &str) -> Properties {
+    pub(crate) fn group_admin(&self) -> Properties {
         let mut properties = self.admin();
-        properties.set("group.id", group);
+        properties.set("group.id", "tidewire-admin");
         properties.set("enable.auto.commit", "false");
         properties
     }

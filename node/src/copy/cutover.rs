@@ -1,21 +1,25 @@
 //! Collects the facts for one step of a cutover. The leader decides what follows from them.
 
+mod clients;
 mod groups;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
+use tidewire_node_core::copy::cutover::Finding;
 use tidewire_node_core::copy::{Layout, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
-use tidewire_proto::cutover::v1::Partition;
+use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
+use super::maps::{Maps, identify};
 use crate::fault_point;
-use groups::GroupInspection;
+use clients::ClientChecks;
+use groups::{GroupInspection, SourceOffsets};
 
 /// A partition that does not grow for this long has no producers, and a group that does not commit has
 /// no consumers. Java consumers commit every 5 s by default.
@@ -26,20 +30,18 @@ type Ends = BTreeMap<(String, u32), (i64, bool)>;
 
 /// Inspects the selected partitions and their consumer groups. Blocks.
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
-    let Cutover { task, topics, watch, translate } = order;
+    let Cutover { task, topics, watch, translate, cut_over } = order;
     let task = InspectedTask::new(cluster, task)?;
     let selection = Selection::new(topics);
     let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
-    let mut groups = GroupInspection::begin(&task, before.is_ok());
+    let mut earlier = SourceOffsets::new();
     if watch && before.is_ok() {
+        earlier = groups::source_offsets(&task);
         std::thread::sleep(fault_point::interval(WATCH_INTERVAL));
     }
     let copied = task.copied()?;
-    if let Ok((_, layout)) = &before
-        && !translate.is_empty()
-    {
+    if !translate.is_empty() {
         fault_point::reach("cutover_translate");
-        groups.translate(layout, &Selection::new(translate), &copied);
     }
     let source = before.and_then(|(before, layout)| Ok((before, ends(&task, &layout)?, layout)));
     let mut partitions = copied_partitions(&task, &selection, &copied);
@@ -55,14 +57,60 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         }
     }
     selection.require_found(&partitions.keys().map(|at| at.0.as_str()).collect(), &copied)?;
-    let partitions: Vec<_> = partitions.into_values().collect();
-    let (groups, group_fault) = groups.finish(&partitions);
+    let (layout, source_fault) = match source {
+        Ok((_, _, layout)) => (Some(layout), None),
+        Err(fault) => (None, Some(fault.into())),
+    };
+    let mut facts = CutoverFacts {
+        partitions: partitions.into_values().collect(),
+        source_fault,
+        ..Default::default()
+    };
+
+    let (translate, cut_over) = (BTreeSet::from_iter(translate), BTreeSet::from_iter(cut_over));
+    let maps = task.maps(&copied, |topic| selection.includes(topic))?.partitions;
+    save_maps(&task, &maps, &copied, &translate)?;
+    let clients = ClientChecks::new(&task, layout.as_ref(), &cut_over)?;
+    let groups = GroupInspection {
+        task: &task,
+        maps: &maps,
+        earlier,
+        translate,
+        cut_over,
+        clients: &clients,
+        has_source: layout.is_some(),
+    };
+    let mut findings = groups.run(&mut facts);
+    findings.extend(clients.acl_findings(&facts.groups)?);
+    findings.sort_by(|one, other| one.name.cmp(&other.name));
+    let to_wire = |it: Finding| pb::Finding {
+        name: it.name,
+        fault: Some(it.fault.into()),
+        records: it.records,
+        is_accepted: false,
+    };
     Ok(CutoverFacts {
-        partitions,
-        groups,
-        source_fault: source.err().map(Into::into),
-        group_fault: group_fault.map(Into::into),
+        findings: findings.into_iter().map(to_wire).collect(),
+        warnings: clients.warnings,
+        ..facts
     })
+}
+
+/// Stores the final maps of the stopped topics, for a later copy in the other direction.
+fn save_maps(
+    task: &InspectedTask,
+    maps: &Maps,
+    copied: &TopicPositions,
+    stopped: &BTreeSet<String>,
+) -> Result<(), Fault> {
+    let topics = stopped.iter().filter_map(|topic| {
+        Some((
+            (topic.clone(), copied.get(topic)?.id),
+            rule_of(&task.spec.topics, topic)?.renamed(topic),
+        ))
+    });
+    let topics = identify(&task.target.topics, topics.collect())?;
+    task.store()?.save_cutover(maps, task.source.topics.cluster_id().as_ref(), &topics)
 }
 
 fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {

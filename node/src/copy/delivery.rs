@@ -8,17 +8,18 @@ use tidewire_node_core::copy::{CopyProgress, TombstoneWatch};
 use tidewire_node_core::delivery::pacing::Backlog;
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
-use tidewire_shared::{Fault, FaultKind, KafkaPosition};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
 use super::admission::{Admission, Decision};
 use super::bad_records::BadRecords;
 use super::end_offsets::merge_end_offsets;
+use super::map_keeper::RecentMaps;
 use super::monitor::SourceIdentity;
 use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
 use crate::runtime::meter::{CommitStats, Meter};
-use crate::runtime::sink::Outgoing;
+use crate::runtime::sink::{Outgoing, Sink};
 
 /// A copy task enters catch-up mode after lagging behind its partition ends for this long.
 const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);
@@ -30,12 +31,13 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 /// How long to wait for the brokers to accept or reject a record that may be too large.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The components that decide on records and watch for lost ones.
+/// The components that decide on records, watch for lost ones and keep their offsets.
 pub(super) struct Checks {
     pub(super) source: SourceIdentity,
     pub(super) admission: Admission,
     pub(super) bad_records: BadRecords,
     pub(super) tombstones: TombstoneWatch,
+    pub(super) maps: RecentMaps,
 }
 
 /// A batch from the reader thread.
@@ -83,6 +85,8 @@ struct Pending {
     counters: Counters,
     /// The latest plausible record timestamp, in milliseconds since the Unix epoch.
     newest_ms: i64,
+    /// The points that the sealed transaction adds to the offset maps, by slot.
+    points: Vec<(usize, Vec<MapPoint>)>,
 }
 
 impl CopyBatchWriter {
@@ -145,6 +149,7 @@ impl CopyBatchWriter {
                 &mut self.pending.counters,
             )? {
                 writer.ensure_open()?;
+                slot.recorder.skip(record.offset);
                 self.progress.accept(record.slot, record.offset + 1, record.leader_epoch)?;
             } else {
                 self.stopped_by = Some(fault);
@@ -160,6 +165,7 @@ impl CopyBatchWriter {
                 value: record.value,
                 headers: Headers::Of(record.headers),
                 timestamp: Some(stamp),
+                tag: Some(record.slot),
             },
         };
         writer.send(&outgoing)?;
@@ -178,6 +184,7 @@ impl CopyBatchWriter {
             self.pending.newest_ms = self.pending.newest_ms.max(stamp);
         }
         let bytes = outgoing.record.size() as u64;
+        slot.recorder.send(record.offset..record.offset + 1, bytes.cast_signed());
         let counters = &mut self.pending.counters;
         counters.records += 1;
         counters.bytes += bytes;
@@ -195,6 +202,28 @@ impl CopyBatchWriter {
         }
         if self.behind == 0 {
             self.behind_since = None;
+        }
+        Ok(())
+    }
+
+    /// Waits for the target offsets of the open transaction, and puts the offset maps into its position.
+    fn record_offsets(
+        &mut self,
+        sink: &mut Sink,
+        position: &mut KafkaPosition,
+    ) -> Result<(), Fault> {
+        sink.wait_for_delivery()?;
+        for (slot, offsets) in sink.queue().take_acknowledged() {
+            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
+        }
+        for (number, slot) in self.slots.iter_mut().enumerate() {
+            if let Some(points) =
+                self.progress.next(number).and_then(|next| slot.recorder.seal(next))
+            {
+                self.pending.points.push((number, points));
+            }
+            let topic = position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?;
+            topic.maps.insert(slot.partition, slot.recorder.map().clone());
         }
         Ok(())
     }
@@ -305,7 +334,7 @@ impl BatchWriter for CopyBatchWriter {
         }
     }
 
-    fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
+    fn seal(&mut self, sink: &mut Sink) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
         // Records of a recreated topic must not be committed under the old topic's position.
         if self.requests > self.verified {
             self.checks.source.verify()?;
@@ -314,6 +343,7 @@ impl BatchWriter for CopyBatchWriter {
         let mut entry = self.progress.seal()?;
         if let Some(entry) = &mut entry {
             self.checks.tombstones.record(&mut entry.position);
+            self.record_offsets(sink, &mut entry.position)?;
         }
         Ok(entry)
     }
@@ -327,6 +357,9 @@ impl BatchWriter for CopyBatchWriter {
             );
         }
         self.progress.committed()?;
+        for (slot, points) in &pending.points {
+            self.checks.maps.add(*slot, points, self.slots[*slot].recorder.map());
+        }
         let last_commit_ms = (pending.newest_ms > 0).then_some(pending.newest_ms);
         let durable = CommitStats {
             position: at,

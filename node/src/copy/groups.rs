@@ -1,38 +1,23 @@
-//! Translates consumer group offsets from the source to the target, so that consumers can migrate.
-//!
-//! Groups in use on the target are not modified. Kafka rejects commits for a group with active
-//! members, and offsets that consumers committed earlier are recognized by their commit metadata.
+//! Translates consumer group offsets between the clusters, so that consumers can migrate. The periodic
+//! synchronization, the cutover and the failback all read the groups, look up their offsets, and commit.
 
-pub(super) mod commit;
+mod commit_log;
 pub(crate) mod failback;
-pub(super) mod search;
+pub(super) mod lookup;
+pub(super) mod offsets;
 pub(super) mod sync;
-mod tail;
-pub(super) mod translator;
 
 use std::time::Duration;
 
 /// Timeout of one broker request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A source partition and its target topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PartitionPair<'l> {
-    topic: &'l str,
-    partition: u32,
-    target_topic: &'l str,
-}
-
-impl PartitionPair<'_> {
-    fn key(&self) -> (String, u32) {
-        (self.topic.to_owned(), self.partition)
-    }
-
-    fn target_key(&self) -> (String, u32) {
-        (self.target_topic.to_owned(), self.partition)
-    }
-
-    fn reversed(self) -> Self {
-        Self { topic: self.target_topic, target_topic: self.topic, ..self }
-    }
+/// Divides `items` among at most `threads` threads, and waits for them.
+fn in_parallel<T: Send>(items: &mut [T], threads: usize, work: impl Fn(&mut [T]) + Sync) {
+    let (size, work) = (items.len().div_ceil(threads).max(1), &work);
+    std::thread::scope(|scope| {
+        for chunk in items.chunks_mut(size) {
+            scope.spawn(move || work(chunk));
+        }
+    });
 }

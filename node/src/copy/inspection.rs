@@ -1,15 +1,17 @@
 //! Access to a copy task from outside its shards, for verification, cutover and failback.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tidewire_kafka::Settings;
-use tidewire_node_core::copy::{Layout, SourceTopic};
+use tidewire_node_core::copy::{Layout, SourceTopic, rule_of};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec, TopicPosition, spelling};
 
 use super::clients::{ClusterClient, source_settings};
+use super::maps::{MapStore, Maps, Resumed, TaskMaps, open_maps};
 use super::positions::latest_positions;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
@@ -27,6 +29,7 @@ pub(super) struct InspectedTask {
     pub(super) first: ShardId,
     pub(super) shards: Vec<pb::ShardAtRest>,
     cluster: ClusterId,
+    store: OnceLock<MapStore>,
 }
 
 impl InspectedTask {
@@ -39,6 +42,7 @@ impl InspectedTask {
             target: target_client(&spec)?,
             first: first_shard(&task_id)?,
             cluster: cluster.clone(),
+            store: OnceLock::new(),
             shards,
             spec,
         })
@@ -53,11 +57,52 @@ impl InspectedTask {
         for (name, mut topic) in positions.into_iter().rev().flat_map(|position| position.topics) {
             let known = copied.entry(name).or_default();
             known.partitions.append(&mut topic.partitions);
+            known.maps.append(&mut topic.maps);
             if topic.id != (0, 0) {
                 known.id = topic.id;
             }
         }
         Ok(copied)
+    }
+
+    pub(super) fn store(&self) -> Result<&MapStore, Fault> {
+        if let Some(store) = self.store.get() {
+            return Ok(store);
+        }
+        let store = MapStore::open(&self.spec, &self.cluster, &self.first.task)?;
+        Ok(self.store.get_or_init(|| store))
+    }
+
+    /// Returns the detailed maps of the copied topics that `includes` accepts. Does not contact the source.
+    pub(super) fn maps(
+        &self,
+        copied: &TopicPositions,
+        includes: impl Fn(&str) -> bool,
+    ) -> Result<TaskMaps, Fault> {
+        let mut partitions = self.position_maps(copied, includes)?;
+        let once_cut_over = self.store()?.load(&mut partitions)?;
+        Ok(TaskMaps { partitions, once_cut_over })
+    }
+
+    /// Like [`Self::maps`], with only the points that the positions have.
+    pub(super) fn position_maps(
+        &self,
+        copied: &TopicPositions,
+        includes: impl Fn(&str) -> bool,
+    ) -> Result<Maps, Fault> {
+        let topics = copied.iter().filter(|(topic, _)| includes(topic));
+        let topics = topics.filter_map(|(topic, known)| {
+            Some((topic, rule_of(&self.spec.topics, topic)?.renamed(topic), known))
+        });
+        let partitions = topics.flat_map(|(topic, target_topic, known)| {
+            known.partitions.iter().map(move |(number, at)| Resumed {
+                at: (topic.clone(), *number),
+                target_topic: target_topic.clone(),
+                next: at.next,
+                stored: known.maps.get(number).cloned(),
+            })
+        });
+        open_maps(&self.target.topics, partitions.collect())
     }
 
     /// Lists the source, and returns all partitions of the task's selected topics.

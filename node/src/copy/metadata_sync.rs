@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::topics::{Config, Topics};
+use tidewire_node_core::copy::facts::TopicSettings;
 use tidewire_node_core::copy::precheck::setting_warnings;
 use tidewire_node_core::copy::{
     CopiedTopic, MissingAcls, config_changes, defer_compaction, missing_acls, synced_configs,
@@ -26,6 +27,37 @@ pub(crate) struct CopiedTopics {
     pub(crate) source: Arc<Topics>,
     pub(crate) target: Arc<Topics>,
     pub(crate) topics: Vec<CopiedTopic>,
+}
+
+/// The settings of a topic and of its target, or the errors from reading them.
+pub(crate) struct TopicPair<'a> {
+    pub(crate) copied: &'a CopiedTopic,
+    pub(crate) target_partitions: u32,
+    pub(crate) source: Result<TopicSettings, Fault>,
+    pub(crate) target: Result<TopicSettings, Fault>,
+}
+
+impl CopiedTopics {
+    /// Omits missing topics, which the topic monitors report.
+    pub(crate) fn settings(&self) -> Result<Vec<TopicPair<'_>>, Fault> {
+        let source_names: Vec<&str> =
+            self.topics.iter().map(|it| it.source.name.as_str()).collect();
+        let target_names: Vec<&str> = self.topics.iter().map(|it| it.target.as_str()).collect();
+        let of_source = self.source.settings_of(&source_names, REQUEST_TIMEOUT)?;
+        let of_target = self.target.settings_of(&target_names, REQUEST_TIMEOUT)?;
+        let identities = self.target.identify(&target_names, REQUEST_TIMEOUT)?;
+        let all = self.topics.iter().zip(identities).zip(of_source.into_iter().zip(of_target));
+        let pairs = all.filter_map(|((copied, (_, identity)), ((_, source), (_, target)))| {
+            let target_partitions = identity.ok().flatten().map_or(0, |it| it.partitions);
+            Some(TopicPair {
+                copied,
+                target_partitions,
+                source: source.transpose()?,
+                target: target.transpose()?,
+            })
+        });
+        Ok(pairs.collect())
+    }
 }
 
 /// Periodically synchronizes one kind of metadata for a whole task.
@@ -144,19 +176,15 @@ impl MetadataSync for SettingsCheck {
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {
-        let CopiedTopics { source, target, topics } = &self.copied;
-        let source_names: Vec<&str> = topics.iter().map(|it| it.source.name.as_str()).collect();
-        let target_names: Vec<&str> = topics.iter().map(|it| it.target.as_str()).collect();
-        let settings = source
-            .settings_of(&source_names, REQUEST_TIMEOUT)?
-            .into_iter()
-            .zip(target.settings_of(&target_names, REQUEST_TIMEOUT)?);
         let mut warnings = Vec::new();
-        for (copied, ((_, source), (_, target))) in topics.iter().zip(settings) {
-            // The topic monitors report missing topics.
-            if let Some((source, target)) = source.transpose().zip(target.transpose()) {
-                warnings.extend(setting_warnings(&self.task, copied, source, target));
-            }
+        for TopicPair { copied, target_partitions, source, target } in self.copied.settings()? {
+            warnings.extend(setting_warnings(
+                &self.task,
+                copied,
+                target_partitions,
+                source,
+                target,
+            ));
         }
         self.state.update(&self.meter, |state| state.setting_warnings = warnings);
         Ok(())

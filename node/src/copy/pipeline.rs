@@ -3,7 +3,7 @@
 use tidewire_shared::Fault;
 
 use super::delivery::CopyBatchWriter;
-use super::groups::sync::GroupSync;
+use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, Reader};
 use crate::runtime::delivery::Delivery;
@@ -16,8 +16,7 @@ pub(crate) struct CopyParts {
     pub(crate) delivery: Delivery<CopyBatchWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,
-    /// Present if the task synchronizes consumer groups.
-    pub(crate) group_sync: Option<GroupSync>,
+    pub(crate) map_keeper: MapKeeper,
     /// Stop the monitors when dropped with the pipeline.
     pub(crate) monitor_guards: Vec<std::sync::mpsc::SyncSender<()>>,
 }
@@ -30,9 +29,7 @@ pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
     let delivery_done = spawn_delivery(parts.delivery, batches)?;
     spawn_thread("watch-target", move || parts.target_monitor.run())?;
     spawn_thread("watch-source", move || parts.source_monitor.run())?;
-    if let Some(groups) = parts.group_sync {
-        spawn_thread("watch-groups", move || groups.run())?;
-    }
+    spawn_thread("watch-offsets", move || parts.map_keeper.run())?;
     spawn_thread("read", move || parts.reader.run(sender))?;
     Ok(Pipeline { kill, delivery_done, _heartbeat: None, _monitor_guards: parts.monitor_guards })
 }

@@ -1,5 +1,7 @@
 //! The delivery thread's state for one of the consumer's slots.
 
+use tidewire_node_core::copy::offset_map::MapRecorder;
+
 /// A partition that is being copied.
 pub(super) struct PartitionSlot {
     pub(super) topic: String,
@@ -10,10 +12,17 @@ pub(super) struct PartitionSlot {
     pub(super) at_end: bool,
     /// The latest known end offset.
     pub(super) end: i64,
+    pub(super) recorder: MapRecorder,
 }
 
 impl PartitionSlot {
-    pub(super) fn new(topic: &str, partition: u32, target: usize, end: i64) -> Self {
-        Self { topic: topic.to_owned(), partition, target, at_end: false, end }
+    pub(super) fn new(
+        topic: &str,
+        partition: u32,
+        target: usize,
+        end: i64,
+        recorder: MapRecorder,
+    ) -> Self {
+        Self { topic: topic.to_owned(), partition, target, at_end: false, end, recorder }
     }
 }

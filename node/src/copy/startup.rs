@@ -1,6 +1,7 @@
 //! The startup steps of a Kafka copy task.
 
 mod parts;
+mod returning;
 pub(super) mod rewind;
 mod target_topics;
 
@@ -17,7 +18,7 @@ use tidewire_node_core::copy::{
 use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, Verdict};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
-use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName};
+use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId};
 
 use super::admission::producer_capacity;
 use super::clients::{Clients, source_settings};
@@ -41,6 +42,7 @@ pub(crate) struct KafkaStartup<'a> {
     /// Their final positions, cached after the first read.
     inherited: Option<Arc<PredecessorPositions>>,
     cluster: ClusterId,
+    task_id: TaskId,
     source: Settings,
     target: TargetSide,
     clients: Option<Clients>,
@@ -65,6 +67,7 @@ impl<'a> KafkaStartup<'a> {
             predecessors: &assignment.predecessors,
             inherited: None,
             cluster: cluster.clone(),
+            task_id: assignment.shard.task.clone(),
             source: source_settings(task)?,
             target: TargetSide::new(assignment, cluster, node, producer_capacity(task, &state))?,
             clients: None,
@@ -160,7 +163,8 @@ impl<'a> KafkaStartup<'a> {
             existing: self.task.existing_data,
             target: &target,
         };
-        added.position()
+        let position = added.position()?;
+        self.skip_returned(position).await
     }
 
     /// Deletes the target records that the claim marks for deletion, unless the task now appends.
@@ -224,7 +228,7 @@ impl<'a> KafkaStartup<'a> {
         };
         let position = first.position()?;
         if inherited.is_empty() {
-            return Ok(Fact::StartFound(position));
+            return Ok(Fact::StartFound(self.skip_returned(position).await?));
         }
         let partitions: usize = position.topics.values().map(|topic| topic.partitions.len()).sum();
         let (_, shards) = self.shard;
@@ -393,6 +397,7 @@ impl RouteStartup for KafkaStartup<'_> {
         let clients = self.clients()?;
         let parts = parts::PipelineBuilder {
             task: self.task,
+            ids: (self.cluster, self.task_id),
             source: self.source,
             clients,
             layout: self.layout,

@@ -1,10 +1,10 @@
 //! Compares the partitions of a copy task with their targets, one at a time.
 
-mod partition_log;
 mod verdict;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
+use tidewire_node_core::copy::offset_map::foreign_ranges;
 use tidewire_node_core::copy::verify::{Allowances, compare};
 use tidewire_node_core::copy::{CopiedTopic, compacts, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
@@ -16,8 +16,10 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
+use super::maps::TaskMaps;
+use super::partition_log::ClusterReader;
+use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
-use partition_log::ClusterReader;
 use verdict::{Evidence, inconclusive};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
@@ -31,10 +33,12 @@ pub(crate) fn start(
     let task = InspectedTask::new(cluster, Some(CopyTask { spec, task_id, shards }))?;
     verification::start(id, async move |verification: &Verification| {
         verification.progress("reading the task's positions".to_owned())?;
+        let (progress, copied) = (|activity| verification.progress(activity), task.copied()?);
         let mut run = Run {
-            source: ClusterReader::new(&task.source.settings, verification),
-            target: ClusterReader::new(&task.target.settings, verification),
-            copied: task.copied()?,
+            source: ClusterReader::new(&task.source.settings, &progress),
+            target: ClusterReader::new(&task.target.settings, &progress),
+            maps: task.maps(&copied, |_| true)?,
+            copied,
             task: &task,
             cut_over_topics,
             verification,
@@ -47,6 +51,7 @@ pub(crate) fn start(
 struct Run<'a> {
     task: &'a InspectedTask,
     copied: TopicPositions,
+    maps: TaskMaps,
     cut_over_topics: Vec<String>,
     source: ClusterReader<'a>,
     target: ClusterReader<'a>,
@@ -128,25 +133,41 @@ impl Run<'_> {
         let is_compacted =
             |config: &Config| config.get("cleanup.policy").is_some_and(|it| compacts(it));
         let is_cut_over = self.cut_over_topics.contains(&topic.source.name);
+        let map =
+            self.maps.partitions.get(&(topic.source.name.clone(), partition)).map(|it| &it.map);
+        let first = map.filter(|it| !it.has_unmapped_past).and_then(|it| it.points.first());
+        let is_target_trimmed = target_low > first.map_or(0, |first| first.target);
+        let may_start_late = spec.start != KafkaStart::Earliest && !is_target_trimmed;
         let allowed = Allowances {
             // Nothing will copy the records that reach the source after a cutover.
             copied: if is_cut_over { source_end } else { copied },
             target_starts_earlier: source_low > 0 || spec.existing_data == ExistingData::Append,
-            source_starts_earlier: target_low > 0 || spec.start != KafkaStart::Earliest,
+            start: first.map_or(if may_start_late { i64::MAX } else { 0 }, |first| first.source),
+            is_target_trimmed,
+            expired_before: retention(target_config, "retention.ms")
+                .map(|limit| now_ms().saturating_sub(limit)),
             source_is_compacted: is_compacted(source_config),
             target_is_compacted: is_compacted(target_config),
             is_cut_over,
         };
         let is_restamped =
             target_config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
-        let source = self.source.open(from[0], source_low..source_end, is_restamped)?;
-        let target = self.target.open(to[0], target_low..target_ends[0], is_restamped)?;
-        Ok(Evidence {
-            outcome: compare(source, target, allowed)?,
-            is_held_back,
-            has_backlog: copied < source_end,
-        })
+        let mut source = self.source.open(from[0], source_low..source_end)?;
+        let mut target = self.target.open(to[0], target_low..target_ends[0])?;
+        (source.ignores_timestamps, target.ignores_timestamps) = (is_restamped, is_restamped);
+        let expects_producers = is_cut_over || self.maps.once_cut_over.contains(&topic.source.name);
+        target.foreign = map.filter(|_| expects_producers).map(foreign_ranges).unwrap_or_default();
+        let outcome = compare(source, target, allowed)?;
+        let size_limit = retention(target_config, "retention.bytes");
+        let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());
+        Ok(Evidence { outcome, is_held_back, is_full, has_backlog: copied < source_end })
     }
+}
+
+/// Returns a retention setting, if it is limited and the topic's `cleanup.policy` applies it.
+fn retention(config: &Config, name: &str) -> Option<i64> {
+    config.get("cleanup.policy").filter(|policy| policy.contains("delete"))?;
+    config.get(name)?.parse().ok().filter(|limit| *limit >= 0)
 }
 
 fn subject(source: &str, target: String, partition: u32) -> pb::Comparison {

@@ -3,16 +3,19 @@
 use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_node_core::copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
+use tidewire_node_core::copy::{rule_of, selected_topics};
 use tidewire_node_core::facts::OtherTask;
 use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, NodeName, ShardId, TaskSpec};
 
-use super::clients::source_settings;
+use super::clients::{ClusterClient, source_settings};
+use super::inspection::target_client;
+use super::maps::{identify, returned_maps};
 use super::positions::latest_positions;
 use super::startup;
 use crate::runtime::assignment::{Assignment, generations};
@@ -44,6 +47,43 @@ pub(crate) async fn previous_targets(
             |fault| tracing::info!(%fault, "could not determine which topics have been copied"),
         )
         .ok()
+}
+
+/// Adds to each other task the rules of those cut-over topics whose records this task would copy back to
+/// where they came from, because it cannot read their offset maps. The loop check then rejects them.
+pub(crate) async fn with_unskipped_topics(
+    task: &KafkaTask,
+    mut other_tasks: Vec<OtherTask>,
+    mut cut_over: Vec<Vec<TopicRule>>,
+    has_started: bool,
+) -> Vec<OtherTask> {
+    cut_over
+        .iter_mut()
+        .for_each(|rules| rules.retain(|rule| rule_of(&task.topics, &rule.rename).is_some()));
+    let appends_all =
+        task.existing_data == ExistingData::Append && task.start == KafkaStart::Earliest;
+    if has_started || !appends_all || cut_over.iter().all(Vec::is_empty) {
+        return other_tasks;
+    }
+    let spec = task.clone();
+    let maps = blocking(move || {
+        let (source, target) =
+            (ClusterClient::new(source_settings(&spec)?)?, target_client(&spec)?);
+        let topics =
+            selected_topics(&spec.topics, &source.topics.list(CONNECT_TIMEOUT)?).into_iter();
+        let topics = identify(
+            &target.topics,
+            topics.map(|it| ((it.source.name, it.source.id), it.target)).collect(),
+        )?;
+        returned_maps(&source.settings, target.topics.cluster_id().as_ref(), &topics)
+    });
+    let maps = maps.await.unwrap_or_default();
+    for (other, rules) in other_tasks.iter_mut().zip(cut_over) {
+        other
+            .rules
+            .extend(rules.into_iter().filter(|rule| !maps.contains_key(&(rule.rename.clone(), 0))));
+    }
+    other_tasks
 }
 
 /// Inspects the source and target clusters and evaluates the precheck items.

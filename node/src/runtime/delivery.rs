@@ -60,7 +60,7 @@ pub(crate) trait BatchWriter: Send + 'static {
 
     /// Returns the position that covers all batches written so far, or `None` if it has not
     /// advanced.
-    fn seal(&mut self) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
+    fn seal(&mut self, sink: &mut Sink) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
 
     /// Called once the sealed position is durable. `at` locates its record for the coordinators.
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault>;
@@ -204,12 +204,15 @@ impl Writer {
         }
     }
 
-    fn commit<P: StoredPosition>(
+    fn commit(
         &mut self,
-        entry: &PositionEntry<P>,
+        batch_writer: &mut impl BatchWriter,
     ) -> Result<Option<PositionHint>, Fault> {
         let (started, partitions) = (Instant::now(), self.sink.queue().partitions());
-        let at = self.sink.commit(entry)?;
+        let Some(entry) = batch_writer.seal(&mut self.sink)? else {
+            return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
+        };
+        let at = self.sink.commit(&entry)?;
         let round_trip = self.sink.queue().round_trip();
         self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
@@ -344,10 +347,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         if self.writer.is_committed() {
             return Ok(());
         }
-        let Some(entry) = self.batch_writer.seal()? else {
-            return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
-        };
-        let at = self.writer.commit(&entry)?;
+        let at = self.writer.commit(&mut self.batch_writer)?;
         fault_point::reach("before_source_reply");
         self.batch_writer.committed(at, &self.writer)
     }

@@ -187,6 +187,8 @@ fn record<P: StoredPosition>(
         as_of_ms: as_of.unwrap_or_default(),
         catalog_ranges: Vec::new(),
         table: None,
+        map: None,
+        commits: None,
     };
     entry.position.put(&mut record);
     record

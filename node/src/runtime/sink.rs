@@ -68,6 +68,14 @@ impl Sink {
         }
     }
 
+    /// Waits until the brokers have acknowledged all records, as a commit does first.
+    pub(crate) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
+        match self {
+            Self::Fenced(sink) => sink.wait_for_delivery(),
+            Self::Leased(sink) => sink.wait_for_delivery(),
+        }
+    }
+
     /// Returns the producer's queue of undelivered records.
     pub(crate) fn queue(&self) -> &Queue {
         match self {

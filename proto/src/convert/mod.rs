@@ -7,6 +7,7 @@
 mod connection;
 mod fault;
 mod mapping;
+mod offset_map;
 mod position;
 mod precheck;
 mod report;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::{
-    CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, PartitionPosition, PgPosition,
-    PositionHint, PublicationMark, TopicPosition,
+    CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, OffsetMap, PartitionPosition,
+    PgPosition, PositionHint, PublicationMark, TopicPosition,
 };
 
 use super::mapping::{map_message, non_empty, non_negative, non_zero};
@@ -131,7 +131,11 @@ impl From<KafkaPosition> for pb::KafkaPosition {
             name,
             id_high: topic.id.0,
             id_low: topic.id.1,
-            partitions: topic.partitions.into_iter().map(partition).collect(),
+            partitions: topic
+                .partitions
+                .iter()
+                .map(|(number, at)| partition(*number, *at, topic.maps.get(number)))
+                .collect(),
             target: topic.target.unwrap_or_default(),
             diverged: topic.diverged.into_iter().collect(),
             complete_at_ms: topic.complete_at_ms,
@@ -145,9 +149,18 @@ impl From<KafkaPosition> for pb::KafkaPosition {
     }
 }
 
-fn partition((partition, at): (u32, PartitionPosition)) -> pb::PartitionPosition {
+fn partition(
+    partition: u32,
+    at: PartitionPosition,
+    map: Option<&OffsetMap>,
+) -> pb::PartitionPosition {
     let leader_epoch_plus_one = at.leader_epoch.map_or(0, |epoch| epoch.unsigned_abs() + 1);
-    pb::PartitionPosition { partition, next: at.next, leader_epoch_plus_one }
+    pb::PartitionPosition {
+        partition,
+        next: at.next,
+        leader_epoch_plus_one,
+        map: map.map(Into::into),
+    }
 }
 
 impl TryFrom<pb::KafkaPosition> for KafkaPosition {
@@ -155,11 +168,15 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
 
     fn try_from(position: pb::KafkaPosition) -> Result<Self, Self::Error> {
         let mut topics = BTreeMap::new();
-        for (index, topic) in position.topics.into_iter().enumerate() {
+        for (index, mut topic) in position.topics.into_iter().enumerate() {
             let path = format!("topics[{index}]");
             let within = |error: ConvertError| error.within(&path);
             non_empty(&topic.name).map_err(|problem| within(ConvertError::new("name", problem)))?;
             let id = (topic.id_high, topic.id_low);
+            let maps = topic.partitions.iter_mut().filter_map(|at| {
+                Some(OffsetMap::try_from(at.map.take()?).map(|map| (at.partition, map)))
+            });
+            let maps = maps.collect::<Result<_, _>>().map_err(within)?;
             let partitions = partitions(topic.partitions).map_err(within)?;
             let target = Some(topic.target).filter(|name| !name.is_empty());
             let position = TopicPosition {
@@ -169,6 +186,7 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
                 diverged: topic.diverged.into_iter().collect(),
                 complete_at_ms: topic.complete_at_ms,
                 missed_tombstones: topic.missed_tombstones,
+                maps,
             };
             if topics.insert(topic.name, position).is_some() {
                 return Err(ConvertError::new(path, "is listed twice"));

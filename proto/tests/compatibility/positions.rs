@@ -9,8 +9,8 @@ use tidewire_shared::table_catalog::{
 };
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, InTransaction, KafkaPosition, Lsn,
-    PartitionPosition, PgPosition, PublicationMark, Repair, RepairFailure, RowKey, Scan, ScanRange,
-    ShardId, TablePositions, TopicPosition,
+    MapPoint, OffsetMap, PartitionPosition, PgPosition, PublicationMark, Repair, RepairFailure,
+    RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
 };
 
 fn common_fields() -> PositionRecord {
@@ -197,4 +197,52 @@ fn catalog_record_is_read_whole() {
     };
     let stored = read("0.3.0/position-catalog.binpb", &record).table.and_then(|it| it.entry);
     assert_eq!(CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
+}
+
+#[test]
+fn offset_map_and_commit_history_are_read_whole() {
+    let first = MapPoint { source: 100, target: 5, ..MapPoint::default() };
+    let last = MapPoint {
+        pass: 1,
+        copied: 20,
+        target: 31,
+        source: 40,
+        skipped: 2,
+        foreign: 3,
+        bytes: 900,
+    };
+    let map = OffsetMap {
+        points: Arc::new(vec![first, last]),
+        has_unmapped_past: true,
+        has_pending_marker: true,
+        returned_until: Some(7),
+    };
+    let partitions = [(3, PartitionPosition { next: 40, leader_epoch: None })].into();
+    let topic =
+        TopicPosition { partitions, maps: [(3, map.clone())].into(), ..TopicPosition::default() };
+    let position =
+        KafkaPosition { topics: [("events".into(), topic)].into(), ..KafkaPosition::default() };
+    let [source, target] = ["events", "west.events"]
+        .map(|name| Some(TopicPin { name: name.into(), id_high: 1, id_low: -2, partitions: 0 }));
+    let [written, pending] = [10, 20].map(|it| {
+        Some(v1::TranslatedOffset { source_offset: it, target_offset: it + 1, is_exact: true })
+    });
+    let record = PositionRecord {
+        kafka: Some(position.clone().into()),
+        map: Some(v1::MapRecord {
+            map: Some((&map).into()),
+            source_cluster: "west-id".into(),
+            source,
+            target,
+        }),
+        commits: Some(v1::CommitHistory {
+            task: "c1/k3v9".into(),
+            written,
+            pending,
+            superseded: Some(4),
+        }),
+        ..PositionRecord::default()
+    };
+    let stored = read("0.3.0/position-offset-map.binpb", &record).kafka.expect("position");
+    assert_eq!(KafkaPosition::try_from(stored).expect("valid"), position);
 }

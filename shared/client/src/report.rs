@@ -66,9 +66,7 @@ pub fn describe_group(group: &Group) -> (&'static str, &'static str) {
         GroupState::Moved => ("moved", "at the offsets that it has committed there"),
         GroupState::Translated => ("translated", "at its first unread record"),
         GroupState::Outdated => ("outdated", "at its last translated offsets"),
-        GroupState::Untranslatable => {
-            ("untranslatable", "at earlier offsets, or by auto.offset.reset")
-        }
+        GroupState::Untranslatable => ("untranslatable", "where it may miss or repeat records"),
         GroupState::NotSynchronized => ("not_synchronized", "by auto.offset.reset"),
         GroupState::Unspecified => ("unknown", "unknown"),
     }

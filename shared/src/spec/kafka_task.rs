@@ -270,11 +270,31 @@ impl TopicRule {
         selected && !self.exclude.iter().any(|it| it.matches(topic))
     }
 
+    /// Returns one matching name for each pattern, without regard to the exclusions.
+    #[must_use]
+    pub fn examples(&self) -> Vec<String> {
+        match self.topics.as_slice() {
+            [] => vec!["any".to_owned()],
+            patterns => patterns.iter().filter_map(NamePattern::example).collect(),
+        }
+    }
+
     /// The name of a topic at the target.
     #[must_use]
     pub fn renamed(&self, topic: &str) -> String {
         self.rename.replace(Self::SAME_NAME, topic)
     }
+}
+
+/// Returns the rule for a topic: one that names it exactly, otherwise the first with a matching
+/// pattern.
+#[must_use]
+pub fn rule_of<'r>(rules: &'r [TopicRule], topic: &str) -> Option<&'r TopicRule> {
+    let names = |rule: &&TopicRule| {
+        rule.topics.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic))
+    };
+    let selects = |rule: &&TopicRule| rule.selects(topic);
+    rules.iter().filter(names).find(selects).or_else(|| rules.iter().find(selects))
 }
 
 /// Whether a topic is internal to Kafka or a tool, such as `__consumer_offsets` or the positions

@@ -158,6 +158,16 @@ impl NamePattern {
         }
     }
 
+    /// Returns a name that matches.
+    #[must_use]
+    pub fn example(&self) -> Option<String> {
+        match self {
+            Self::Exact(name) => Some(name.clone()),
+            Self::Glob(glob) => Some(glob.replace('*', "any").replace('?', "x")),
+            Self::Regex(regex) => regex.example(),
+        }
+    }
+
     /// Whether this is a regular expression.
     #[must_use]
     pub fn is_regex(&self) -> bool {

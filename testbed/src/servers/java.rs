@@ -25,6 +25,8 @@ const OLD_KAFKA_SOURCES: &[(&str, &str)] = &[
     ("Reader.java", include_str!("../../java/Reader.java")),
     ("Writer.java", include_str!("../../java/Writer.java")),
 ];
+const APPLICATION_SOURCES: &[(&str, &str)] =
+    &[("Application.java", include_str!("../../java/Application.java"))];
 const DTS_SOURCES: &[(&str, &str)] =
     &[("DtsReader.java", include_str!("../../java/DtsReader.java"))];
 
@@ -35,7 +37,7 @@ const MAIL_SOURCES: &[(&str, &str)] =
     &[("MailServer.java", include_str!("../../java/MailServer.java"))];
 
 /// Self-contained sources that must compile without any lint warning.
-const LINTED_SOURCES: &[&str] = &["ManagedTopicPolicy.java"];
+const LINTED_SOURCES: &[&str] = &["Application.java", "ManagedTopicPolicy.java"];
 
 /// File name of the class data sharing archive.
 const ARCHIVE: &str = "classes.jsa";
@@ -81,6 +83,14 @@ impl ClassPath {
         };
         let options = options.iter().map(|option| (*option).to_owned()).collect();
         Ok(Self { options, ..compiled(cache, &libraries, OLD_KAFKA_SOURCES, &[])? })
+    }
+
+    /// Returns the class path of the client applications and Kafka Streams.
+    ///
+    /// # Errors
+    /// Same as [`ClassPath::kafka`].
+    pub fn applications(cache: &Cache) -> Result<Self> {
+        compiled(cache, &maven::streams(cache)?, APPLICATION_SOURCES, &[])
     }
 
     /// Returns the class path of the DTS reader and the official consumer SDK.

@@ -240,6 +240,14 @@ impl Kafka {
         self.admin().grant_transactions(principal, operation, prefix)
     }
 
+    /// As [`Kafka::allow`], on a consumer group.
+    ///
+    /// # Errors
+    /// As [`Kafka::create_topic`].
+    pub fn allow_group(&self, principal: &str, operation: &str, group: &str) -> Result<()> {
+        self.admin().grant_group(principal, operation, group)
+    }
+
     /// Returns a topic's allow ACLs, sorted, in the form `User:ann READ`.
     ///
     /// # Errors

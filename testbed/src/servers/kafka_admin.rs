@@ -104,6 +104,16 @@ impl KafkaAdmin {
         self.request(command).map(drop)
     }
 
+    pub(crate) fn grant_group(
+        &mut self,
+        principal: &str,
+        operation: &str,
+        group: &str,
+    ) -> Result<()> {
+        let command = json!({"do": "grant-group", "group": group, "principal": principal, "operation": operation});
+        self.request(command).map(drop)
+    }
+
     pub(crate) fn allow(&mut self, topic: &str, operations: &[&str]) -> Result<()> {
         self.request(json!({"do": "allow", "topic": topic, "operations": operations})).map(drop)
     }

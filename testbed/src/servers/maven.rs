@@ -85,6 +85,15 @@ pub fn debezium(cache: &Cache) -> Result<PathBuf> {
     jars(cache, &format!("debezium-{DEBEZIUM_VERSION}"), &artifacts)
 }
 
+/// Returns the jar directory for Kafka Streams.
+///
+/// # Errors
+/// Same as [`kafka`].
+pub fn streams(cache: &Cache) -> Result<PathBuf> {
+    let streams = format!("org.apache.kafka:kafka-streams:{KAFKA_VERSION}");
+    jars(cache, &format!("streams-{KAFKA_VERSION}"), &[&streams, "org.slf4j:slf4j-simple:1.7.36"])
+}
+
 /// Returns the jar directory for MirrorMaker 2.
 ///
 /// # Errors

@@ -13,9 +13,9 @@ use crate::output::{Format, print, progress, warn};
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> Result<(), Failure> {
-    let CutoverArgs { name, topics, dry_run, force } = args;
+    let CutoverArgs { name, topics, dry_run, accept, force } = args;
     let object = format!("task {name}");
-    let request = CutOverTaskRequest { name: name.to_string(), topics, dry_run, force };
+    let request = CutOverTaskRequest { name: name.to_string(), topics, dry_run, accept, force };
     let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
     let mut activity = "checking the source".to_owned();
     progress(format, &activity);

@@ -31,6 +31,11 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
 
     open("cutover")?;
     browser.fill("Topics", "clicks")?;
+    task.source.commit("stray", "clicks", 1, "");
+    browser.click("Check")?;
+    browser.wait_for("main", "is not in syncGroups")?;
+    inspect(browser, "cutover-blocked")?;
+    browser.click("Accept not_synchronized:stray")?;
     browser.click("Check")?;
     browser.wait_for("main", "Nothing prevents the cutover")?;
     inspect(browser, "cutover-ready")?;

@@ -18,8 +18,10 @@ fn interrupted_cutover_of_one_topic_resumes() {
     consume(&task.source, "app", "orders", 2);
     consume(&task.source, "app", "clicks", 3);
     consume(&task.source, "unlisted", "orders", 1);
+    let cutover = "cutover --topic orders --accept not_synchronized:unlisted";
     task.cluster.points.arm("cutover_translate").unwrap();
-    let arguments = ["task", "cutover", task.name(), "--topic", "orders"];
+    let arguments =
+        ["task", "cutover", task.name(), "--topic", "orders", "--accept", "not_synchronized:*"];
     let mut client = task.cluster.command().args(arguments).spawn().unwrap();
     faults::wait_blocked_at(&task, "cutover_translate").unwrap();
     client.kill().unwrap();
@@ -30,7 +32,7 @@ fn interrupted_cutover_of_one_topic_resumes() {
 
     // A record that arrives while the topic is stopped is still copied.
     task.source.write("orders", "orders", 5..6);
-    let report = task.query("cutover --topic orders");
+    let report = task.query(cutover);
     assert_eq!(report["partitions"][0]["copiedOffset"], 6, "{report}");
     let states = Vec::from_iter(items(&report["groups"]).map(|it| &it["state"]));
     assert_eq!(states, ["translated", "not_synchronized"]);

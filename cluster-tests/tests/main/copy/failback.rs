@@ -3,11 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidewire_cluster_tests::prelude::*;
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{GroupOffset, Topics};
-use tidewire_testbed::wait::TIMEOUT;
 
-use super::{consume, fill};
+use super::{blocking_findings, consume, fill};
 
 /// Starts a copy that prefixes topics with `a.`, and one in the other direction, called `back`.
 fn copy_both_ways(task: &CopyTask) {
@@ -39,19 +36,15 @@ fn wait_until_next(kafka: &Broker, topic: &str, value: &str) {
 
 /// Resets the group on the target to an offset behind its source offset, and afterwards restores it.
 fn check_reset_is_not_undone(task: &CopyTask) {
-    let settings = Settings::for_inspection(&[task.target.bootstrap()], &Default::default());
-    let target = Topics::new(&settings.unwrap()).unwrap();
-    let reset = |offset| {
-        let (topic, metadata) = ("a.orders".to_owned(), String::new());
-        let offsets = [GroupOffset { topic, partition: 0, offset, metadata }];
-        target.alter_group_offsets("app", &offsets, TIMEOUT).unwrap();
-    };
+    let reset = |offset| task.target.commit("app", "a.orders", offset, "");
     let before = task.target.group_offsets("app", "a.orders").unwrap()[&0];
     reset(5);
-    until("the reset is seen", || {
-        target.group_offsets("app", TIMEOUT).unwrap()[0].metadata == "tidewire superseded"
-    });
-    assert_eq!(task.query("cutover --dry-run")["groups"][0]["offsets"][0]["targetOffset"], 5);
+    (&task.cluster, "back").wait_for_log(&["consumer group app is further ahead in topic orders"]);
+    let (findings, report) = blocking_findings(task, "--dry-run");
+    assert_eq!(
+        (findings, &report["groups"][0]["offsets"][0]["targetOffset"]),
+        (json!({"moved:app": null}), &json!(5))
+    );
     reset(before.cast_signed());
 }
 
@@ -87,7 +80,7 @@ fn group_returns_to_the_source_without_reading_records_again() {
 
 #[test]
 #[ignore = "variant of group_returns_to_the_source_without_reading_records_again"]
-fn group_returns_from_restamped_records_only_once_it_has_read_them_all() {
+fn group_returns_from_restamped_records() {
     let task = CopyTask::new(1);
     let (a, b) = (&task.source, &task.target);
     fill(a, "orders", 1, 10);
@@ -95,8 +88,7 @@ fn group_returns_from_restamped_records_only_once_it_has_read_them_all() {
     copy_both_ways(&task);
 
     consume(b, "app", "a.orders", 4);
-    (&task.cluster, "back").wait_for_log(&["cannot translate the offset of consumer group app"]);
-    assert_eq!(a.group_offsets("app", "orders").unwrap(), BTreeMap::new());
+    wait_for_offset(a, "orders", 4);
     consume(b, "app", "a.orders", 6);
     wait_for_offset(a, "orders", 10);
 }

@@ -27,6 +27,18 @@ fn open_transaction_of_killed_owner_is_aborted_on_kafka_2_5() {
     assert_eq!(task.prove(&["orders"]), 10);
 }
 
+#[test]
+fn topic_is_created_without_a_setting_that_the_target_no_longer_has() {
+    let task = CopyTask::between(broker(V2_5), Broker::lease(), TestCluster::start(1, 1));
+    let configs = [("message.downconversion.enable", "false"), ("segment.ms", "7000000")];
+    task.source.create_topic("orders", 1, &configs).unwrap();
+    task.start("shards: 1");
+    task.wait_for_log(&[
+        "created target topic orders without message.downconversion.enable, because",
+    ]);
+    assert_eq!(task.target.config_overrides("orders").unwrap()["segment.ms"], "7000000");
+}
+
 /// Copies between two brokers of a release under load, while the owner is killed and both brokers
 /// restart.
 fn check_exactly_once_copy(release: &'static str) {

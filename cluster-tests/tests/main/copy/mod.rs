@@ -4,6 +4,7 @@ mod bad_records;
 mod blocked_topics;
 mod conflicts;
 mod cutover;
+mod cutover_findings;
 mod cutover_guide;
 mod delivery;
 mod failback;
@@ -14,11 +15,13 @@ mod kafka_versions;
 mod lifecycle;
 mod managed_kafka;
 mod metadata_sync;
+mod offset_map;
 mod old_brokers;
 mod options;
 mod reshard;
 mod rewind;
 mod status;
+mod streams;
 mod topic_changes;
 mod verify;
 
@@ -74,6 +77,30 @@ fn record_in(partition: u32, value: impl Into<Vec<u8>>) -> ProducerRecord {
 /// Reads as a group, which starts at the earliest record if it has no offsets, and returns the values.
 fn consume(kafka: &Broker, group: &str, topic: &str, count: usize) -> Vec<String> {
     Reader::as_group(kafka, (group, true), topic, count).unwrap().iter().map(Record::text).collect()
+}
+
+/// Returns the values that a group has yet to read in a topic with one partition, if it has an offset.
+fn unread(kafka: &Broker, group: &str, topic: &str) -> Option<Vec<String>> {
+    let next = *kafka.group_offsets(group, topic).unwrap().get(&0)?;
+    Some(kafka.records(topic).iter().filter(|it| it.offset >= next).map(Record::text).collect())
+}
+
+/// Waits until a group has `count` records left to read in a topic with one partition.
+#[track_caller]
+fn wait_for_unread(kafka: &Broker, group: &str, topic: &str, count: usize) {
+    until(&format!("{group} has {count} unread records in {topic}"), || {
+        unread(kafka, group, topic).is_some_and(|values| values.len() == count)
+    });
+}
+
+/// Runs a cutover that must be blocked, and returns its findings with their numbers of records.
+#[track_caller]
+fn blocking_findings(task: &impl Task, flags: &str) -> (Value, Value) {
+    let report: Value =
+        serde_json::from_str(&task.exits(format!("cutover -o json {flags}").trim(), 4, &[]).stdout)
+            .unwrap();
+    let open = items(&report["findings"]).filter(|it| it["accepted"] == false);
+    (open.map(|it| (it["name"].as_str().unwrap(), it["records"].clone())).collect(), report)
 }
 
 /// Asserts that there are `count` originals, and that the copies match them.

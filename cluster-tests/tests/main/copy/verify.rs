@@ -22,6 +22,12 @@ fn allows_for_compaction_and_retention_and_names_the_first_difference() {
     source.delete_records("expired", 0, 4).unwrap();
     target.delete_records("trimmed", 0, 3).unwrap();
     assert_eq!(verify("expired", 0)[0]["unverified"], 4);
+    assert_eq!(
+        verify("trimmed", 1)[0]["verdict"],
+        "inconclusive",
+        "retention would keep these records"
+    );
+    target.alter_topic_config("trimmed", &[("retention.ms", Some("1"))]).unwrap();
     assert_eq!(verify("trimmed", 0)[0]["unverified"], 3);
     assert!(verify("compacted", 0)[1]["records"].as_u64() > Some(0));
 
@@ -34,7 +40,7 @@ fn allows_for_compaction_and_retention_and_names_the_first_difference() {
     assert_eq!(partition["missing"], 2, "{partition}");
     assert_eq!(partition["firstDifference"]["sourceOffset"], 10);
 
-    let offset = target.send("trimmed", &[ProducerRecord::value("foreign")])[0];
+    let offset = target.send("expired", &[ProducerRecord::value("foreign")])[0];
     let report = task.exits("verify", 1, &["differs in 2 of 5 partitions"]).stdout;
     let foreign = format!("the record at target offset {offset} is not in the source");
     assert_mentions(&report, &[&foreign]);

@@ -29,6 +29,7 @@ pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
         topics: topics.map(str::to_owned).collect(),
         dry_run: params.get("confirm") != name,
         force: params.has("force"),
+        accept: params.all("accept"),
         name,
     };
     let response = match cx.is_post {

@@ -7,6 +7,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{TaskId, TaskSpec};
 use tonic::Status;
 
+use super::loop_check::check_resume;
 use super::waive::RequestedWaivers;
 use crate::api::context::{propose, request_id, resolve, view_task, with_term};
 use crate::api::{validate, view};
@@ -71,6 +72,12 @@ pub(crate) async fn request_action(
     let request_id = request_id(request.request_id)?;
     let waivers = RequestedWaivers::parse(request.waive)?;
     let (id, object) = resolve(&leader, &request.name)?;
+    let state = leader.handle().state();
+    if let Some(task) =
+        state.task(&id).filter(|_| matches!(action, TaskAction::Start | TaskAction::Resume))
+    {
+        check_resume(&state, task, &[])?;
+    }
     waivers.store(&leader, &request_id, &id, &object).await?;
     let kind = CommandKind::SetDesired { task: id.clone(), action };
     propose(&leader, request_id, kind, &object).await?;

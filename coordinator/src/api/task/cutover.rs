@@ -16,7 +16,7 @@ use crate::api::context::{propose, request_id, resolve, with_term, work_failed};
 use crate::clock;
 use crate::error::{self, task_not_found};
 use crate::leader::{Leader, WorkError};
-use plan::{Situation, Step};
+use plan::{Situation, Step, explain, prepare_findings};
 
 /// How long a step waits for the shards to restart without the stopped topics.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,9 +51,10 @@ pub(crate) async fn step(
         .filter(|_| has_restarted && !request.dry_run)
         .map(|(topic, _)| topic.clone())
         .collect();
-    let facts = inspect(&leader, task, &request, translated.clone())
+    let mut facts = inspect(&leader, task, &request, translated.clone())
         .await
         .map_err(|it| work_failed(&object, it))?;
+    prepare_findings(&mut facts.findings, &request, task.name());
     let situation = Situation {
         request: &request,
         facts: &facts,
@@ -85,7 +86,8 @@ pub(crate) async fn step(
         warnings,
         target_brokers: spec.target().brokers.clone(),
         partitions: facts.partitions,
-        groups: facts.groups,
+        groups: explain(facts.groups, &facts.findings),
+        findings: facts.findings,
     })
 }
 
@@ -113,6 +115,7 @@ async fn inspect(
         topics: request.topics.clone(),
         watch,
         translate,
+        cut_over: leader.handle().state().cut_over_topics(task.spec()),
     };
     timeout(INSPECTION_TIMEOUT, leader.run_order(order))
         .await

@@ -5,6 +5,7 @@ pub(super) mod cutover;
 pub(crate) mod drill;
 pub(super) mod inspect;
 pub(super) mod lifecycle;
+mod loop_check;
 pub(super) mod rewind;
 pub(super) mod rewindable;
 pub(super) mod snapshot;

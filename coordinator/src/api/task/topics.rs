@@ -7,6 +7,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{TopicHold, spelling, topic_name};
 use tonic::Status;
 
+use super::loop_check::check_resume;
 use crate::api::context::{find_task, propose, request_id, view_task};
 use crate::error;
 use crate::leader::Leader;
@@ -30,6 +31,9 @@ pub(crate) async fn hold(
             .topics
             .iter()
             .try_for_each(|topic| check_known(task, holds, reported.as_ref(), topic))?;
+        if hold.is_none() {
+            check_resume(&state, task, &request.topics)?;
+        }
     }
     let topics = request.topics.into_iter().collect();
     let kind = CommandKind::HoldTopics { task: task.id().clone(), topics, hold, notes: Vec::new() };

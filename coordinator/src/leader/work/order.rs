@@ -71,8 +71,8 @@ orders! {
     // upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse), needs |_| Some(Feature::VERIFY);
-    pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts), needs |_| Some(Feature::CUTOVER);
-    pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| Some(Feature::CUTOVER);
+    pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts), needs |_| Some(Feature::OFFSET_MAPS);
+    pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| Some(Feature::OFFSET_MAPS);
     pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |it| match it.step {
         Some(Step::Isolate(_) | Step::EndIsolation(_)) => Some(Feature::ISOLATE_DRILL),
         _ => Some(Feature::DRILLS),

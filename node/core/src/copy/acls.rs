@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use super::CopiedTopic;
 use super::facts::Operation;
 
-/// A Kafka topic ACL (KIP-11, KIP-290). Deny rules sort before allow rules.
+/// A Kafka ACL (KIP-11, KIP-290). Deny rules sort before allow rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TopicAcl {
+pub struct Acl {
     /// `true` for an allow rule, `false` for a deny rule.
     pub allows: bool,
-    /// Topic name, or `*` for all topics.
-    pub topic: String,
-    /// Whether `topic` is a name prefix.
+    /// The name of the topic or other resource, or `*` for all.
+    pub name: String,
+    /// Whether `name` is a prefix.
     pub prefixed: bool,
     /// Principal, such as `User:ann`. `User:*` matches all users.
     pub principal: String,
@@ -26,14 +26,14 @@ pub struct TopicAcl {
     pub operation: Operation,
 }
 
-impl TopicAcl {
-    /// Whether this ACL applies to `topic`.
+impl Acl {
+    /// Whether this ACL applies to the resource of this name.
     #[must_use]
-    pub fn applies_to(&self, topic: &str) -> bool {
+    pub fn applies_to(&self, resource: &str) -> bool {
         if self.prefixed {
-            return topic.starts_with(&self.topic);
+            return resource.starts_with(&self.name);
         }
-        self.topic == "*" || self.topic == topic
+        self.name == "*" || self.name == resource
     }
 
     /// Translates this ACL for a target topic. Only read access is copied, because only the task
@@ -44,13 +44,13 @@ impl TopicAcl {
             Operation::Describe | Operation::DescribeConfigs if self.allows => self.operation,
             _ => return None,
         };
-        Some(Self { topic: copy.to_owned(), prefixed: false, operation, ..self.clone() })
+        Some(Self { name: copy.to_owned(), prefixed: false, operation, ..self.clone() })
     }
 
     /// Whether this ACL makes `other`, an ACL for a single topic, redundant.
     fn implies(&self, other: &Self) -> bool {
-        let TopicAcl { principal, host, operation, allows, .. } = self;
-        self.applies_to(&other.topic)
+        let Acl { principal, host, operation, allows, .. } = self;
+        self.applies_to(&other.name)
             && (principal, host, allows) == (&other.principal, &other.host, &other.allows)
             && (*operation == other.operation || *operation == Operation::All)
     }
@@ -60,7 +60,7 @@ impl TopicAcl {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingAcls {
     /// ACLs to create, in this order.
-    pub rules: Vec<TopicAcl>,
+    pub rules: Vec<Acl>,
     /// Target topics that are skipped because their first ACL could lock the task out.
     pub skipped: Vec<String>,
 }
@@ -72,13 +72,13 @@ pub struct MissingAcls {
 #[must_use]
 pub fn missing_acls(
     copies: &[CopiedTopic],
-    source: &[TopicAcl],
-    target: &[TopicAcl],
+    source: &[Acl],
+    target: &[Acl],
     task_principal: Option<&str>,
 ) -> MissingAcls {
-    let existing: BTreeSet<&TopicAcl> = target.iter().collect();
-    let wildcards: Vec<&TopicAcl> =
-        target.iter().filter(|rule| rule.prefixed || rule.topic == "*").collect();
+    let existing: BTreeSet<&Acl> = target.iter().collect();
+    let wildcards: Vec<&Acl> =
+        target.iter().filter(|rule| rule.prefixed || rule.name == "*").collect();
     let mut missing = MissingAcls::default();
     for copied in copies {
         let copy = &copied.target;
@@ -87,7 +87,7 @@ pub fn missing_acls(
         let wanted =
             wanted.filter(|rule| rule.allows || has_no_acls).filter_map(|it| it.for_target(copy));
         // Several source ACLs can translate to the same target ACL.
-        let wanted: BTreeSet<TopicAcl> = wanted
+        let wanted: BTreeSet<Acl> = wanted
             .filter(|rule| !existing.contains(rule) && !wildcards.iter().any(|it| it.implies(rule)))
             .collect();
         match (has_no_acls && !wanted.is_empty(), task_principal) {
@@ -95,9 +95,9 @@ pub fn missing_acls(
                 missing.skipped.push(copy.clone());
                 continue;
             }
-            (true, Some(task_principal)) => missing.rules.push(TopicAcl {
+            (true, Some(task_principal)) => missing.rules.push(Acl {
                 allows: true,
-                topic: copy.clone(),
+                name: copy.clone(),
                 prefixed: false,
                 principal: task_principal.to_owned(),
                 host: "*".to_owned(),
@@ -115,14 +115,14 @@ mod tests {
     use super::*;
     use crate::copy::SourceTopic;
 
-    fn rule(topic: &str, principal: &str, operation: Operation) -> TopicAcl {
+    fn rule(topic: &str, principal: &str, operation: Operation) -> Acl {
         let (topic, prefixed) = match topic.strip_suffix("…") {
             Some(prefix) => (prefix, true),
             None => (topic, false),
         };
-        TopicAcl {
+        Acl {
             allows: true,
-            topic: topic.to_owned(),
+            name: topic.to_owned(),
             prefixed,
             principal: format!("User:{principal}"),
             host: "*".to_owned(),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     /// Returns the missing ACLs for a task that copies `clicks` and `orders` as `User:us`.
-    fn missing_rules(source: &[TopicAcl], target: &[TopicAcl]) -> Vec<TopicAcl> {
+    fn missing_rules(source: &[Acl], target: &[Acl]) -> Vec<Acl> {
         missing_acls(&copies(), source, target, Some("User:us")).rules
     }
 
@@ -188,11 +188,11 @@ mod tests {
 
     #[test]
     fn deny_rules_are_copied_only_to_topics_without_acls() {
-        let denied = |operation| TopicAcl { allows: false, ..rule("orders", "eve", operation) };
+        let denied = |operation| Acl { allows: false, ..rule("orders", "eve", operation) };
         let source = [rule("orders", "*", Read), denied(All), denied(Write), denied(Describe)];
         let expected = [
             rule("dr.orders", "us", All),
-            TopicAcl { topic: "dr.orders".to_owned(), ..denied(Read) },
+            Acl { name: "dr.orders".to_owned(), ..denied(Read) },
             rule("dr.orders", "*", Read),
         ];
         assert_eq!(missing_rules(&source, &[]), expected);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::Fault;
 
-use super::{PartitionFacts, SourceTopic, TopicAcl};
+use super::{Acl, PartitionFacts, SourceTopic};
 use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 
 /// A Kafka ACL operation on a topic.
@@ -180,9 +180,9 @@ pub struct CopyPrecheck {
 #[derive(Clone, Debug)]
 pub struct AclFacts {
     /// ACLs in the source cluster.
-    pub source: Result<Vec<TopicAcl>, Fault>,
+    pub source: Result<Vec<Acl>, Fault>,
     /// ACLs in the target cluster.
-    pub target: Result<Vec<TopicAcl>, Fault>,
+    pub target: Result<Vec<Acl>, Fault>,
 }
 
 /// Facts needed to synchronize consumer group offsets.

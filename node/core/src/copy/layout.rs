@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{NamePattern, TopicRule};
+use tidewire_shared::spec::{TopicRule, rule_of};
 use tidewire_shared::{Clearing, Fault, FaultKind};
 
 /// Metadata of a source topic.
@@ -279,17 +279,6 @@ pub fn selected_topics(rules: &[TopicRule], listed: &[SourceTopic]) -> Vec<Copie
         Some(CopiedTopic { source: topic.clone(), target })
     };
     listed.iter().filter_map(copied).collect()
-}
-
-/// Returns the rule for a topic: one that names it exactly, otherwise the first with a matching
-/// pattern.
-#[must_use]
-pub fn rule_of<'r>(rules: &'r [TopicRule], topic: &str) -> Option<&'r TopicRule> {
-    let names = |rule: &&TopicRule| {
-        rule.topics.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic))
-    };
-    let selects = |rule: &&TopicRule| rule.selects(topic);
-    rules.iter().filter(names).find(selects).or_else(|| rules.iter().find(selects))
 }
 
 /// Returns the shard that copies a partition. A topic's partitions are assigned round-robin, and

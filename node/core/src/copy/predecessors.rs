@@ -90,6 +90,7 @@ impl PredecessorPositions {
                 topic.target.clone_from(&known.target);
             }
             topic.partitions.insert(partition, *at);
+            topic.maps.extend(known.maps.get(&partition).map(|map| (partition, map.clone())));
             topic.diverged.extend(known.diverged.get(&partition));
             topic.missed_tombstones |= known.missed_tombstones;
             let times = [topic.complete_at_ms, known.complete_at_ms];

@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{
-    CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition, RewindOffset,
-    TopicPosition,
+    CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition,
+    RewindOffset, TopicPosition,
 };
 
-use super::layout::rule_of;
+use super::offset_map::move_source;
 use super::resume::{PartitionFacts, check_same_cluster, clusters_differ};
+use super::rule_of;
 use crate::delivery::takeover::PositionEntry;
 use crate::facts::topic_ids_differ;
 
@@ -166,7 +167,9 @@ pub fn rewound(
         let Some(rule) = rule_of(rules, &requested.topic) else { continue };
         let copy = rule.renamed(&requested.topic);
         if let Some(topic) = position.topics.get_mut(&requested.topic) {
-            topic.target = Some(copy.clone());
+            if topic.target.replace(copy.clone()).is_some_and(|before| before != copy) {
+                topic.maps.values_mut().for_each(|map| *map = OffsetMap::default());
+            }
             (topic.complete_at_ms, topic.missed_tombstones) = (0, false);
         }
         reset_targets.insert(copy);
@@ -194,6 +197,7 @@ impl PartitionMove {
         known.diverged.remove(&partition);
         let Some(found) = self.found else {
             known.partitions.remove(&partition);
+            known.maps.remove(&partition);
             return Ok(format!(
                 "{topic}/{partition}: {before} → removed: the partition no longer exists"
             ));
@@ -213,6 +217,7 @@ impl PartitionMove {
         // Adopting the ID is safe: a recreated topic is always rewound as a whole.
         known.id = found.id;
         known.partitions.insert(partition, PartitionPosition { next, leader_epoch: None });
+        known.maps.entry(partition).and_modify(|map| move_source(map, next, recreated));
         Ok(format!(
             "{topic}/{partition}: {before} → {next}{}",
             describe_effect(recreated, before, next)

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{ExistingData, KafkaStart};
-use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, PartitionPosition};
+use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition};
 
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
 use super::predecessors::PredecessorPositions;
@@ -129,6 +129,7 @@ pub(super) fn set_offset(position: &mut KafkaPosition, at: CopiedPartition<'_>, 
     }
     topic.target.get_or_insert_with(|| target.clone());
     topic.partitions.insert(at.partition, PartitionPosition { next, leader_epoch: None });
+    topic.maps.insert(at.partition, OffsetMap::default());
 }
 
 /// Applies the `existingData` policy and returns the record ranges to delete.

@@ -13,11 +13,11 @@ use std::collections::HashMap;
 
 use tidewire_shared::Fault;
 
-use super::groups::RecordFingerprint;
+use super::{LogRecord, RecordFingerprint};
 use cursor::Cursor;
 use tally::Tally;
 
-pub use cursor::{Log, LogRecord};
+pub use cursor::Log;
 pub use tally::{Difference, Outcome};
 
 /// The number of records per side that a search for a common record keeps in memory. The search
@@ -31,8 +31,12 @@ pub struct Allowances {
     pub copied: i64,
     /// Records before the source's first may have been deleted, or were in the target before the copy.
     pub target_starts_earlier: bool,
-    /// Records before the target's first may have been deleted, or precede the task's start.
-    pub source_starts_earlier: bool,
+    /// The source offset at which the task started.
+    pub start: i64,
+    /// Whether records that the task wrote have been deleted from the beginning of the target.
+    pub is_target_trimmed: bool,
+    /// The timestamp below which the target's `retention.ms` may delete records, if it is limited.
+    pub expired_before: Option<i64>,
     /// Whether the source topic is compacted.
     pub source_is_compacted: bool,
     /// Whether the target topic is compacted.
@@ -65,6 +69,11 @@ impl<S: Log, T: Log> Comparison<S, T> {
 
     fn run(mut self) -> Result<Outcome, Fault> {
         while let (Some(source), Some(target)) = (self.source.peek()?, self.target.peek()?) {
+            if target.is_foreign {
+                self.tally.only_in_target(&target);
+                self.target.advance();
+                continue;
+            }
             if source_forms(&target).contains(&source.fingerprint) {
                 self.tally.matched(&source);
                 self.source.advance();
@@ -105,7 +114,7 @@ impl<S: Log, T: Log> Comparison<S, T> {
                     in_source.entry(source.fingerprint).or_insert(source.offset);
                 }
             }
-            let Some(target) = target else { continue };
+            let Some(target) = target.filter(|it| !it.is_foreign) else { continue };
             let forms = source_forms(&target);
             if let Some(source) = forms.iter().find_map(|form| in_source.get(form)) {
                 break Some((*source, target.offset));

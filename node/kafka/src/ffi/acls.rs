@@ -1,13 +1,14 @@
-//! Describes and creates topic ACLs.
+//! Describes and creates ACLs.
 
 use std::ptr;
 use std::time::Duration;
 
-use rdkafka_sys::rd_kafka_AclOperation_t as Acl;
+use rdkafka_sys::rd_kafka_AclOperation_t as NativeOperation;
 use rdkafka_sys::rd_kafka_AclPermissionType_t as Permission;
 use rdkafka_sys::rd_kafka_ResourcePatternType_t as Pattern;
 use rdkafka_sys::rd_kafka_ResourceType_t as Resource;
-use tidewire_node_core::copy::TopicAcl;
+use tidewire_node_core::copy::Acl;
+use tidewire_node_core::copy::cutover::AclResource;
 use tidewire_node_core::copy::facts::Operation;
 
 use super::client::Client;
@@ -16,18 +17,24 @@ use super::{c_string, sys, text_from};
 use crate::fault::KafkaError;
 
 impl Client {
-    /// Returns all topic ACLs for `operation` (Kafka 0.11 or later). librdkafka 2.12 returns an
+    /// Returns all ACLs of one resource type for `operation` (Kafka 0.11 or later). librdkafka 2.12 returns an
     /// empty list if the request is denied. It also allocates stack space for each ACL, so request
     /// only the operations needed.
-    pub(crate) fn topic_acls(
+    pub(crate) fn acls(
         &self,
+        resource: AclResource,
         operation: Operation,
         timeout: Duration,
-    ) -> Result<Vec<TopicAcl>, KafkaError> {
+    ) -> Result<Vec<Acl>, KafkaError> {
+        let resource = match resource {
+            AclResource::Topic => Resource::RD_KAFKA_RESOURCE_TOPIC,
+            AclResource::Group => Resource::RD_KAFKA_RESOURCE_GROUP,
+            AclResource::TransactionalId => Resource::RD_KAFKA_RESOURCE_TRANSACTIONAL_ID,
+        };
         // SAFETY: null matches any name, and no error text is written to a null buffer.
         let native = unsafe {
             sys::rd_kafka_AclBindingFilter_new(
-                Resource::RD_KAFKA_RESOURCE_TOPIC,
+                resource,
                 ptr::null(),
                 Pattern::RD_KAFKA_RESOURCE_PATTERN_ANY,
                 ptr::null(),
@@ -54,11 +61,7 @@ impl Client {
     }
 
     /// Creates topic ACLs (Kafka 0.11 or later). Existing ACLs are unaffected.
-    pub(crate) fn add_topic_acls(
-        &self,
-        acls: &[TopicAcl],
-        timeout: Duration,
-    ) -> Result<(), KafkaError> {
+    pub(crate) fn add_topic_acls(&self, acls: &[Acl], timeout: Duration) -> Result<(), KafkaError> {
         let acls = acls.iter().map(binding).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATEACLS;
         // SAFETY: the function matches the operation, and the request copies its arguments.
@@ -75,9 +78,9 @@ impl Client {
     }
 }
 
-fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> TopicAcl {
+fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> Acl {
     // SAFETY: `acl` points to a valid binding.
-    let topic = unsafe { text_from(sys::rd_kafka_AclBinding_name, acl) };
+    let name = unsafe { text_from(sys::rd_kafka_AclBinding_name, acl) };
     // SAFETY: as above.
     let principal = unsafe { text_from(sys::rd_kafka_AclBinding_principal, acl) };
     // SAFETY: as above.
@@ -86,8 +89,8 @@ fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> TopicAcl {
     let pattern = unsafe { sys::rd_kafka_AclBinding_resource_pattern_type(acl) };
     // SAFETY: as above.
     let permission = unsafe { sys::rd_kafka_AclBinding_permission_type(acl) };
-    TopicAcl {
-        topic,
+    Acl {
+        name,
         principal,
         host,
         prefixed: pattern == Pattern::RD_KAFKA_RESOURCE_PATTERN_PREFIXED as u32,
@@ -97,8 +100,8 @@ fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> TopicAcl {
     }
 }
 
-fn binding(acl: &TopicAcl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaError> {
-    let topic = c_string(&acl.topic)?;
+fn binding(acl: &Acl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaError> {
+    let name = c_string(&acl.name)?;
     let principal = c_string(&acl.principal)?;
     let host = c_string(&acl.host)?;
     let pattern = match acl.prefixed {
@@ -113,7 +116,7 @@ fn binding(acl: &TopicAcl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaErr
     let native = unsafe {
         sys::rd_kafka_AclBinding_new(
             Resource::RD_KAFKA_RESOURCE_TOPIC,
-            topic.as_ptr(),
+            name.as_ptr(),
             pattern,
             principal.as_ptr(),
             host.as_ptr(),
@@ -127,16 +130,16 @@ fn binding(acl: &TopicAcl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaErr
     unsafe { Owned::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL binding") }
 }
 
-const OPERATIONS: [(Operation, Acl); 9] = [
-    (Operation::All, Acl::RD_KAFKA_ACL_OPERATION_ALL),
-    (Operation::Read, Acl::RD_KAFKA_ACL_OPERATION_READ),
-    (Operation::Write, Acl::RD_KAFKA_ACL_OPERATION_WRITE),
-    (Operation::Create, Acl::RD_KAFKA_ACL_OPERATION_CREATE),
-    (Operation::Delete, Acl::RD_KAFKA_ACL_OPERATION_DELETE),
-    (Operation::Alter, Acl::RD_KAFKA_ACL_OPERATION_ALTER),
-    (Operation::Describe, Acl::RD_KAFKA_ACL_OPERATION_DESCRIBE),
-    (Operation::DescribeConfigs, Acl::RD_KAFKA_ACL_OPERATION_DESCRIBE_CONFIGS),
-    (Operation::AlterConfigs, Acl::RD_KAFKA_ACL_OPERATION_ALTER_CONFIGS),
+const OPERATIONS: [(Operation, NativeOperation); 9] = [
+    (Operation::All, NativeOperation::RD_KAFKA_ACL_OPERATION_ALL),
+    (Operation::Read, NativeOperation::RD_KAFKA_ACL_OPERATION_READ),
+    (Operation::Write, NativeOperation::RD_KAFKA_ACL_OPERATION_WRITE),
+    (Operation::Create, NativeOperation::RD_KAFKA_ACL_OPERATION_CREATE),
+    (Operation::Delete, NativeOperation::RD_KAFKA_ACL_OPERATION_DELETE),
+    (Operation::Alter, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER),
+    (Operation::Describe, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE),
+    (Operation::DescribeConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE_CONFIGS),
+    (Operation::AlterConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER_CONFIGS),
 ];
 
 /// Converts a librdkafka ACL operation code.
@@ -145,7 +148,7 @@ pub(super) fn operation_of(native: u32) -> Operation {
     known.map_or(Operation::Other, |(operation, _)| *operation)
 }
 
-fn native_of(operation: Operation) -> Acl {
+fn native_of(operation: Operation) -> NativeOperation {
     let known = OPERATIONS.iter().find(|(it, _)| *it == operation);
-    known.map_or(Acl::RD_KAFKA_ACL_OPERATION_UNKNOWN, |(_, native)| *native)
+    known.map_or(NativeOperation::RD_KAFKA_ACL_OPERATION_UNKNOWN, |(_, native)| *native)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int, c_void};
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Instant;
@@ -29,6 +30,8 @@ pub(super) struct CallbackState {
     pub(super) brokers: BrokerThreads,
     /// Offset of the last delivered marked record, or -1 if there is none.
     pub(super) marked_offset: AtomicI64,
+    /// The offsets of delivered records that have a tag, in the order of their reports.
+    pub(super) acknowledged: Mutex<Vec<(usize, Range<i64>)>>,
     /// Memory of the produced records whose delivery has not been reported.
     pub(super) queued_bytes: AtomicU64,
     pub(super) failed: Mutex<Option<FailedDelivery>>,
@@ -50,6 +53,7 @@ impl CallbackState {
             requests: RequestTracker::default(),
             brokers: BrokerThreads::default(),
             marked_offset: AtomicI64::new(-1),
+            acknowledged: Mutex::default(),
             queued_bytes: AtomicU64::new(0),
             failed: Mutex::new(None),
             last_error: Mutex::new(None),

@@ -1,11 +1,13 @@
-//! Lists consumer groups, and reads and alters their committed offsets.
+//! Lists consumer groups, and reads, alters and deletes their committed offsets.
 
 use std::time::Duration;
+
+use tidewire_node_core::copy::Membership;
 
 use super::client::Client;
 use super::partitions::{Element, Partitions, elements};
 use super::request::{Options, Owned, Queue, admin_request_with_options, error_of, unexpected};
-use super::{array, c_string, sys, text_from};
+use super::{array, c_string, code_error, millis, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
 /// librdkafka's own timeout for requests to a group coordinator, the longest that it accepts.
@@ -16,9 +18,11 @@ use crate::fault::KafkaError;
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Client {
-    /// Lists consumer groups, and whether each is known to have members. Groups of other protocol types
-    /// are omitted.
-    pub(crate) fn groups(&self, timeout: Duration) -> Result<Vec<(String, bool)>, KafkaError> {
+    /// Lists consumer groups. Groups of other protocol types are omitted.
+    pub(crate) fn groups(
+        &self,
+        timeout: Duration,
+    ) -> Result<Vec<(String, Membership)>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
         let options = Options::new(self, operation, timeout);
         let queue = Queue::new(self);
@@ -44,15 +48,81 @@ impl Client {
             let name = unsafe { text_from(sys::rd_kafka_ConsumerGroupListing_group_id, *group) };
             // SAFETY: as above; librdkafka maps a state that it does not know to UNKNOWN.
             let state = unsafe { sys::rd_kafka_ConsumerGroupListing_state(*group) };
-            let has_members = matches!(
-                state,
-                State::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE
-                    | State::RD_KAFKA_CONSUMER_GROUP_STATE_PREPARING_REBALANCE
-                    | State::RD_KAFKA_CONSUMER_GROUP_STATE_COMPLETING_REBALANCE
-            );
-            (name, has_members)
+            // SAFETY: as above, and likewise for the type.
+            let kind = unsafe { sys::rd_kafka_ConsumerGroupListing_type(*group) };
+            // SAFETY: a live listing.
+            let is_simple =
+                unsafe { sys::rd_kafka_ConsumerGroupListing_is_simple_consumer_group(*group) } != 0;
+            let has_members = match state {
+                State::RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY
+                | State::RD_KAFKA_CONSUMER_GROUP_STATE_DEAD => false,
+                // Either the broker is older than 2.6, or the state is Assigning or Reconciling.
+                State::RD_KAFKA_CONSUMER_GROUP_STATE_UNKNOWN => kind
+                    == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER,
+                _ => true,
+            };
+            let idle = if is_simple { Membership::Never } else { Membership::Empty };
+            (name, if has_members { Membership::Active } else { idle })
         };
         Ok(array(groups, count).iter().map(describe).collect())
+    }
+
+    /// Lists the groups that the classic protocol cannot describe: those of the consumer protocol, streams
+    /// groups, share groups, and groups on which the user has no Describe.
+    pub(crate) fn non_classic_groups(&self, timeout: Duration) -> Result<Vec<String>, KafkaError> {
+        let mut list = std::ptr::null();
+        // SAFETY: the handle is live, and a null name selects all groups.
+        let code = unsafe {
+            sys::rd_kafka_list_groups(self.ptr(), std::ptr::null(), &raw mut list, millis(timeout))
+        };
+        // SAFETY: the list is null or live.
+        let (groups, count) = unsafe { list.as_ref() }
+            .map_or((std::ptr::null_mut(), 0), |it| (it.groups, it.group_cnt));
+        let name = |index| {
+            // The entry is not borrowed as a whole, because its error code can have any value.
+            let group = groups.wrapping_add(index);
+            // SAFETY: the index is within the list.
+            let state = unsafe { (*group).state };
+            // SAFETY: as above.
+            let name = unsafe { (*group).group };
+            // SAFETY: the strings live as long as the list.
+            let [state, name] = [state, name].map(|text| unsafe { text_of(text) });
+            matches!(state.as_str(), "Dead" | "").then_some(name)
+        };
+        let names = (0..usize::try_from(count).unwrap_or(0)).filter_map(name).collect();
+        if !list.is_null() {
+            // SAFETY: the list is owned here and is not used again.
+            unsafe { sys::rd_kafka_group_list_destroy(list) };
+        }
+        if code == sys::RawCode::NO_ERROR { Ok(names) } else { Err(code_error(code)) }
+    }
+
+    /// Deletes a group's committed offsets (Kafka 2.4 or later), and returns the error of each partition.
+    pub(crate) fn delete_group_offsets(
+        &self,
+        group: &str,
+        partitions: &Partitions,
+        timeout: Duration,
+    ) -> Result<Vec<Option<KafkaError>>, KafkaError> {
+        let group = c_string(group)?;
+        // SAFETY: name and list are live, and copied.
+        let native = unsafe {
+            sys::rd_kafka_DeleteConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr())
+        };
+        let destroy = sys::rd_kafka_DeleteConsumerGroupOffsets_destroy;
+        // SAFETY: the object was just created and has no other owner.
+        let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
+        let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETECONSUMERGROUPOFFSETS;
+        let delete = sys::rd_kafka_DeleteConsumerGroupOffsets;
+        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
+        // SAFETY: the function matches the operation, and the request copies its arguments.
+        let event =
+            unsafe { admin_request_with_options(self, &options, delete, &[request], timeout) }?;
+        let result = sys::rd_kafka_event_DeleteConsumerGroupOffsets_result;
+        // SAFETY: both accessors belong to this request.
+        let groups =
+            unsafe { event.items(result, sys::rd_kafka_DeleteConsumerGroupOffsets_result_groups) }?;
+        partition_results(groups, |it| it.error())
     }
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka

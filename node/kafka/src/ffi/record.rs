@@ -16,6 +16,8 @@ pub struct Record<'a> {
     /// Milliseconds since the Unix epoch, possibly negative. `None` and 0 are written as the
     /// current time; -1, Kafka's "no timestamp", is preserved (docs/guides/copying-topics.md).
     pub timestamp: Option<i64>,
+    /// A number under which [`crate::Queue::take_acknowledged`] reports the record's offset.
+    pub tag: Option<usize>,
 }
 
 impl Record<'_> {

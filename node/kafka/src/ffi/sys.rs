@@ -127,6 +127,12 @@ unsafe extern "C" {
         high: *mut i64,
         timeout_ms: c_int,
     ) -> RawCode;
+    pub(super) fn rd_kafka_list_groups(
+        rk: *mut rd_kafka_t,
+        group: *const c_char,
+        list: *mut *const rd_kafka_group_list,
+        timeout_ms: c_int,
+    ) -> RawCode;
     pub(super) fn rd_kafka_metadata(
         rk: *mut rd_kafka_t,
         all_topics: c_int,

@@ -1,6 +1,7 @@
 //! Wraps librdkafka's produce and transaction calls.
 
 use std::ffi::{c_char, c_void};
+use std::ops::Range;
 use std::ptr::NonNull;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use crate::fault::KafkaError;
 
 /// Opaque value that marks records whose offset is recorded on delivery. Never dereferenced.
 const MARK: *mut c_void = std::ptr::without_provenance_mut(1);
+/// The opaque value of a record with the tag 0.
+const FIRST_TAG: usize = 2;
 
 /// Approximate memory that librdkafka uses for a queued record besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 160;
@@ -118,6 +121,11 @@ impl Client {
         Some(self.state.marked_offset.load(Ordering::Acquire)).filter(|offset| *offset >= 0)
     }
 
+    /// Returns and forgets the offsets of the tagged records that were delivered.
+    pub(crate) fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
+        std::mem::take(&mut lock(&self.state.acknowledged))
+    }
+
     /// Returns the memory of the records whose delivery has not been reported.
     pub(crate) fn queued_bytes(&self) -> u64 {
         self.state.queued_bytes.load(Ordering::Relaxed)
@@ -153,6 +161,10 @@ impl Topic {
         }
         if marked {
             arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |u| u.ptr = MARK);
+        } else if let Some(tag) = record.tag {
+            arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |u| {
+                u.ptr = std::ptr::without_provenance_mut(FIRST_TAG + tag)
+            });
         }
         // SAFETY: the first `count` arguments are set and their pointers are valid for the call.
         // With MSG_F_COPY, librdkafka retains only the headers.
@@ -275,7 +287,7 @@ pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> 
     Err(CallError { error: KafkaError { code, text }, retriable, requires_abort })
 }
 
-/// Records the first failed delivery and the offsets of marked records. Called during polls and
+/// Records the first failed delivery and the offsets of marked and tagged records. Called during polls and
 /// flushes.
 ///
 /// If a broker rejects a batch and accepts the next, librdkafka reports both as delivered, the
@@ -301,6 +313,14 @@ pub(super) unsafe extern "C" fn on_delivery(
         sys::RawCode::NO_ERROR => {
             if message._private == MARK {
                 state.marked_offset.store(message.offset, Ordering::Release);
+            } else if let Some(tag) = message._private.addr().checked_sub(FIRST_TAG) {
+                let acknowledged = &mut *lock(&state.acknowledged);
+                match acknowledged.last_mut() {
+                    Some((last, offsets)) if (*last, offsets.end) == (tag, message.offset) => {
+                        offsets.end += 1
+                    }
+                    _ => acknowledged.push((tag, message.offset..message.offset + 1)),
+                }
             }
             return;
         }

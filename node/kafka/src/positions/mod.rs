@@ -7,12 +7,14 @@
 mod catalog;
 mod read;
 mod scan;
+mod section;
 mod show;
 mod topic;
 
 pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges};
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
+pub use section::Section;
 pub use show::{ShownPosition, show};
 pub use tidewire_shared::topic_name::POSITIONS as TOPIC;
 pub use topic::partition_of;

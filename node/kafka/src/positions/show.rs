@@ -8,7 +8,7 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{Log, client, request_error};
-use super::{TOPIC, catalog, topic};
+use super::{TOPIC, topic};
 use crate::config::{Isolation, Settings};
 use crate::topics::Topics;
 
@@ -56,7 +56,8 @@ pub fn show(
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
             match value {
-                _ if catalog::shard_of(&key).is_some() => {}
+                // Catalogs, offset maps and commit histories have longer keys.
+                _ if key.split('/').count() > 3 => {}
                 None => drop(shown.remove(&key)),
                 Some(value) => {
                     let record = decode(&key, value);

@@ -9,7 +9,7 @@ use tidewire_node_core::copy::facts::{
     AclFacts, CopyPrecheck, CopyTopicFacts, EndpointFacts, GroupSyncFacts, TopicSettings,
 };
 use tidewire_node_core::copy::{
-    CopiedTopic, PartitionFacts, SourceTopic, TopicAcl, new_topic_configs, replication_factor,
+    Acl, CopiedTopic, PartitionFacts, SourceTopic, new_topic_configs, replication_factor,
     selected_topics,
 };
 use tidewire_node_core::facts::{ClusterFacts, Release, TopicFacts};
@@ -78,7 +78,7 @@ struct Source {
     facts: EndpointFacts,
     listed: Result<Vec<SourceTopic>, Fault>,
     /// Fetched only if the task synchronizes ACLs.
-    acls: Result<Vec<TopicAcl>, Fault>,
+    acls: Result<Vec<Acl>, Fault>,
     groups: Result<Vec<String>, Fault>,
 }
 
@@ -192,7 +192,7 @@ impl Target {
         topics.default_settings(&copies.collect::<Vec<_>>(), remaining(deadline))
     }
 
-    fn acls(&self, deadline: Instant) -> Result<Vec<TopicAcl>, Fault> {
+    fn acls(&self, deadline: Instant) -> Result<Vec<Acl>, Fault> {
         self.client.as_ref().map_or(Ok(Vec::new()), |topics| topics.acls(remaining(deadline)))
     }
 

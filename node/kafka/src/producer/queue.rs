@@ -1,6 +1,7 @@
 //! A producer's queue of undelivered records: adding to it, waiting for it to drain, and its
 //! statistics.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,6 +123,13 @@ impl Queue {
     /// See [`Drain::flush`].
     pub(super) fn flush(&self, timeout: Duration) -> bool {
         self.drain.flush(&self.client, timeout)
+    }
+
+    /// Returns the offsets of the tagged records that were delivered since the last call, as ranges with
+    /// their tag. The ranges of one partition are in order.
+    #[must_use]
+    pub fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
+        self.client.take_acknowledged()
     }
 
     /// Returns the number of undelivered records and unserved delivery reports.

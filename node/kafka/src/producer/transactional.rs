@@ -296,6 +296,17 @@ impl TransactionalProducer {
         self.check_deliveries()
     }
 
+    /// Like [`Self::flush`], but fails unless all records were delivered.
+    ///
+    /// # Errors
+    ///
+    /// The error of the first failed delivery, or of the transaction. `TargetBusy` after `timeout`.
+    pub fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
+        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
+        self.check_deliveries()?;
+        flushed.map_err(|call| self.fault(&call))
+    }
+
     /// Returns the queue of undelivered records.
     #[must_use]
     pub fn queue(&self) -> &Queue {
@@ -484,5 +495,5 @@ fn record<'a>(
     value: Option<&'a [u8]>,
     headers: &'a [(&'a str, &'a [u8])],
 ) -> Record<'a> {
-    Record { partition, key, value, headers: Headers::Pairs(headers), timestamp: None }
+    Record { partition, key, value, headers: Headers::Pairs(headers), ..Record::default() }
 }

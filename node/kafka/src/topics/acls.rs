@@ -1,9 +1,10 @@
-//! Reads and creates topic ACLs (Kafka 0.11 or later).
+//! Reads and creates ACLs (Kafka 0.11 or later).
 
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::TopicAcl;
+use tidewire_node_core::copy::Acl;
+use tidewire_node_core::copy::cutover::{AclResource, ClusterAcls};
 use tidewire_node_core::copy::facts::Operation;
 use tidewire_shared::Fault;
 
@@ -25,12 +26,32 @@ impl Topics {
     /// # Errors
     ///
     /// Fails if the cluster is unreachable.
-    pub fn acls(&self, timeout: Duration) -> Result<Vec<TopicAcl>, Fault> {
+    pub fn acls(&self, timeout: Duration) -> Result<Vec<Acl>, Fault> {
+        self.acls_of(AclResource::Topic, &READ_OPERATIONS, timeout)
+    }
+
+    /// Returns the ACLs that producers and consumers need.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::acls`].
+    pub fn client_acls(&self, timeout: Duration) -> Result<ClusterAcls, Fault> {
+        let operations = [Operation::All, Operation::Read, Operation::Write];
+        let resources = [AclResource::Topic, AclResource::Group, AclResource::TransactionalId];
+        resources.into_iter().map(|it| Ok((it, self.acls_of(it, &operations, timeout)?))).collect()
+    }
+
+    fn acls_of(
+        &self,
+        resource: AclResource,
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Result<Vec<Acl>, Fault> {
         let deadline = Instant::now() + timeout;
         let mut acls = Vec::new();
-        for operation in READ_OPERATIONS {
+        for operation in operations {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let result = self.client.topic_acls(operation, remaining);
+            let result = self.client.acls(resource, *operation, remaining);
             acls.extend(result.map_err(|error| self.acl_fault(&error))?);
         }
         Ok(acls)
@@ -41,7 +62,7 @@ impl Topics {
     /// # Errors
     ///
     /// Fails if the cluster is unreachable or the user is not authorized to alter ACLs.
-    pub fn add_acls(&self, acls: &[TopicAcl], timeout: Duration) -> Result<(), Fault> {
+    pub fn add_acls(&self, acls: &[Acl], timeout: Duration) -> Result<(), Fault> {
         let deadline = Instant::now() + timeout;
         for acls in acls.chunks(ACLS_PER_REQUEST) {
             let remaining = deadline.saturating_duration_since(Instant::now());

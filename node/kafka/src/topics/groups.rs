@@ -1,10 +1,11 @@
 //! Reads and alters the committed offsets of consumer groups (Kafka 0.10.2 or later).
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_node_core::copy::Membership;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::Topics;
@@ -25,22 +26,39 @@ pub struct GroupOffset {
 }
 
 impl Topics {
-    /// Lists the consumer groups that the user can describe.
+    /// Lists the groups that the user can describe.
     ///
     /// # Errors
     ///
     /// Fails if any broker is unreachable.
     pub fn groups(&self, timeout: Duration) -> Result<Vec<String>, Fault> {
-        Ok(self.group_membership(timeout)?.into_keys().collect())
+        Ok(self.groups_of_any_type(timeout)?.into_keys().collect())
     }
 
-    /// Like [`Self::groups`], with whether each group has members. Brokers before 2.6 report none.
+    /// Lists the consumer groups with their membership. Brokers before 2.6 report no members.
     ///
     /// # Errors
     ///
     /// Fails if any broker is unreachable.
-    pub fn group_membership(&self, timeout: Duration) -> Result<BTreeMap<String, bool>, Fault> {
+    pub fn group_membership(
+        &self,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Membership>, Fault> {
         self.client.groups(timeout).map(BTreeMap::from_iter).map_err(|error| self.fault(&error))
+    }
+
+    /// Like [`Self::group_membership`], with streams groups and share groups. Describes every group.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any broker is unreachable.
+    pub fn groups_of_any_type(
+        &self,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Membership>, Fault> {
+        let others = self.client.non_classic_groups(timeout).map_err(|error| self.fault(&error))?;
+        let others = others.into_iter().map(|name| (name, Membership::Unknown));
+        Ok(others.chain(self.group_membership(timeout)?).collect())
     }
 
     /// Returns all committed offsets of a group.
@@ -76,15 +94,17 @@ impl Topics {
         operation: &str,
         request: impl FnOnce(&Client) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
-        let mut cached = self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let client = match cached.take() {
-            Some(client) => client,
-            None => self.settings.client(Kind::Consumer, &self.settings.group_admin(group))?,
+        let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
+        let client = match &mut *cached() {
+            Some(client) => Arc::clone(client),
+            none => Arc::clone(
+                none.insert(self.settings.client(Kind::Consumer, &self.settings.group_admin())?),
+            ),
         };
-        let response =
-            request(&client).map_err(|error| self.group_fault(group, operation, &error))?;
-        *cached = Some(client);
-        Ok(response)
+        request(&client).map_err(|error| {
+            cached().take_if(|it| Arc::ptr_eq(it, &client));
+            self.group_fault(group, operation, &error)
+        })
     }
 
     /// Sets a group's committed offsets, creating the group if necessary. Requires Read on the
@@ -102,24 +122,33 @@ impl Topics {
         if offsets.is_empty() {
             return Ok(());
         }
-        let object = format!("consumer group {group}");
-        let mut list = Partitions::with_capacity(offsets.len());
-        for committed in offsets {
-            let partition = i32::try_from(committed.partition).map_err(|_| {
-                Fault::new(FaultKind::Internal, object.as_str(), "partition number is out of range")
-            })?;
-            list.push_with_metadata(
-                &committed.topic,
-                partition,
-                committed.offset,
-                &committed.metadata,
-            )
-            .map_err(|error| error.fault(object.as_str()))?;
-        }
+        let list = partition_list(group, offsets)?;
         let alter =
             |client: &Client| client.alter_group_offsets(group, &list, timeout, |it| it.error());
         let first_error = self.ask_coordinator(group, "Read", alter)?.into_iter().flatten().next();
         first_error.map_or(Ok(()), |error| Err(self.group_fault(group, "Read", &error)))
+    }
+
+    /// Deletes a group's committed offsets in these partitions. Requires Kafka 2.4, Delete on the group
+    /// and Read on its topics.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::alter_group_offsets`].
+    pub fn delete_group_offsets(
+        &self,
+        group: &str,
+        offsets: &[GroupOffset],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let list = partition_list(group, offsets)?;
+        let delete = |client: &Client| client.delete_group_offsets(group, &list, timeout);
+        let first_error =
+            self.ask_coordinator(group, "Delete", delete)?.into_iter().flatten().next();
+        first_error.map_or(Ok(()), |error| Err(self.group_fault(group, "Delete", &error)))
     }
 
     fn group_fault(&self, group: &str, operation: &str, error: &KafkaError) -> Fault {
@@ -132,7 +161,10 @@ impl Topics {
                 ))
             }
             // A non-member can commit offsets only for an empty group.
-            Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress => {
+            Code::UnknownMemberId
+            | Code::IllegalGeneration
+            | Code::RebalanceInProgress
+            | Code::GroupSubscribedToTopic => {
                 Fault::new(side.state(), object, "is in use by active consumers on the target")
                     .remedy(
                         "no action is needed if the consumers have moved to the target; \
@@ -143,4 +175,17 @@ impl Topics {
             _ => error.fault_at(side, object),
         }
     }
+}
+
+fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<Partitions, Fault> {
+    let (mut list, object) =
+        (Partitions::with_capacity(offsets.len()), format!("consumer group {group}"));
+    for GroupOffset { topic, partition, offset, metadata } in offsets {
+        let partition = i32::try_from(*partition).map_err(|_| {
+            Fault::new(FaultKind::Internal, object.as_str(), "partition number is out of range")
+        })?;
+        list.push_with_metadata(topic, partition, *offset, metadata)
+            .map_err(|error| error.fault(object.as_str()))?;
+    }
+    Ok(list)
 }

@@ -77,6 +77,19 @@ impl Topics {
     ///
     /// Fails if the cluster is unreachable. Other errors are returned per topic.
     pub fn create(&self, topics: &[NewTopic], timeout: Duration) -> Result<Outcomes<bool>, Fault> {
+        self.create_with_mode(&mut topics.to_vec(), AdminMode::Apply, timeout)
+    }
+
+    /// Like [`Self::create`], but also removes from `topics` the settings that had to be left out.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::create`].
+    pub fn create_reducing(
+        &self,
+        topics: &mut [NewTopic],
+        timeout: Duration,
+    ) -> Result<Outcomes<bool>, Fault> {
         self.create_with_mode(topics, AdminMode::Apply, timeout)
     }
 
@@ -90,19 +103,24 @@ impl Topics {
         topics: &[NewTopic],
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        self.create_with_mode(topics, AdminMode::ValidateOnly, timeout)
+        self.create_with_mode(&mut topics.to_vec(), AdminMode::ValidateOnly, timeout)
     }
 
     fn create_with_mode(
         &self,
-        topics: &[NewTopic],
+        topics: &mut [NewTopic],
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        let outcomes = in_chunks(topics, timeout, |plans, remaining| {
-            let result = self.create_with_fallbacks(plans, mode, remaining);
-            result.map_err(|error| self.admin_error(CREATE, &error, None))
-        })?;
+        let (mut outcomes, deadline) = (Vec::new(), Instant::now() + timeout);
+        for plans in topics.chunks_mut(TOPICS_PER_REQUEST) {
+            let result = self.create_with_fallbacks(
+                plans,
+                mode,
+                deadline.saturating_duration_since(Instant::now()),
+            );
+            outcomes.extend(result.map_err(|error| self.admin_error(CREATE, &error, None))?);
+        }
         let results = outcomes.into_iter().map(|(name, outcome)| {
             let created = match outcome {
                 Ok(()) => Ok(true),
@@ -120,13 +138,13 @@ impl Topics {
 
     fn create_with_fallbacks(
         &self,
-        plans: &[NewTopic],
+        plans: &mut [NewTopic],
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Altered, KafkaError> {
         let deadline = Instant::now() + timeout;
         let mut outcomes = self.client.create_topics(plans, mode, timeout)?;
-        let mut plans = plans.to_vec();
+
         for is_optional in tuning::FALLBACKS {
             let (mut retries, mut rejected) = (Vec::new(), Vec::new());
             for (plan, outcome) in plans.iter_mut().zip(&mut outcomes) {

@@ -21,13 +21,32 @@ const STORAGE_TUNING: [&str; 11] = [
     "segment.ms",
 ];
 
+/// The beginnings of storage settings that only some releases, installations or vendors have.
+const PLATFORM_PREFIXES: [&str; 11] = [
+    "aiven.",
+    "automq.",
+    "compression.gzip.",
+    "compression.lz4.",
+    "compression.zstd.",
+    "confluent.",
+    "local.retention.",
+    "message.downconversion.",
+    "redpanda.",
+    "remote.",
+    "warpstream.",
+];
+
 /// Selects, by key and value, the settings that each further attempt to create a topic leaves out.
-pub(super) const FALLBACKS: [fn(&str, &str) -> bool; 2] =
-    [|key, _| is_tuning(key), restates_default];
+pub(super) const FALLBACKS: [fn(&str, &str) -> bool; 3] =
+    [|key, _| is_platform_specific(key), |key, _| is_tuning(key), restates_default];
 
 /// Whether a setting only tunes how brokers store the log.
 pub(super) fn is_tuning(key: &str) -> bool {
-    STORAGE_TUNING.contains(&key)
+    STORAGE_TUNING.contains(&key) || is_platform_specific(key)
+}
+
+fn is_platform_specific(key: &str) -> bool {
+    PLATFORM_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether a replication setting has Kafka's default value. Some services refuse even that.

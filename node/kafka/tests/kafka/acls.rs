@@ -1,16 +1,16 @@
 //! Tests reading and creating topic ACLs on a real broker.
 
 use tidewire_kafka::topics::{Operation, Topics};
-use tidewire_node_core::copy::TopicAcl;
+use tidewire_node_core::copy::Acl;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, settings};
 use crate::wait_until;
 
-fn read_by_ann() -> TopicAcl {
-    TopicAcl {
+fn read_by_ann() -> Acl {
+    Acl {
         allows: true,
-        topic: "orders".to_owned(),
+        name: "orders".to_owned(),
         prefixed: false,
         principal: "User:ann".to_owned(),
         host: "*".to_owned(),
@@ -20,7 +20,7 @@ fn read_by_ann() -> TopicAcl {
 
 /// Waits until the broker reports the sorted `expected` ACLs, which propagate from the controller
 /// with a delay.
-fn wait_for_acls(topics: &Topics, expected: &[TopicAcl]) {
+fn wait_for_acls(topics: &Topics, expected: &[Acl]) {
     wait_until(&format!("the ACLs {expected:?}"), || {
         let mut actual = topics.acls(REQUEST_TIMEOUT).expect("ACLs");
         actual.sort();
@@ -37,8 +37,8 @@ fn acls_round_trip() {
     let ann = read_by_ann();
     wait_for_acls(&topics, std::slice::from_ref(&ann));
 
-    let denied = TopicAcl {
-        topic: "clicks_".to_owned(),
+    let denied = Acl {
+        name: "clicks_".to_owned(),
         prefixed: true,
         operation: Operation::All,
         allows: false,

@@ -5,10 +5,12 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use tidewire_kafka::topics::{GroupOffset, Topics};
+use tidewire_node_core::copy::Membership;
 use tidewire_shared::FaultKind;
+use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{
-    REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, settings, unique_name,
+    REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, proxied_broker, settings, unique_name,
 };
 use crate::{wait_for, wait_until};
 
@@ -64,8 +66,83 @@ fn cannot_alter_offsets_of_active_group() {
         .expect_err("in use");
     assert_eq!(fault.kind, FaultKind::TargetState, "{fault}");
     assert!(fault.message.contains("in use"), "{fault}");
-    assert!(topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group]);
+    assert_eq!(
+        topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group],
+        Membership::Active
+    );
     assert_eq!(committed_offsets(&topics, &group), [group_offset(&topic, 0, 0, "")]);
+}
+
+#[test]
+fn rebalancing_group_of_the_consumer_protocol_has_members() {
+    let kafka = broker();
+    let (topic, group) = (fresh_topic(kafka, 2), unique_name("group"));
+    let join = || {
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", kafka.bootstrap())
+            .set("group.id", &group)
+            .set("group.protocol", "consumer");
+        let consumer: BaseConsumer = config.create().expect("a consumer");
+        consumer.subscribe(&[&topic]).expect("subscribed");
+        consumer
+    };
+    let first = join();
+    wait_until("the first member has both partitions", || {
+        drop(first.poll(Duration::ZERO));
+        first.assignment().expect("an assignment").count() == 2
+    });
+    // The first member does not poll, so it never gives up a partition and the group keeps reconciling.
+    let second = join();
+    let states = || {
+        let mut command =
+            kafka.classes().program("org.apache.kafka.tools.consumer.group.ConsumerGroupCommand");
+        command.args([
+            "--bootstrap-server",
+            &kafka.inner_bootstrap(),
+            "--describe",
+            "--state",
+            "--group",
+            &group,
+        ]);
+        String::from_utf8(command.output().expect("the group's state").stdout).expect("text")
+    };
+    wait_until("the group reconciles", || states().contains("Reconciling"));
+    let topics = Topics::new(&settings(kafka)).expect("topics");
+    assert_eq!(
+        topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group],
+        Membership::Active
+    );
+    drop((first, second));
+}
+
+#[test]
+fn group_with_an_empty_name_survives_a_coordinator_change() {
+    const OFFSET_FETCH: i16 = 9;
+    let (proxy, kafka) = &*proxied_broker();
+    assert_eq!(committed_offsets(&Topics::new(&settings(kafka)).expect("topics"), ""), []);
+    // One group with an empty name and no topics, whose error code becomes NOT_COORDINATOR.
+    proxy.rewrite_responses(OFFSET_FETCH, &[2, 1, 1, 0, 0], &[2, 1, 1, 0, 16]);
+    let topics = Topics::new(&settings(kafka)).expect("topics");
+    topics.group_offsets("", Duration::from_secs(2)).expect_err("no broker is the coordinator");
+    assert_eq!(committed_offsets(&topics, "other"), []);
+}
+
+#[test]
+fn client_needs_no_access_to_its_own_group() {
+    let kafka = Kafka::start(KafkaOptions::authorizing()).expect("a broker");
+    kafka.allow_group("User:other", "READ", "tidewire-admin").expect("an ACL");
+    let topics = Topics::new(&settings(&kafka)).expect("topics");
+    assert_eq!(committed_offsets(&topics, "app"), []);
+    let denied = topics
+        .group_offsets("tidewire-admin", REQUEST_TIMEOUT)
+        .expect_err("only the other user may");
+    assert_eq!(denied.kind, FaultKind::TargetDenied);
+    let offsets = [group_offset(&fresh_topic(&kafka, 1), 0, 7, "")];
+    for _ in 0..20 {
+        topics.alter_group_offsets("app", &offsets, REQUEST_TIMEOUT).expect("allowed");
+        assert_eq!(topics.group_offsets("app", REQUEST_TIMEOUT).expect("allowed"), offsets);
+    }
 }
 
 /// librdkafka aborts the process if a coordinator returns after a request to it has timed out.

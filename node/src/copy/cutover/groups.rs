@@ -1,192 +1,166 @@
 //! Translates the offsets of a cutover's consumer groups a last time, and reports where each group
-//! would start on the target.
+//! would start on the target and what it would miss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::Layout;
-use tidewire_proto::cutover::v1::{Group, GroupOffset, GroupState, Partition};
-use tidewire_shared::Fault;
+use tidewire_node_core::copy::cutover::{Finding, GroupChecks};
+use tidewire_node_core::copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
+use tidewire_proto::cutover::v1::{self as pb, GroupState};
+use tidewire_proto::node::v1::CutoverFacts;
+use tidewire_shared::{Fault, RetryClass};
 
-use crate::copy::clients::ClusterClient;
+use super::clients::ClientChecks;
 use crate::copy::groups::REQUEST_TIMEOUT;
-use crate::copy::groups::commit::{GroupOffsets, is_inexact, parse_translated};
-use crate::copy::groups::search::OffsetSearch;
-use crate::copy::groups::translator::{GroupOutcome, GroupResults, Translator};
-use crate::copy::inspection::{InspectedTask, Selection, TopicPositions};
+use crate::copy::groups::lookup::{Clusters, distribute, lookups_for};
+use crate::copy::groups::offsets::{CommitMode, GroupOffsets, read_all};
+use crate::copy::inspection::InspectedTask;
+use crate::copy::maps::Maps;
 
-/// How long one step keeps searching. It must end before the leader gives up on it.
-const TRANSLATE_TIMEOUT: Duration = Duration::from_secs(480);
+/// How long one step may read records. It must end before the leader gives up on it.
+const READ_TIMEOUT: Duration = Duration::from_secs(480);
 
-/// Observes the consumer groups from the beginning to the end of one step.
-pub(super) struct GroupInspection<'a> {
-    task: &'a InspectedTask,
-    /// The source offsets at the beginning, or `None` if the source is unreachable.
-    before: Option<BTreeMap<String, GroupOffsets>>,
-    outcomes: BTreeMap<String, GroupOutcome>,
-    /// The first error that concerns a synchronized group.
-    fault: Option<Fault>,
+/// The offsets of each group on the source.
+pub(super) type SourceOffsets = BTreeMap<String, BTreeMap<PartitionKey, i64>>;
+
+/// Reads the offsets with which later ones are compared. The later read reports any error.
+pub(super) fn source_offsets(task: &InspectedTask) -> SourceOffsets {
+    read_all(&task.source, task.source.topics.groups(REQUEST_TIMEOUT).unwrap_or_default())
 }
 
-impl<'a> GroupInspection<'a> {
-    pub(super) fn begin(task: &'a InspectedTask, has_source: bool) -> Self {
-        let mut inspection = Self { task, before: None, outcomes: BTreeMap::new(), fault: None };
-        inspection.before = has_source.then(|| {
-            let names = inspection.list(&task.source).into_keys();
-            names.map(|name| (name.clone(), inspection.read(&task.source, &name))).collect()
-        });
-        inspection
-    }
+/// The inputs of one step.
+pub(super) struct GroupInspection<'a> {
+    pub(super) task: &'a InspectedTask,
+    pub(super) maps: &'a Maps,
+    pub(super) clients: &'a ClientChecks<'a>,
+    pub(super) has_source: bool,
+    /// The offsets at the beginning of the step, if it watches the source.
+    pub(super) earlier: SourceOffsets,
+    /// The stopped topics, whose offsets are committed.
+    pub(super) translate: BTreeSet<String>,
+    pub(super) cut_over: BTreeSet<String>,
+}
 
-    /// Translates the offsets in the stopped topics, for as long as the searches advance.
-    pub(super) fn translate(
-        &mut self,
-        layout: &Layout,
-        stopped: &Selection,
-        copied: &TopicPositions,
-    ) {
-        if self.task.spec.sync_groups.is_off() {
-            return;
-        }
-        let results = self.run_rounds(layout, stopped, copied);
-        for (group, result) in self.check(results).unwrap_or_default() {
-            if let Some(outcome) = self.check(result) {
-                self.outcomes.insert(group, outcome);
+impl GroupInspection<'_> {
+    /// Adds the groups that have offsets in the partitions of `facts`, and returns their findings.
+    pub(super) fn run(&self, facts: &mut CutoverFacts) -> Vec<Finding> {
+        let listed =
+            self.has_source.then(|| self.task.source.topics.groups_of_any_type(REQUEST_TIMEOUT));
+        let result = match listed.transpose() {
+            Ok(listed) => self.inspect(listed.as_ref(), facts),
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                Ok(vec![Finding::unlisted_groups(&fault)])
             }
-        }
-    }
-
-    fn run_rounds(
-        &self,
-        layout: &Layout,
-        stopped: &Selection,
-        copied: &TopicPositions,
-    ) -> Result<GroupResults, Fault> {
-        let InspectedTask { spec, source, target, .. } = self.task;
-        let mut sources: Vec<_> = layout.topics().iter().map(|it| it.source.clone()).collect();
-        sources.retain(|topic| stopped.includes(&topic.name));
-        let layout = layout.refreshed(&sources)?;
-        let search = OffsetSearch::new(source.clone(), target.clone());
-        let mut translator = Translator::new(spec.sync_groups.clone(), search, layout);
-        let durable = || {
-            let topics = copied.iter();
-            topics
-                .flat_map(|(topic, it)| {
-                    it.partitions.iter().map(|(number, at)| ((topic.clone(), *number), at.next))
-                })
-                .collect()
+            Err(fault) => Err(fault),
         };
-        let deadline = Instant::now() + TRANSLATE_TIMEOUT;
-        let is_late = || Instant::now() >= deadline;
-        loop {
-            let progress = translator.search_progress();
-            let results = translator.translate_all(&durable, &is_late)?;
-            if [0, progress].contains(&translator.search_progress()) || is_late() {
-                return Ok(results);
-            }
-        }
-    }
-
-    /// Returns the groups that have offsets in these partitions: on the source, or if that is
-    /// unreachable, on the target.
-    pub(super) fn finish(mut self, partitions: &[Partition]) -> (Vec<Group>, Option<Fault>) {
-        let (task, before) = (self.task, self.before.take());
-        let on_target = self.list(&task.target);
-        let listed = if before.is_some() { self.list(&task.source) } else { on_target.clone() };
-        let mut groups = Vec::new();
-        for (name, has_members) in listed {
-            let on_source = before.is_some().then(|| self.read(&task.source, &name));
-            let read: Vec<_> = (partitions.iter())
-                .map(|at| (at, on_source.as_ref().and_then(|it| source_offset(it, at))))
-                .filter(|(_, offset)| offset.is_some() || on_source.is_none())
-                .collect();
-            if read.is_empty() {
-                continue;
-            }
-            let is_consuming = before.as_ref().is_some_and(|before| {
-                read.iter().any(|(at, offset)| {
-                    // A consumer that has read everything may stay before the last transaction marker.
-                    let has_unread = offset.map(|it| it + 1) < at.end_offset;
-                    (has_members && has_unread)
-                        || *offset != before.get(&name).and_then(|it| source_offset(it, at))
-                })
-            });
-            let committed = self.read(&task.target, &name);
-            let offsets: Vec<_> = read
-                .iter()
-                .filter_map(|(at, offset)| self.compare(&name, at, *offset, &committed))
-                .collect();
-            let Some(state) = offsets.iter().map(|it| it.state).max() else { continue };
-            let is_untranslatable =
-                offsets.iter().any(|it| it.state() == GroupState::Untranslatable);
-            let detail =
-                self.outcomes.remove(&name).and_then(|it| it.warning).filter(|_| is_untranslatable);
-            let is_active_on_target = on_target.get(&name).is_some_and(|has_members| *has_members);
-            groups.push(Group {
-                name,
-                state,
-                detail: detail.unwrap_or_default(),
-                is_consuming,
-                offsets,
-                is_active_on_target,
-            });
-        }
-        (groups, self.fault)
-    }
-
-    /// Compares a group's source offset, if it is known, with its target offset. Returns `None` if it has
-    /// neither.
-    fn compare(
-        &self,
-        group: &str,
-        at: &Partition,
-        source_offset: Option<i64>,
-        on_target: &GroupOffsets,
-    ) -> Option<GroupOffset> {
-        let committed = on_target.get(&(at.target_topic.clone(), at.partition));
-        let translated = committed.and_then(parse_translated).map(|it| it.source_offset);
-        let outcome = self.outcomes.get(group);
-        let state = match committed {
-            None if source_offset.is_none() => return None,
-            Some(_) if translated.is_none() => GroupState::Moved,
-            Some(it) if translated == source_offset && is_inexact(it) => GroupState::Untranslatable,
-            Some(_) if translated == source_offset => GroupState::Translated,
-            _ if !self.task.spec.sync_groups.selects(group) => GroupState::NotSynchronized,
-            _ if outcome.is_some_and(|it| {
-                it.untranslatable.contains(&(at.topic.clone(), at.partition))
-            }) =>
-            {
-                GroupState::Untranslatable
-            }
-            _ => GroupState::Outdated,
-        };
-        Some(GroupOffset {
-            topic: at.topic.clone(),
-            partition: at.partition,
-            source_offset: source_offset.or(translated),
-            target_offset: committed.map(|it| it.offset),
-            state: state.into(),
+        result.unwrap_or_else(|fault| {
+            facts.group_fault = Some(fault.into());
+            Vec::new()
         })
     }
 
-    /// Lists the groups that the task's user may describe, with whether each has members.
-    fn list(&mut self, cluster: &ClusterClient) -> BTreeMap<String, bool> {
-        let groups = cluster.topics.group_membership(REQUEST_TIMEOUT);
-        if self.task.spec.sync_groups.is_off() { groups.ok() } else { self.check(groups) }
-            .unwrap_or_default()
+    fn inspect(
+        &self,
+        listed: Option<&BTreeMap<String, Membership>>,
+        facts: &mut CutoverFacts,
+    ) -> Result<Vec<Finding>, Fault> {
+        let InspectedTask { spec, source, target, .. } = self.task;
+        let mut offsets =
+            GroupOffsets::new(&spec.sync_groups, target, self.task.store()?, self.maps);
+        let mut groups = match listed {
+            Some(listed) => offsets.read(source, listed)?,
+            None => offsets.read_from_target(None)?,
+        };
+        let unread_fault = self.prove(&mut groups)?;
+        if !self.translate.is_empty() {
+            offsets
+                .commit(&mut groups, CommitMode::Cutover, |topic| self.translate.contains(topic))?;
+        }
+        let fault = groups.iter().filter(|it| it.is_synchronized).find_map(|it| it.fault.clone());
+        facts.group_fault = fault.or(unread_fault).map(Into::into);
+
+        let ends =
+            facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));
+        let ends: BTreeMap<_, _> = ends.filter(|(at, _)| !self.cut_over.contains(&at.0)).collect();
+        // A consumer that has read everything may stay before the last transaction marker.
+        let is_behind = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
+            offsets
+                .source
+                .as_ref()
+                .is_some_and(|it| Some(it.offset + 1) < ends.get(at).copied().flatten())
+        };
+        let behind = groups.iter().filter(|group| group.partitions.iter().any(is_behind));
+        let has_unread: BTreeSet<_> = behind.map(|group| group.name.as_str()).collect();
+        facts.groups = groups
+            .iter()
+            .filter_map(|it| self.report(it, has_unread.contains(it.name.as_str())))
+            .collect();
+
+        let topics =
+            if self.has_source { source.topics.list_basic(REQUEST_TIMEOUT)? } else { Vec::new() };
+        let source_topics = &Vec::from_iter(topics.into_iter().map(|topic| topic.name));
+        Ok(GroupChecks {
+            task: spec,
+            cut_over: &self.cut_over,
+            source_topics,
+            groups: &groups,
+            has_unread: &has_unread,
+        }
+        .findings())
     }
 
-    fn read(&mut self, cluster: &ClusterClient, group: &str) -> GroupOffsets {
-        let offsets = cluster.group_offsets(group);
-        let is_synchronized = self.task.spec.sync_groups.selects(group);
-        if is_synchronized { self.check(offsets) } else { offsets.ok() }.unwrap_or_default()
+    /// Translates the offsets and counts their losses. Returns the error of a partition, if any.
+    fn prove(&self, groups: &mut [Group]) -> Result<Option<Fault>, Fault> {
+        let clusters =
+            Clusters { from: self.has_source.then_some(&self.task.source), to: &self.task.target };
+        let (mut lookups, started) = (lookups_for(groups, self.maps), Instant::now());
+        clusters.fetch_bounds(&mut lookups)?;
+        clusters.run(
+            &mut lookups,
+            &|| started.elapsed() > READ_TIMEOUT,
+            |translator, (topic, _), offset| match self.cut_over.contains(topic) {
+                true => Ok((translator.translate(offset)?, Default::default())),
+                false => translator.prove(offset, !self.clients.uncompacted.contains(topic)),
+            },
+        );
+        Ok(distribute(groups, &lookups, |offsets, (translation, losses)| {
+            (offsets.translation, offsets.losses) = (Some(*translation), *losses);
+        }))
     }
 
-    fn check<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
-        result.map_err(|fault| self.fault.get_or_insert(fault)).ok()
+    fn report(&self, group: &Group, has_unread: bool) -> Option<pb::Group> {
+        let offsets = group.partitions.iter().filter_map(|((topic, partition), offsets)| {
+            let state = match offsets.state(group.is_synchronized)? {
+                OffsetState::Moved => GroupState::Moved,
+                OffsetState::Translated if self.has_source => GroupState::Translated,
+                OffsetState::Translated | OffsetState::Outdated => GroupState::Outdated,
+                OffsetState::Untranslatable => GroupState::Untranslatable,
+                OffsetState::NotSynchronized => GroupState::NotSynchronized,
+            };
+            let [source_offset, target_offset] =
+                [&offsets.source, &offsets.target].map(|it| Some(it.as_ref()?.offset));
+            Some(pb::GroupOffset {
+                topic: topic.clone(),
+                partition: *partition,
+                source_offset,
+                target_offset,
+                state: state.into(),
+            })
+        });
+        let offsets: Vec<_> = offsets.collect();
+        let has_committed = self.earlier.get(&group.name).is_some_and(|earlier| {
+            group
+                .partitions
+                .iter()
+                .any(|(at, it)| it.source.as_ref().map(|it| &it.offset) != earlier.get(at))
+        });
+        Some(pb::Group {
+            name: group.name.clone(),
+            state: offsets.iter().map(|it| it.state).max()?,
+            detail: String::new(),
+            is_consuming: has_committed || (has_unread && group.on_source == Membership::Active),
+            offsets,
+            is_active_on_target: group.on_target == Membership::Active,
+        })
     }
-}
-
-fn source_offset(offsets: &GroupOffsets, at: &Partition) -> Option<i64> {
-    Some(offsets.get(&(at.topic.clone(), at.partition))?.offset)
 }

@@ -1,28 +1,36 @@
 //! Translates the offsets that consumers have committed in target topics back to the source topics, so
-//! that a group can return to the source cluster.
+//! that a group can return to the source cluster. *Source* and *target* are those of the forward task.
 //!
 //! A source offset only moves forward. Once a group has no members on the target, its commits there are
-//! marked, so that they are never translated back again, which would undo a reset on the source. Where
-//! both offsets agree, the mark is that of a translation, and the forward task resumes synchronizing.
+//! recorded, so that they are never translated back again, which would undo a reset on the source. Where
+//! both offsets agree, they are recorded as a translation, and the forward task resumes synchronizing.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use tidewire_kafka::topics::GroupOffset;
-use tidewire_node_core::copy::{Layout, TranslationBounds};
-use tidewire_proto::node::v1 as pb;
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
-
-use super::commit::{SUPERSEDED_METADATA, parse_translated, translated_commit};
-use super::search::{Durable, OffsetSearch, SearchOutcome, SearchRequest};
-use super::sync::warning_text;
-use super::{PartitionPair, REQUEST_TIMEOUT};
-use crate::copy::clients::ClusterClient;
-use crate::copy::inspection::{
-    InspectedTask, Selection, TopicPositions, copied_offset, copy_spec, target_client,
+use tidewire_node_core::copy::offset_map::{Precision, Translation, invert};
+use tidewire_node_core::copy::{
+    Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, rule_of,
 };
+use tidewire_proto::node::v1 as pb;
+use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
+
+use super::REQUEST_TIMEOUT;
+use super::lookup::{Clusters, Lookup};
+use super::offsets::{GroupOffsets, fetch, group_offset};
+use super::sync::error_text;
+use crate::copy::clients::ClusterClient;
+use crate::copy::inspection::{InspectedTask, copy_spec, target_client};
+use crate::copy::maps::Maps;
 use crate::runtime::work_order::first_shard;
 use crate::task_log::TaskLog;
+
+/// How long one round may read records. It must end before the leader gives up on it.
+const READ_TIMEOUT: Duration = Duration::from_secs(480);
+
+/// The source offset for each consumed target offset, by source partition.
+type Translations = BTreeMap<PartitionKey, BTreeMap<i64, Translation>>;
 
 /// Runs one round for all groups that the reverse task selects. Blocks.
 pub(crate) fn run(
@@ -32,21 +40,7 @@ pub(crate) fn run(
 ) -> Result<pb::FailbackDone, Fault> {
     let forward = InspectedTask::new(cluster, order.forward)?;
     let pb::CopyTask { spec, task_id, shards } = order.reverse.unwrap_or_default();
-    let reverse = copy_spec(spec)?;
-    let mut groups = forward.target.topics.groups(REQUEST_TIMEOUT)?;
-    groups.retain(|group| reverse.sync_groups.selects(group));
-    if groups.is_empty() {
-        return Ok(pb::FailbackDone::default());
-    }
-    let failback = Failback {
-        search: OffsetSearch::new(forward.source.clone(), forward.target.clone()),
-        layout: forward.layout(&Selection::default())?,
-        origin: target_client(&reverse)?,
-        forward: &forward,
-        copied: OnceCell::new(),
-    };
-    let results = groups.iter().map(|group| failback.translate(group));
-    let warnings: Vec<String> = results.filter_map(warning_text).collect();
+    let warnings = round(&forward, &copy_spec(spec)?)?;
     let index = shards.first().map_or(0, |shard| shard.shard);
     let log = log.for_shard(&ShardId { index, ..first_shard(&task_id)? }, Epoch::default());
     warnings
@@ -56,120 +50,119 @@ pub(crate) fn run(
     Ok(pb::FailbackDone { warnings })
 }
 
-/// In this module, *source* and *target* are those of the forward task.
-struct Failback<'a> {
-    forward: &'a InspectedTask,
-    /// The source cluster with the reverse task's credentials, which may commit offsets there.
-    origin: ClusterClient,
-    search: OffsetSearch,
-    layout: Layout,
-    copied: OnceCell<Result<TopicPositions, Fault>>,
+fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fault> {
+    if !forward
+        .target
+        .topics
+        .groups(REQUEST_TIMEOUT)?
+        .iter()
+        .any(|name| reverse.sync_groups.selects(name))
+    {
+        return Ok(Vec::new());
+    }
+    // The reverse task translates the offsets of a topic that it copies back.
+    let is_copied_back = |topic: &str| {
+        let copy = rule_of(&forward.spec.topics, topic)
+            .map(|rule| rule.renamed(topic))
+            .unwrap_or_default();
+        rule_of(&reverse.topics, &copy).is_some_and(|rule| rule.renamed(&copy) == topic)
+    };
+    let maps = forward.position_maps(&forward.copied()?, |topic| !is_copied_back(topic))?;
+    if maps.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Only the reverse task's credentials may commit offsets on the source.
+    let origin = target_client(reverse)?;
+    let mut offsets =
+        GroupOffsets::new(&reverse.sync_groups, &forward.target, forward.store()?, &maps);
+    let mut groups = offsets.read_from_target(Some(&origin))?;
+    let mut translations = Translations::new();
+    if groups.iter().flat_map(|it| it.partitions.values()).any(|it| it.consumed().is_some()) {
+        // The maps must be newer than the offsets.
+        let maps = forward.maps(&forward.copied()?, |topic| !is_copied_back(topic))?;
+        translations = translate(forward, &groups, &maps.partitions)?;
+    }
+    let results = groups.iter_mut().map(|group| return_group(&origin, group, &translations));
+    let warnings =
+        results.filter_map(|result| result.unwrap_or_else(|fault| error_text(&fault))).collect();
+    offsets.record(groups.iter())?;
+    Ok(warnings)
 }
 
-/// One offset for each partition.
-type Offsets<'l> = BTreeMap<PartitionPair<'l>, i64>;
+fn translate(
+    forward: &InspectedTask,
+    groups: &[Group],
+    maps: &Maps,
+) -> Result<Translations, Fault> {
+    let inverted: Vec<_> =
+        maps.iter().map(|(at, it)| (at, &it.target_topic, invert(&it.map))).collect();
+    let lookups = inverted.iter().map(|(at, copy, map)| Lookup {
+        offsets: groups.iter().filter_map(|group| group.partitions.get(at)?.consumed()).collect(),
+        ..Lookup::new(((*copy).clone(), at.1), &at.0, map)
+    });
+    let mut lookups: Vec<_> = lookups.filter(|it| !it.offsets.is_empty()).collect();
+    let (clusters, started) =
+        (Clusters { from: Some(&forward.target), to: &forward.source }, Instant::now());
+    clusters.fetch_bounds(&mut lookups)?;
+    clusters.run(&mut lookups, &|| started.elapsed() > READ_TIMEOUT, |translator, _, offset| {
+        translator.translate(offset)
+    });
+    Ok(lookups
+        .into_iter()
+        .filter_map(|it| Some(((it.to_topic.to_owned(), it.from.1), it.results.ok()?)))
+        .collect())
+}
 
-impl Failback<'_> {
-    /// Returns a warning, if any.
-    fn translate(&self, group: &str) -> Result<Option<String>, Fault> {
-        let on_target = self.forward.target.group_offsets(group)?;
-        let by_consumers = on_target
-            .values()
-            .filter(|it| parse_translated(it).is_none() && it.metadata != SUPERSEDED_METADATA);
-        let consumed: Offsets<'_> = (by_consumers.filter_map(|it| {
-            let copied = self.layout.find_by_target(&it.topic)?;
-            let (topic, target_topic) = (&copied.source.name, &copied.target);
-            Some((PartitionPair { topic, partition: it.partition, target_topic }, it.offset))
-        }))
-        .collect();
-        if consumed.is_empty() {
-            return Ok(None);
-        }
-        let on_source = self.origin.group_offsets(group)?;
-        let earlier = consumed.iter().filter_map(|(at, offset)| {
-            let earlier = on_source.get(&at.key()).and_then(parse_translated)?;
-            (earlier.source_offset == *offset).then_some((*at, earlier.target_offset))
-        });
-        let mut translated: Offsets<'_> = earlier.collect();
-        let mut unknown = consumed.clone();
-        // The second search covers records that were copied after the first.
-        for search in [Self::find_unread, Self::find_drained, Self::find_unread] {
-            unknown.retain(|at, _| !translated.contains_key(at));
-            translated.append(&mut search(self, &unknown)?);
-        }
-        let current = |at: &PartitionPair<'_>| on_source.get(&at.key()).map(|it| it.offset);
-        let advanced = translated.iter().filter(|(at, offset)| current(at) < Some(**offset));
-        let commits =
-            advanced.map(|(at, offset)| translated_commit(&at.reversed(), consumed[at], *offset));
-        self.origin.commit_unless_changed(group, commits.collect(), &on_source)?;
-        let marks = translated.iter().map(|(at, offset)| {
-            let agreed = translated_commit(at, *offset, consumed[at]);
-            match current(at) > Some(*offset) {
-                true => GroupOffset { metadata: SUPERSEDED_METADATA.to_owned(), ..agreed },
-                false => agreed,
-            }
-        });
-        match self.forward.target.commit_unless_changed(group, marks.collect(), &on_target) {
-            // The group still has members on the target.
-            Err(fault) if fault.kind == FaultKind::TargetState => return Ok(None),
-            result => result?,
-        }
-        Ok(unknown.keys().find(|at| !translated.contains_key(*at)).map(|at| {
-            format!(
-                "cannot translate the offset of consumer group {group} in topic {} back to {}: its next \
-                 record is not in both clusters with the same timestamp, so it may read records again",
-                at.target_topic, at.topic
-            )
-        }))
-    }
-
-    /// Finds the source offset of the record at each target offset.
-    fn find_unread<'l>(&self, consumed: &Offsets<'l>) -> Result<Offsets<'l>, Fault> {
-        let search = self.search.reversed();
-        // Nothing counts as copied in this direction, so the search yields only exact matches.
-        let durable: Durable = consumed.keys().map(|at| (at.target_key(), -1)).collect();
-        let bounds =
-            search.fetch_bounds(&consumed.keys().map(|at| at.reversed()).collect(), &durable)?;
-        let requests =
-            bounds.into_iter().map(|(at, bounds)| request(at, consumed[&at.reversed()], bounds));
-        let requests: Vec<_> = requests.filter(|it| it.group < it.bounds.source_end).collect();
-        let found =
-            search.run(&requests, &|| false)?.into_iter().filter_map(|(request, outcome)| {
-                let SearchOutcome::Found(offset) = outcome else { return None };
-                Some((request.at.reversed(), offset))
-            });
-        Ok(found.collect())
-    }
-
-    /// Returns the forward task's position in the partitions whose copied records are all consumed.
-    fn find_drained<'l>(&self, consumed: &Offsets<'l>) -> Result<Offsets<'l>, Fault> {
-        if consumed.is_empty() {
-            return Ok(Offsets::new());
-        }
-        let copied =
-            self.copied.get_or_init(|| self.forward.copied()).as_ref().map_err(Clone::clone)?;
-        let position = |at: &PartitionPair<'_>| {
-            Some((at.key(), copied_offset(copied, at.topic, at.partition)?))
+/// Advances a group on the source, and updates its histories. Returns a warning, if any.
+fn return_group(
+    origin: &ClusterClient,
+    group: &mut Group,
+    translations: &Translations,
+) -> Result<Option<String>, Fault> {
+    group.fault.take().map_or(Ok(()), Err)?;
+    let (name, mut warning) = (group.name.escape_debug(), None);
+    let (mut commits, mut histories) = (Vec::new(), Vec::new());
+    for (at, offsets) in &group.partitions {
+        let Some((consumed, target)) = offsets.consumed().zip(offsets.target.clone()) else {
+            continue;
         };
-        let durable: Durable = consumed.keys().filter_map(position).collect();
-        let bounds = self.search.fetch_bounds(&consumed.keys().copied().collect(), &durable)?;
-        let requests: Vec<_> = (bounds.into_iter())
-            .filter(|(_, bounds)| bounds.durable <= bounds.source_end)
-            .map(|(at, it)| {
-                request(at, it.durable, TranslationBounds { source_end: it.durable, ..it })
-            })
-            .collect();
-        let tails = self.search.search_tails(&requests.iter().collect::<Vec<_>>(), &|| false)?;
-        let drained = requests.iter().zip(tails).filter(|(request, tail)| {
-            // With an open transaction, the last copied records may not have been visible.
-            let is_complete = request.bounds.target_end >= request.bounds.high;
-            is_complete
-                && tail.as_ref().is_some_and(|tail| tail.is_consumed_at(consumed[&request.at]))
-        });
-        Ok(drained.map(|(request, _)| (request.at, request.group)).collect())
+        let Some(&Translation { offset, precision, .. }) =
+            translations.get(at).and_then(|it| it.get(&consumed))
+        else {
+            continue;
+        };
+        let (current, topic) = (offsets.source.as_ref().map(|it| it.offset), &at.0);
+        if precision == Precision::Inexact {
+            warning = Some(format!(
+                "cannot translate the offset of consumer group {name} back to topic {topic} exactly, so it may read records again"
+            ));
+        } else if current > Some(offset) {
+            warning.get_or_insert_with(|| format!("consumer group {name} is further ahead in topic {topic} than in its copy, so it keeps its offset"));
+            histories.push((
+                at.clone(),
+                CommitHistory { superseded: Some(consumed), ..offsets.history },
+            ));
+        } else {
+            commits.extend((current < Some(offset)).then_some((at, Commit { offset, ..target })));
+            let written = Some(TranslatedOffset {
+                source_offset: offset,
+                target_offset: consumed,
+                is_exact: true,
+            });
+            histories.push((at.clone(), CommitHistory { written, ..CommitHistory::default() }));
+        }
     }
-}
-
-fn request(at: PartitionPair<'_>, group: i64, bounds: TranslationBounds) -> SearchRequest<'_> {
-    SearchRequest { at, group, bounds, floor: bounds.low, searched: bounds.low }
+    if !commits.is_empty() {
+        let now = fetch(origin, &group.name)?;
+        if commits.iter().any(|(at, _)| now.get(at) != group.partitions[at].source.as_ref()) {
+            return Ok(warning);
+        }
+        let commits: Vec<_> =
+            commits.into_iter().map(|(at, commit)| group_offset(at, commit)).collect();
+        origin.topics.alter_group_offsets(&group.name, &commits, REQUEST_TIMEOUT)?;
+    }
+    for (at, history) in histories.into_iter().filter(|_| group.on_target != Membership::Active) {
+        group.partitions.entry(at).or_default().history = history;
+    }
+    Ok(warning)
 }

@@ -7,22 +7,25 @@ use std::time::Duration;
 
 use tidewire_kafka::topics::{Config, Topics};
 use tidewire_kafka::{BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, codec};
+use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
 use tidewire_node_core::copy::{
     CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
 };
 use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
-use tidewire_shared::spec::{BadCopyRecord, Compression, KafkaTask, Limits};
-use tidewire_shared::{Fault, KafkaPosition, PartitionProgress, TopicHold};
+use tidewire_shared::spec::{
+    BadCopyRecord, Compression, Delivery as DeliveryMode, KafkaTask, Limits,
+};
+use tidewire_shared::{ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold};
 
 use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
 use crate::copy::clients::{Clients, ClusterClient};
 use crate::copy::delivery::{Checks, CopyBatchWriter};
-use crate::copy::groups::search::OffsetSearch;
 use crate::copy::groups::sync::GroupSync;
-use crate::copy::groups::translator::Translator;
+use crate::copy::map_keeper::{MapKeeper, RecentMaps};
+use crate::copy::maps::{Maps, Resumed, open_maps};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
 use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
@@ -39,6 +42,7 @@ use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, blocking, s
 /// Assembles the reader, the delivery and the monitors.
 pub(super) struct PipelineBuilder<'a> {
     pub(super) task: &'a KafkaTask,
+    pub(super) ids: (ClusterId, TaskId),
     pub(super) source: Settings,
     pub(super) clients: Clients,
     pub(super) layout: Layout,
@@ -58,19 +62,21 @@ impl PipelineBuilder<'_> {
         let kill = KillSwitch::new();
         let codecs = self.codecs().await?;
         let mut topics = self.sink_topics(&codecs);
-        let checks = self.checks(&topics, &target, &kill).await?;
+        let (maps, has_new_maps) = self.maps().await?;
+        let recent = RecentMaps::new(maps.values().map(|it| it.map.clone()).collect());
+        let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;
         if let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record {
             topics.push(SinkTopic { name: name.clone(), compression: None });
         }
         let serial = self.start.claim.serial;
         let sink = target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill))?;
-        let slots = self.slots(&topics)?;
+        let slots = self.slots(&topics, &maps)?;
         let consumer = self.open().await?;
         let identity = self.identity();
         let has_diverged = self.state.lock().blocks.mark_diverged(&mut self.start.claim.position);
         let mut progress =
             CopyProgress::resume(&self.start.claim, &self.layout, &self.start.params);
-        if has_diverged {
+        if has_diverged || has_new_maps {
             progress.mark_dirty();
         }
         let count = slots.len();
@@ -84,7 +90,7 @@ impl PipelineBuilder<'_> {
         let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
         let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
         let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
-        let group_sync = self.groups(&target.settings, &kill, groups_ended);
+        let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill, groups_ended);
         Ok(CopyParts {
             reader: Reader {
                 consumer,
@@ -114,7 +120,7 @@ impl PipelineBuilder<'_> {
                 kill,
                 ended: source_ended,
             },
-            group_sync,
+            map_keeper,
             monitor_guards: vec![target_guard, source_guard, groups_guard],
         })
     }
@@ -124,6 +130,7 @@ impl PipelineBuilder<'_> {
         sink_topics: &[SinkTopic],
         target: &TargetSide,
         kill: &KillSwitch,
+        maps: RecentMaps,
     ) -> Result<Checks, Fault> {
         let copied: Vec<_> = self.layout.topics_of_shard().cloned().collect();
         let (clients, listed) = (self.clients.clone(), copied.clone());
@@ -162,7 +169,7 @@ impl PipelineBuilder<'_> {
         let Start { claim, params } = &self.start;
         let tombstones =
             TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, now_ms());
-        Ok(Checks { source: self.identity(), admission, bad_records, tombstones })
+        Ok(Checks { source: self.identity(), admission, bad_records, tombstones, maps })
     }
 
     /// Returns the earliest time at which a blocked topic was recorded as complete.
@@ -224,14 +231,32 @@ impl PipelineBuilder<'_> {
         topics.collect()
     }
 
-    fn slots(&self, topics: &[SinkTopic]) -> Result<Vec<PartitionSlot>, Fault> {
+    /// Returns the offset maps of the shard's partitions, and whether one has to be committed for the
+    /// first time.
+    async fn maps(&self) -> Result<(Maps, bool), Fault> {
+        let partitions =
+            self.layout.partitions().zip(&self.start.params).map(|(at, start)| Resumed {
+                at: (start.topic.clone(), start.partition),
+                target_topic: at.copied.target.clone(),
+                next: start.offset,
+                stored: (self.start.claim.position.topics.get(&start.topic))
+                    .and_then(|it| it.maps.get(&start.partition).cloned()),
+            });
+        let (partitions, target) = (Vec::from_iter(partitions), Arc::clone(&self.clients.target));
+        let has_new = partitions.iter().any(|it| !is_current(it.stored.as_ref(), it.next));
+        Ok((blocking(move || open_maps(&target, partitions)).await?, has_new))
+    }
+
+    fn slots(&self, topics: &[SinkTopic], maps: &Maps) -> Result<Vec<PartitionSlot>, Fault> {
         let numbers: BTreeMap<&str, usize> =
             topics.iter().enumerate().map(|(number, it)| (it.name.as_str(), number)).collect();
-        let starts = self.start.params.iter().zip(&self.facts);
-        let slots = starts.map(|(start, facts)| {
-            let copied = self.layout.find(&start.topic).ok_or_else(step_out_of_order)?;
-            let target = numbers.get(copied.target.as_str()).ok_or_else(step_out_of_order)?;
-            Ok(PartitionSlot::new(&start.topic, start.partition, *target, facts.high))
+        let slots = maps.iter().zip(&self.facts).map(|(((topic, partition), mapped), facts)| {
+            let target = numbers.get(mapped.target_topic.as_str()).ok_or_else(step_out_of_order)?;
+            let recorder = MapRecorder::new(
+                mapped.map.clone(),
+                self.task.delivery == DeliveryMode::ExactlyOnce,
+            );
+            Ok(PartitionSlot::new(topic, *partition, *target, facts.high, recorder))
         });
         slots.collect()
     }
@@ -262,14 +287,15 @@ impl PipelineBuilder<'_> {
         }
     }
 
-    /// Returns the consumer group synchronization, if enabled. Each shard handles its own
-    /// partitions.
-    fn groups(
+    /// Each shard synchronizes the consumer groups for its own partitions.
+    fn map_keeper(
         &self,
         target: &Settings,
+        maps: Maps,
+        recent: RecentMaps,
         kill: &KillSwitch,
         ended: Receiver<()>,
-    ) -> Option<GroupSync> {
+    ) -> MapKeeper {
         let sync = self.task.sync_groups.clone();
         let cluster = |settings: &Settings, topics| ClusterClient {
             settings: settings.clone(),
@@ -277,16 +303,18 @@ impl PipelineBuilder<'_> {
         };
         let (source, target) =
             (cluster(&self.source, &self.clients.source), cluster(target, &self.clients.target));
-        (!sync.is_off()).then(|| GroupSync {
-            translator: Translator::new(
-                sync,
-                OffsetSearch::new(source, target),
-                self.layout.clone(),
-            ),
-            meter: self.meter.clone(),
+        let groups = (!sync.is_off())
+            .then(|| GroupSync::new(sync, source, target.clone(), self.meter.clone()));
+        MapKeeper {
+            spec: self.task.clone(),
+            ids: self.ids.clone(),
+            target,
+            maps,
+            recent,
+            groups,
             kill: kill.clone(),
             ended,
-        })
+        }
     }
 
     /// Returns the configuration and ACL synchronization, which only the first shard runs, and the

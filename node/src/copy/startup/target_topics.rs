@@ -133,14 +133,24 @@ impl TargetTopics<'_> {
                 configs: new_topic_configs(self.task, &configs?.unwrap_or_default(), &defaults),
             });
         }
-        for (name, created) in self.target.create(&plans, REQUEST_TIMEOUT)? {
+        let wanted = plans.clone();
+        let outcomes = self.target.create_reducing(&mut plans, REQUEST_TIMEOUT)?;
+        for ((name, created), (wanted, plan)) in
+            outcomes.into_iter().zip(wanted.into_iter().zip(plans))
+        {
             // The brokers refuse this topic, which need not stop the others.
             let refused = |fault: Fault| match fault.kind {
                 FaultKind::Configuration => Fault { kind: FaultKind::TargetDenied, ..fault },
                 _ => fault,
             };
             if created.map_err(refused)? {
-                log_lines.push(format!("created target topic {name}"));
+                let omitted = Vec::from_iter(
+                    wanted.configs.into_keys().filter(|key| !plan.configs.contains_key(key)),
+                );
+                log_lines.push(match omitted.as_slice() {
+                    [] => format!("created target topic {name}"),
+                    _ => format!("created target topic {name} without {}, because the brokers rejected its settings", omitted.join(", ")),
+                });
             }
         }
         Ok(true)

@@ -9,6 +9,8 @@ pub(super) struct Evidence {
     pub(super) outcome: Outcome,
     /// Whether an open transaction hides records of the target.
     pub(super) is_held_back: bool,
+    /// Whether the target is large enough for its `retention.bytes` to have deleted records.
+    pub(super) is_full: bool,
     /// Whether the source has offsets that were not copied yet.
     pub(super) has_backlog: bool,
 }
@@ -59,6 +61,11 @@ impl Evidence {
             )
         } else if self.outcome.first_difference.is_some() {
             return None;
+        } else if self.outcome.deleted_early > 0 && !self.is_full {
+            (
+                "the target's first records were deleted, which its retention does not explain",
+                "find out who deleted them; to copy them again, rewind the topic",
+            )
         } else if self.outcome.is_incomplete {
             (
                 "only one side has compacted a large number of keys",

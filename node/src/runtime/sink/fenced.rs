@@ -38,6 +38,10 @@ impl FencedSink {
         self.producer.send_record(&topic, &record.record)
     }
 
+    pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
+        self.producer.wait_for_delivery(COMMIT_TIMEOUT)
+    }
+
     pub(super) fn commit<P: StoredPosition>(
         &mut self,
         entry: &PositionEntry<P>,

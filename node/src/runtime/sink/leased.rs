@@ -38,16 +38,20 @@ impl LeasedSink {
         check_lease(&self.lease)
     }
 
-    pub(super) fn commit<P: StoredPosition>(
-        &mut self,
-        entry: &PositionEntry<P>,
-    ) -> Result<PositionHint, Fault> {
+    pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
         fault_point::reach("before_flush");
         let (lease, kill) = (&self.lease, &self.kill);
         self.producer.flush(FLUSH_TIMEOUT, || {
             check_lease(lease)?;
             if kill.is_tripped() { Err(stopping()) } else { Ok(()) }
-        })?;
+        })
+    }
+
+    pub(super) fn commit<P: StoredPosition>(
+        &mut self,
+        entry: &PositionEntry<P>,
+    ) -> Result<PositionHint, Fault> {
+        self.wait_for_delivery()?;
         fault_point::reach("after_flush");
         Ok(report(entry, (&self.task, &self.node), &self.meter))
     }

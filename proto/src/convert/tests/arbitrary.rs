@@ -152,7 +152,7 @@ prop_compose! {
         (diverged, complete_at_ms, missed_tombstones) in any::<(Option<u32>, i64, bool)>(),
     ) -> TopicPosition {
         let diverged = diverged.into_iter().collect();
-        TopicPosition { id, target, partitions, diverged, complete_at_ms, missed_tombstones }
+        TopicPosition { id, target, partitions, diverged, complete_at_ms, missed_tombstones, ..Default::default() }
     }
 }
 

@@ -21,6 +21,8 @@ use tidewire_proto::cutover::v1::{
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, TopicHold, TopicProblem};
 
+pub(super) use findings::{explain, prepare_findings};
+
 /// Everything that a step depends on.
 pub(super) struct Situation<'a> {
     pub(super) request: &'a CutOverTaskRequest,
@@ -102,7 +104,8 @@ impl Situation<'_> {
 
     /// Returns the result of repeating a complete cutover.
     fn finished(&self) -> Step {
-        let obstacles = if self.request.force { Vec::new() } else { self.late_records() };
+        let mut obstacles = if self.request.force { Vec::new() } else { self.late_records() };
+        obstacles.extend(self.open_findings());
         Step {
             stage: if obstacles.is_empty() { Stage::Done } else { Stage::Blocked },
             obstacles,
@@ -136,13 +139,21 @@ impl Situation<'_> {
         self.holds.get(topic) == Some(&TopicHold::CutOver)
     }
 
-    /// Returns the last copied offsets of these topics for the audit log.
+    /// Returns the last copied offsets of these topics, and the accepted findings, for the audit log.
     pub(super) fn audit_notes(&self, topics: &BTreeSet<String>) -> Vec<String> {
         let partitions = self.facts.partitions.iter().filter(|at| topics.contains(&at.topic));
         let offsets = partitions.map(|at| {
             format!("{}/{} at {}", at.topic, at.partition, at.copied_offset.unwrap_or(0))
         });
-        self.request.force.then(|| "forced".to_owned()).into_iter().chain(offsets).collect()
+        let accepted =
+            self.facts.findings.iter().map(|it| format!("accepted {}", it.name.escape_debug()));
+        self.request
+            .force
+            .then(|| "forced".to_owned())
+            .into_iter()
+            .chain(offsets)
+            .chain(accepted)
+            .collect()
     }
 }
 

@@ -45,6 +45,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
 pub fn setting_warnings(
     task: &KafkaTask,
     copied: &CopiedTopic,
+    target_partitions: u32,
     source: Result<TopicSettings, Fault>,
     target: Result<TopicSettings, Fault>,
 ) -> Vec<TopicProblem> {
@@ -58,7 +59,18 @@ pub fn setting_warnings(
         .remedy(remedy);
         TopicProblem { topic: copied.source.name.clone(), partition: None, blocked: false, fault }
     };
-    record_problems(task, &copied.target, Some(&original), &copy).into_iter().map(warning).collect()
+    let mut problems = record_problems(task, &copied.target, Some(&original), &copy);
+    if target_partitions > copied.source.partitions {
+        problems.push(Problem::warn(
+            format!(
+                "{} has {target_partitions} partitions but the source has {}: producers that move to it will \
+                 assign keys to other partitions",
+                copied.target, copied.source.partitions
+            ),
+            "recreate the target topic with as many partitions as its source, and rewind the topic".to_owned(),
+        ));
+    }
+    problems.into_iter().map(warning).collect()
 }
 
 /// Differences between source and target that no setting can prevent.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidewire_shared::spec::{NamePattern, TopicRule};
+use tidewire_shared::spec::TopicRule;
 
 use super::{CopyContext, Finding, listed};
 use crate::copy::facts::EndpointFacts;
@@ -56,7 +56,8 @@ fn remedy(loops: &Loops) -> &'static str {
     match loops.through_other_tasks {
         true => {
             "exclude one task's output from the other task, for example rename: \"west.{topic}\" \
-             and exclude: [\"west.*\"]"
+             and exclude: [\"west.*\"]; to copy topics back after their cutover, grant Read on \
+             __tidewire_positions in this task's source cluster, or set start"
         }
         false => {
             "exclude the target topics, for example rename: \"dr.{topic}\" and exclude: \
@@ -92,25 +93,13 @@ fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
 /// Candidates come from the rules of all tasks, with one example name per pattern.
 fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<String, String> {
     let rules = edges.iter().flat_map(|edge| edge.rules);
-    let names = rules.flat_map(|rule| match rule.topics.as_slice() {
-        [] => vec!["any".to_owned()],
-        patterns => patterns.iter().filter_map(example).collect(),
-    });
+    let names = rules.flat_map(TopicRule::examples);
     let there = |name: &String| context.copies.iter().any(|it| it.source.name == *name);
     let selected = names.filter(|name| !there(name)).filter_map(|name| {
         let copy = rule_of(&context.task.topics, &name)?.renamed(&name);
         Some((name, copy))
     });
     selected.collect()
-}
-
-/// Returns a name that matches `pattern`.
-fn example(pattern: &NamePattern) -> Option<String> {
-    match pattern {
-        NamePattern::Exact(name) => Some(name.clone()),
-        NamePattern::Glob(glob) => Some(glob.replace('*', "any").replace('?', "x")),
-        NamePattern::Regex(regex) => regex.example(),
-    }
 }
 
 /// The evidence used to decide that two clusters are the same.

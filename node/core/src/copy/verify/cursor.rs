@@ -1,39 +1,10 @@
 //! Reads a partition with a look-ahead of any length, of which only the beginning is kept in memory.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidewire_shared::Fault;
 
-use crate::copy::RecordFingerprint;
-
-/// What the comparison needs of a record.
-#[derive(Clone, Copy, Debug)]
-pub struct LogRecord {
-    pub(super) offset: i64,
-    pub(super) fingerprint: RecordFingerprint,
-    /// Hash of the key, if there is one.
-    pub(super) key: Option<u64>,
-    pub(super) is_tombstone: bool,
-}
-
-impl LogRecord {
-    /// Summarizes a record.
-    #[must_use]
-    pub fn new(
-        offset: i64,
-        fingerprint: RecordFingerprint,
-        key: Option<&[u8]>,
-        has_value: bool,
-    ) -> Self {
-        let key = key.map(|key| {
-            let mut hasher = DefaultHasher::new();
-            key.hash(&mut hasher);
-            hasher.finish()
-        });
-        Self { offset, fingerprint, key, is_tombstone: !has_value }
-    }
-}
+use crate::copy::LogRecord;
 
 /// The committed records of a partition, up to a fixed end offset.
 pub trait Log {

@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::cursor::LogRecord;
 use super::{Allowances, source_forms};
-use crate::copy::RecordFingerprint;
+use crate::copy::{LogRecord, RecordFingerprint};
 
 /// The number of keys per side that can wait for a later record, which takes about 50 MB.
 const PENDING_KEYS_MAX: usize = 900_000;
@@ -24,6 +23,8 @@ pub struct Outcome {
     pub allowed_in_source: u64,
     /// Records that only the target has, for an allowed reason.
     pub allowed_in_target: u64,
+    /// Those allowed in the source whose copies were deleted before `retention.ms` had passed.
+    pub deleted_early: u64,
     /// The earliest missing, extra or different record.
     pub first_difference: Option<Difference>,
     /// Whether the compaction of the two sides differs in too many keys to check them all.
@@ -52,8 +53,6 @@ struct Unmatched {
 /// The unmatched records of one side.
 #[derive(Default)]
 struct Side {
-    /// Whether the other side may be missing this side's first records.
-    may_start_earlier: bool,
     /// Whether the other side may have removed records by compaction.
     other_is_compacted: bool,
     /// Records that compaction explains only if their key occurs again, by key.
@@ -98,7 +97,7 @@ impl Side {
 pub(super) struct Tally {
     source: Side,
     target: Side,
-    is_cut_over: bool,
+    allowed: Allowances,
     /// Whether no common record follows the current gap.
     is_last_gap: bool,
     /// The first match, for as long as all matches are identical to it.
@@ -108,15 +107,11 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(allowed: Allowances) -> Self {
-        let side = |may_start_earlier, other_is_compacted| Side {
-            may_start_earlier,
-            other_is_compacted,
-            ..Side::default()
-        };
+        let side = |other_is_compacted| Side { other_is_compacted, ..Side::default() };
         Self {
-            source: side(allowed.source_starts_earlier, allowed.target_is_compacted),
-            target: side(allowed.target_starts_earlier, allowed.source_is_compacted),
-            is_cut_over: allowed.is_cut_over,
+            source: side(allowed.target_is_compacted),
+            target: side(allowed.source_is_compacted),
+            allowed,
             is_last_gap: false,
             first_match: None,
             outcome: Outcome::default(),
@@ -138,21 +133,30 @@ impl Tally {
 
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
         self.source.supersede(record);
-        let gap = self.outcome.matched;
-        self.source.add(record, gap, self.source.may_start_earlier && self.is_at_start(record));
+        let Allowances { start, is_target_trimmed, expired_before, target_is_compacted, .. } =
+            self.allowed;
+        let is_allowed = if !self.is_at_start(record) {
+            false
+        } else if record.offset < start || !is_target_trimmed {
+            record.offset < start
+        } else if expired_before.is_some_and(|limit| record.timestamp < limit) {
+            true
+        } else {
+            // The records of a compacted topic must be explained by their keys.
+            self.outcome.deleted_early += u64::from(!target_is_compacted);
+            !target_is_compacted
+        };
+        self.source.add(record, self.outcome.matched, is_allowed);
     }
 
     pub(super) fn only_in_target(&mut self, record: &LogRecord) {
-        let (gap, is_foreign) = (self.outcome.matched, self.is_last_gap && self.is_cut_over);
+        let is_foreign = record.is_foreign || (self.is_last_gap && self.allowed.is_cut_over);
         self.target.supersede(record);
         if is_foreign {
             self.source.supersede(record);
         }
-        self.target.add(
-            record,
-            gap,
-            is_foreign || (self.target.may_start_earlier && self.is_at_start(record)),
-        );
+        let is_earlier = self.allowed.target_starts_earlier && self.is_at_start(record);
+        self.target.add(record, self.outcome.matched, is_foreign || is_earlier);
     }
 
     /// Explains the pending records that this source record replaces.

@@ -42,6 +42,10 @@ fn strict() -> Allowances {
     Allowances { copied: i64::MAX, ..Allowances::default() }
 }
 
+fn expired() -> Allowances {
+    Allowances { is_target_trimmed: true, expired_before: Some(i64::MAX), ..strict() }
+}
+
 fn first(outcome: Outcome) -> Option<(Option<i64>, Option<i64>)> {
     outcome.first_difference.map(|it| (it.source, it.target))
 }
@@ -81,15 +85,27 @@ fn retention_explains_only_the_beginning_even_beyond_the_window() {
     let outcome = run(&late, &all, Allowances { target_starts_earlier: true, ..strict() });
     assert_eq!(outcome, Outcome { matched: 10, allowed_in_target: 90, ..Outcome::default() });
     assert_eq!(run(&late, &all, strict()).extra, 90);
-    let allowed = Allowances { source_starts_earlier: true, ..strict() };
+    let allowed = expired();
     assert_eq!(run(&all, &late, allowed).allowed_in_source, 90);
     assert_eq!(first(run(&all, &records([90, 99]), allowed)), Some((Some(91), None)));
 }
 
 #[test]
+fn deletions_are_explained_only_by_the_start_or_by_their_age() {
+    let (all, late) = (records(0..100), records(90..100));
+    let early = |start, expired_before| {
+        run(&all, &late, Allowances { start, expired_before, ..expired() }).deleted_early
+    };
+    assert_eq!(
+        [early(0, None), early(50, None), early(0, Some(61)), early(0, Some(91))],
+        [90, 40, 30, 0]
+    );
+    assert_eq!(run(&all, &late, Allowances { start: 50, ..strict() }).missing, 40);
+}
+
+#[test]
 fn retention_explains_one_start_and_may_cut_identical_records() {
-    let allowed =
-        Allowances { source_starts_earlier: true, target_starts_earlier: true, ..strict() };
+    let allowed = Allowances { target_starts_earlier: true, ..expired() };
     assert!(run(&records([1, 2, 9]), &records([3, 9]), allowed).has_distinct_starts);
     let outcome = run(&records([1, 1, 1, 9]), &records([1, 9]), allowed);
     assert_eq!(outcome, Outcome { matched: 2, allowed_in_source: 2, ..Outcome::default() });

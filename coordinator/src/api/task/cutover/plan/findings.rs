@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_proto::cutover::v1::{Group, GroupState, Partition};
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::{Fault, FaultKind, TopicHold};
+use tidewire_shared::spec::NamePattern;
+use tidewire_shared::table_report::shell_word;
+use tidewire_shared::{Fault, FaultKind, TaskName, TopicHold};
 
 use super::{Situation, lag};
 
@@ -21,7 +23,21 @@ impl Situation<'_> {
         }
         let mut obstacles = self.topic_obstacles();
         obstacles.extend(self.group_obstacles());
+        obstacles.extend(self.open_findings());
         obstacles
+    }
+
+    /// Returns an error for each finding that is not accepted.
+    pub(super) fn open_findings(&self) -> impl Iterator<Item = Fault> {
+        self.facts.findings.iter().filter(|it| !it.is_accepted).filter_map(|finding| {
+            let fault = parsed(finding.fault.as_ref())?;
+            let remedy = format!(
+                "{}; or accept this with --accept {}",
+                fault.remedy,
+                shell_word(&finding.name)
+            );
+            Some(fault.remedy(remedy))
+        })
     }
 
     /// Returns the first obstacle of each topic.
@@ -111,7 +127,13 @@ impl Situation<'_> {
         }));
         let is_selected = |topic: &String| partitions.iter().any(|at| at.topic == *topic);
         let problems = self.problems.iter().filter(|it| !it.blocked && is_selected(&it.topic));
-        warnings.extend(problems.map(|problem| problem.fault.to_string()));
+        let problems = problems.map(|problem| problem.fault.to_string());
+        warnings
+            .extend(problems.chain(self.facts.warnings.iter().cloned()).collect::<BTreeSet<_>>());
+        let accepted = self.facts.findings.iter().filter(|it| it.is_accepted);
+        warnings.extend(
+            accepted.filter_map(|it| parsed(it.fault.as_ref())).map(|fault| fault.to_string()),
+        );
         let group_fault = parsed(self.facts.group_fault.as_ref()).filter(|_| is_forced);
         warnings.extend(group_fault.map(|fault| fault.to_string()));
         warnings.extend(self.group_warnings());
@@ -123,20 +145,12 @@ impl Situation<'_> {
         let mut warn = |groups: &mut dyn Iterator<Item = &Group>, text: &str| {
             warnings.extend(groups.map(|group| format!("consumer group {} {text}", group.name)));
         };
-        warn(
-            &mut self.groups(GroupState::NotSynchronized),
-            "is not in syncGroups, so auto.offset.reset decides where it starts",
-        );
+
         warn(
             &mut self.groups(GroupState::Moved),
             &format!("keeps the offsets that it has committed on the target; {DELETE_ON_TARGET}"),
         );
-        let mut unexplained =
-            self.groups(GroupState::Untranslatable).filter(|it| it.detail.is_empty());
-        warn(
-            &mut unexplained,
-            "has offsets that cannot be translated exactly, and may read records again",
-        );
+
         if self.request.force {
             warn(
                 &mut self.groups(GroupState::Outdated),
@@ -151,11 +165,40 @@ impl Situation<'_> {
                 "is still consuming from the source; the cutover waits until it finishes or stops",
             );
         }
-        warnings.extend(
-            self.facts.groups.iter().map(|it| it.detail.clone()).filter(|it| !it.is_empty()),
-        );
+
         warnings
     }
+}
+
+/// Marks the findings that the request accepts, and puts the task's name into their commands.
+pub(in crate::api::task::cutover) fn prepare_findings(
+    findings: &mut [Finding],
+    request: &CutOverTaskRequest,
+    task: &TaskName,
+) {
+    let accepted: Vec<_> =
+        request.accept.iter().map(|name| NamePattern::name_or_glob(name)).collect();
+    for finding in findings {
+        finding.is_accepted = request.force || accepted.iter().any(|it| it.matches(&finding.name));
+        finding.fault = parsed(finding.fault.as_ref()).map(|fault| fault.of_task(task).into());
+    }
+}
+
+/// Gives each group that is not translated exactly the message of its first finding.
+pub(in crate::api::task::cutover) fn explain(
+    mut groups: Vec<Group>,
+    findings: &[Finding],
+) -> Vec<Group> {
+    for group in groups.iter_mut().filter(|it| it.state() == GroupState::Untranslatable) {
+        let finding = findings
+            .iter()
+            .find(|it| it.name.split_once(':').is_some_and(|(_, name)| name == group.name));
+        group.detail = finding
+            .and_then(|it| parsed(it.fault.as_ref()))
+            .map(|it| it.to_string())
+            .unwrap_or_default();
+    }
+    groups
 }
 
 fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {

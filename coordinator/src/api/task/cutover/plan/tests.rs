@@ -1,4 +1,5 @@
 use TopicHold::{CutOver, CuttingOver, Paused};
+use tidewire_proto::cutover::v1::Finding;
 use tidewire_shared::FaultKind;
 
 use super::*;
@@ -102,6 +103,30 @@ fn backlog_that_nothing_would_copy_is_an_obstacle() {
         Case::new(None).with(behind).with(|it| it.is_running = false).step(),
         (Stage::Blocked, None)
     );
+}
+
+#[test]
+fn finding_blocks_every_kind_of_run_until_it_is_accepted_by_name() {
+    let step = |hold, dry_run, accept: &str| {
+        let fault = Some(
+            Fault::new(FaultKind::TargetState, "consumer group app", "would miss 4 records").into(),
+        );
+        let mut case = Case::new(hold);
+        (case.request.dry_run, case.request.accept) = (dry_run, vec![accept.to_owned()]);
+        case.facts.findings =
+            vec![Finding { name: "missed:app".into(), fault, ..Default::default() }];
+        prepare_findings(&mut case.facts.findings, &case.request, &"move".parse().unwrap());
+        case.step().0
+    };
+    for (hold, dry_run, accepted) in [
+        (None, true, Stage::Ready),
+        (Some(CuttingOver), false, Stage::Done),
+        (Some(CutOver), false, Stage::Done),
+    ] {
+        let stages = ["skipped:app", "missed:ap", "missed:app", "missed:*"]
+            .map(|it| step(hold, dry_run, it));
+        assert_eq!(stages, [Stage::Blocked, Stage::Blocked, accepted, accepted]);
+    }
 }
 
 #[test]

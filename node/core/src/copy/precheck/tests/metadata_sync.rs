@@ -3,12 +3,12 @@
 use tidewire_shared::spec::KafkaSecurity;
 
 use super::*;
-use crate::copy::TopicAcl;
+use crate::copy::Acl;
 use crate::copy::facts::{AclFacts, GroupSyncFacts};
 
-fn rule(topic: &str, operation: Operation) -> TopicAcl {
-    TopicAcl {
-        topic: topic.to_owned(),
+fn rule(topic: &str, operation: Operation) -> Acl {
+    Acl {
+        name: topic.to_owned(),
         prefixed: false,
         principal: "User:ann".to_owned(),
         host: "*".to_owned(),

@@ -1,16 +1,21 @@
-//! Reads partitions for a comparison, one at a time, with one consumer per cluster.
+//! Reads partitions for comparisons and translations, one at a time, with one consumer per cluster.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Fetched, PartitionReader, Settings, SourcePartition, SourceRecord};
-use tidewire_node_core::copy::verify::{Log, LogRecord};
+use tidewire_kafka::{
+    Fetched, PartitionReader, Settings, SourcePartition, SourceRecord, Timestamp,
+};
+use tidewire_node_core::copy::verify::Log;
+use tidewire_node_core::copy::{LogRecord, RecordFingerprint};
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::copy::groups::search::fingerprint;
-use crate::runtime::verification::Verification;
+/// Receives a description of the current read. An error ends the read.
+pub(super) type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
+/// The most that a record adds to its contents in a log, if it has a batch of its own.
+const RECORD_OVERHEAD_BYTES: usize = 200;
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Short, because a new partition is fetched only after the pending fetch of the previous one.
 const FETCH_WAIT: Duration = Duration::from_millis(20);
@@ -20,9 +25,11 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The consumer of one cluster.
 pub(super) struct ClusterReader<'a> {
     settings: &'a Settings,
-    verification: &'a Verification,
+    progress: Progress<'a>,
     /// Absent at first and after an error, which ends a consumer.
     reader: Option<PartitionReader>,
+    /// An upper bound of the space that the records of the last opened range take on a broker.
+    pub(super) bytes: u64,
 }
 
 /// A range of one partition.
@@ -31,24 +38,32 @@ pub(super) struct PartitionLog<'r, 'a> {
     at: (&'r str, u32),
     /// The offsets that have not been fetched yet.
     unread: Range<i64>,
-    ignores_timestamps: bool,
+    pub(super) ignores_timestamps: bool,
+    /// The sorted ranges of offsets that hold other producers' records.
+    pub(super) foreign: Vec<Range<i64>>,
     fetched: VecDeque<LogRecord>,
 }
 
 impl<'a> ClusterReader<'a> {
-    pub(super) fn new(settings: &'a Settings, verification: &'a Verification) -> Self {
-        Self { settings, verification, reader: None }
+    pub(super) fn new(settings: &'a Settings, progress: Progress<'a>) -> Self {
+        Self { settings, progress, reader: None, bytes: 0 }
     }
 
     pub(super) fn open<'r>(
         &'r mut self,
         at: (&'r str, u32),
         offsets: Range<i64>,
-        ignores_timestamps: bool,
     ) -> Result<PartitionLog<'r, 'a>, Fault> {
         let (start, fetched) = (offsets.start, VecDeque::new());
-        let mut log =
-            PartitionLog { cluster: self, at, unread: offsets, ignores_timestamps, fetched };
+        self.bytes = 0;
+        let mut log = PartitionLog {
+            cluster: self,
+            at,
+            unread: offsets,
+            ignores_timestamps: false,
+            foreign: Vec::new(),
+            fetched,
+        };
         log.seek(start)?;
         Ok(log)
     }
@@ -61,11 +76,12 @@ impl PartitionLog<'_, '_> {
         while self.fetched.is_empty() && !self.unread.is_empty() {
             let Range { start, end } = self.unread;
             let activity = format!("reading {topic}/{partition} at offset {start} of {end}");
-            self.cluster.verification.progress(activity)?;
+            (self.cluster.progress)(activity)?;
             let reader = self.cluster.reader.take().filter(|_| Instant::now() < deadline);
             let mut reader = reader.ok_or_else(|| self.stalled())?;
             for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
-                self.fetched.push_back(self.summarize(&record));
+                let summary = self.summarize(&record);
+                self.fetched.push_back(summary);
             }
             self.unread = reader.unread().next().unwrap_or(end..end);
             self.cluster.reader = Some(reader);
@@ -73,19 +89,30 @@ impl PartitionLog<'_, '_> {
         Ok(())
     }
 
-    fn summarize(&self, record: &SourceRecord<'_>) -> LogRecord {
-        let mut fingerprint = fingerprint(record);
+    fn summarize(&mut self, record: &SourceRecord<'_>) -> LogRecord {
+        let SourceRecord { offset, timestamp, key, value, .. } = *record;
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let mut bytes = length(key) + length(value) + RECORD_OVERHEAD_BYTES;
+        let headers =
+            record.headers.iter().inspect(|(name, value)| bytes += name.len() + length(*value));
+        let fingerprint = RecordFingerprint::new(timestamp.millis(), key, value, headers);
+        self.cluster.bytes += bytes as u64;
+
+        let mut summary = LogRecord::new(offset, fingerprint, key, value.is_some());
+        summary.is_restamped = matches!(timestamp, Timestamp::LogAppend(_));
+        let next_foreign = self.foreign.get(self.foreign.partition_point(|it| it.end <= offset));
+        summary.is_foreign = next_foreign.is_some_and(|it| it.contains(&offset));
         if self.ignores_timestamps {
-            fingerprint = fingerprint.without_timestamp();
+            summary.fingerprint = fingerprint.without_timestamp();
         }
-        LogRecord::new(record.offset, fingerprint, record.key, record.value.is_some())
+        summary
     }
 
     fn stalled(&self) -> Fault {
         let (topic, partition) = self.at;
         let message = format!("returned no records for {STALL_TIMEOUT:?}");
         Fault::new(FaultKind::SourceBusy, format!("topic {topic}, partition {partition}"), message)
-            .remedy("check that the partition has a leader, then verify again")
+            .remedy("check that the partition has a leader, then try again")
     }
 }
 

@@ -1,0 +1,139 @@
+//! Cutovers that must not succeed, because a client would miss records or could not run.
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::application::Application;
+use tidewire_testbed::servers::KafkaOptions;
+use tidewire_testbed::wait::TIMEOUT;
+
+use super::{blocking_findings, fill, unread};
+
+#[test]
+fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
+    let task = CopyTask::new(1);
+    let CopyTask { source, target, .. } = &task;
+    for topic in ["late", "early", "other", "count-totals-changelog"] {
+        fill(source, topic, 1, 100);
+    }
+    task.start("shards: 1\nstart: latest\ntopics: [{match: [late, early]}]\nsyncGroups: {match: ['*'], exclude: [stray]}");
+    task.catch_up();
+    // One producer has moved while another still writes to the source.
+    target.write("early", "moved", 0..20);
+    source.write("early", "early", 100..105);
+    task.catch_up();
+    let offsets = [
+        ("behind", "late", 60),
+        ("drained", "early", 105),
+        ("count", "late", 100),
+        ("stray", "late", 100),
+    ];
+    for (group, topic, offset) in
+        offsets.into_iter().chain([("wide", "late", 100), ("wide", "other", 5)])
+    {
+        source.commit(group, topic, offset, "");
+    }
+
+    let expected = json!({
+        "missed:behind": 40, "skipped:drained": 20, "uncopied:count": null, "uncopied:wide": null, "not_synchronized:stray": null
+    });
+    assert_eq!(blocking_findings(&task, "--dry-run").0, expected);
+    assert_eq!(blocking_findings(&task, "").0, expected);
+    task.exits(
+        "cutover",
+        4,
+        &["would miss 40 records", "--to late/0=60 --yes", "--topic early:0 --to-offset 0"],
+    );
+    assert_eq!(task.status()["heldTopics"], json!({}));
+
+    task.pause();
+    task.run("rewind --to late/0=60 --yes");
+    task.resume();
+    task.catch_up();
+    target.commit("drained", "early", 0, "");
+    let accept = "--accept uncopied:* --accept not_synchronized:stray";
+    assert_eq!(blocking_findings(&task, accept).0, json!({"moved:drained": null}));
+    task.run(&format!("cutover {accept} --accept moved:drained"));
+    assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 60"]);
+    assert_eq!(unread(target, "drained", "early").unwrap().len(), 25);
+    assert_mentions(&task.run("history"), &["accepted moved:drained"]);
+
+    // The map tells the copies from the records of the producer that moved.
+    assert_eq!(task.query("verify --topic early")["partitions"][0]["verdict"], "match");
+
+    task.run("cutover");
+    source.commit("behind", "late", 70, "");
+    assert_eq!(blocking_findings(&task, "").0, json!({"outdated:behind": null}));
+    task.run("resume --topic late");
+    task.run(&format!("cutover {accept}"));
+    assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 70"]);
+}
+
+#[test]
+fn missing_acls_block_and_other_settings_are_listed() {
+    let [source, target] =
+        [(); 2].map(|()| Broker::start(KafkaOptions::with_anonymous_superuser()));
+    let task = CopyTask::between(source, target, TestCluster::start(1, 1));
+    let CopyTask { source, target, .. } = &task;
+    source
+        .create_topic(
+            "orders",
+            1,
+            &[("message.timestamp.type", "LogAppendTime"), ("retention.ms", "86400000")],
+        )
+        .unwrap();
+    source.commit("app", "orders", 0, "");
+    source.allow("User:reader", "READ", "orders").unwrap();
+    source.allow_group("User:reader", "READ", "app").unwrap();
+    source.allow("User:writer", "WRITE", "orders").unwrap();
+    source.allow_transactions("User:writer", "WRITE", "shop-").unwrap();
+    task.start("shards: 1\nsyncAcls: true\nsyncGroups.match: [app]");
+    target.create_topic("later", 6, &[]).unwrap();
+    source.create_topic("later", 2, &[]).unwrap();
+    task.wait_for_problem("later has 6 partitions but the source has 2");
+
+    let (findings, report) = blocking_findings(&task, "");
+    assert_eq!(findings, json!({"acls:User:reader": null, "acls:User:writer": null}));
+    let commands = [
+        "User:reader --operation Read --group app",
+        "User:writer --operation Write --topic orders",
+        "--transactional-id shop- --resource-pattern-type prefixed",
+    ];
+    assert_mentions(&report["findings"].to_string(), &commands);
+
+    target.allow("User:reader", "READ", "orders").unwrap();
+    target.allow_group("User:reader", "READ", "app").unwrap();
+    target.allow("User:writer", "ALL", "orders").unwrap();
+    target.allow_transactions("User:writer", "WRITE", "shop").unwrap();
+    let warnings =
+        ["message.timestamp.type=LogAppendTime,retention.ms=86400000", "later has 6 partitions"];
+    assert_mentions(&task.query("cutover")["warnings"].to_string(), &warnings);
+}
+
+#[test]
+fn streams_group_is_translated_and_share_group_is_named() -> Result<()> {
+    let settings =
+        ["unstable.api.versions.enable", "unstable.feature.versions.enable", "group.share.enable"];
+    let settings = settings.map(|key| (key.to_owned(), "true".to_owned())).into();
+    let source = Broker::start(KafkaOptions { settings, ..KafkaOptions::default() });
+    let task = CopyTask::between(source, Broker::lease(), TestCluster::start(1, 1));
+    let CopyTask { source, target, .. } = &task;
+    fill(source, "words", 1, 100);
+    source.create_topic("counts", 1, &[])?;
+    let streams = Application::start(source, "count", "streams", "words", "counts")?;
+    let share = Application::start(source, "queue", "share", "words", "")?;
+    until("the words are counted", || source.values("counts").len() == 100);
+    let client = source.client();
+    until("the share group exists", || {
+        client.groups(TIMEOUT).unwrap().contains(&"queue".to_owned())
+    });
+    streams.stop()?;
+    share.stop()?;
+    assert!(client.group_membership(TIMEOUT)?.is_empty(), "neither is a consumer group");
+
+    task.start("shards: 1\nsyncGroups.match: ['*']");
+    task.catch_up();
+    assert_eq!(blocking_findings(&task, "").0, json!({"unsupported:queue": null}));
+    let group = &task.query("cutover --accept unsupported:queue")["groups"][0];
+    assert_eq!((&group["name"], &group["state"]), (&json!("count"), &json!("translated")));
+    assert_eq!(unread(target, "count", "words"), Some(Vec::new()));
+    Ok(())
+}

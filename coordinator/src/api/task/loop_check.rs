@@ -1,0 +1,44 @@
+//! Keeps a task from resuming topics that another task has been copying back since their cutover. The
+//! precheck of that task did not count them.
+
+use tidewire_coordinator_core::{ClusterState, Task};
+use tidewire_shared::Desired;
+use tidewire_shared::spec::{TopicRule, rule_of};
+use tonic::Status;
+
+use crate::error;
+use crate::leader::are_opposite;
+
+/// Fails if the task would form a loop once it runs and no longer holds the topics `released`.
+pub(super) fn check_resume(
+    state: &ClusterState,
+    task: &Task,
+    released: &[String],
+) -> Result<(), Status> {
+    let cut_over = state.cut_over_topics(task.spec());
+    let Some(ours) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return Ok(()) };
+    let copy_of = |rules: &[TopicRule], topic: &str| Some(rule_of(rules, topic)?.renamed(topic));
+    let is_live =
+        |other: &&Task| !matches!(other.desired(), Desired::Terminated | Desired::Deleted);
+    for other in
+        state.tasks().filter(is_live).filter(|other| are_opposite(state, task, other) == Some(true))
+    {
+        let Some(theirs) = other.spec().as_copy() else { continue };
+        let named = released.iter().filter_map(|topic| copy_of(&ours.topics, topic));
+        let mut copies = named.chain(theirs.topics.iter().flat_map(TopicRule::examples));
+        let looping = copies.find_map(|copy| {
+            let topic = copy_of(&theirs.topics, &copy)?;
+            let is_copied = released.contains(&topic) || !cut_over.contains(&topic);
+            (is_copied && copy_of(&ours.topics, &topic) == Some(copy)).then_some(topic)
+        });
+        if let Some(topic) = looping {
+            let message = format!(
+                "would copy topics such as {topic} in an endless loop with task {}",
+                other.name()
+            );
+            let remedy = format!("delete task {}, or exclude those topics from it", other.name());
+            return Err(error::refused(&format!("task {}", task.name()), &message, &remedy));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! Finds the reasons why a client would miss or repeat records after a cutover, or why that cannot be
+//! ruled out. Each one prevents the cutover unless the user accepts it by name.
+
+mod clients;
+mod groups;
+
+use tidewire_shared::{Fault, FaultKind};
+
+pub use clients::{AclResource, ClusterAcls, acl_findings, setting_differences};
+pub use groups::GroupChecks;
+
+/// One such reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// `KIND:SUBJECT`.
+    pub name: String,
+    /// The cause and the fix.
+    pub fault: Fault,
+    /// The number of records concerned, or an upper bound, if known.
+    pub records: Option<u64>,
+}
+
+impl Finding {
+    /// Returns the finding for a source whose groups cannot be listed.
+    #[must_use]
+    pub fn unlisted_groups(cause: &Fault) -> Self {
+        let (message, remedy) = (
+            format!("cannot be listed: {cause}"),
+            "check yourself that no group reads these topics",
+        );
+        let fault = Fault::new(FaultKind::SourceState, "consumer groups", message).remedy(remedy);
+        Self { name: "unlisted:groups".to_owned(), fault, records: None }
+    }
+}

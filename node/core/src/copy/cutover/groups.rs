@@ -1,0 +1,250 @@
+//! The findings about consumer groups.
+
+use std::collections::BTreeSet;
+
+use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::table_report::shell_word;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::Finding;
+use crate::copy::offset_map::{Count, Losses, Precision};
+use crate::copy::{Group, Membership, PartitionKey, PartitionOffsets, rule_of};
+use crate::precheck::listed;
+
+/// The endings of the topics in which a Kafka Streams application keeps its state.
+const STREAMS_SUFFIXES: [&str; 4] = [
+    "-changelog",
+    "-repartition",
+    "-subscription-registration-topic",
+    "-subscription-response-topic",
+];
+
+/// The circumstances under which groups are checked.
+#[derive(Debug)]
+pub struct GroupChecks<'a> {
+    /// The task.
+    pub task: &'a KafkaTask,
+    /// The topics whose cutover is complete.
+    pub cut_over: &'a BTreeSet<String>,
+    /// All topics of the source.
+    pub source_topics: &'a [String],
+    /// All groups of the source.
+    pub groups: &'a [Group],
+    /// The groups that have unread records in topics that are not cut over yet.
+    pub has_unread: &'a BTreeSet<&'a str>,
+}
+
+type Offsets<'g> = Vec<(&'g PartitionKey, &'g PartitionOffsets)>;
+
+impl GroupChecks<'_> {
+    /// Returns the findings of all groups.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        self.groups.iter().flat_map(|group| self.check(group)).flatten().collect()
+    }
+
+    fn check(&self, group: &Group) -> Vec<Option<Finding>> {
+        if let Some(cause) = &group.fault
+            && group.partitions.is_empty()
+        {
+            let message =
+                format!("may read these topics, but its offsets cannot be read: {}", cause.message);
+            return vec![
+                (!group.is_synchronized)
+                    .then(|| finding("unreadable", group, message, cause.remedy.clone())),
+            ];
+        }
+        let read = group.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
+        let (earlier, moving): (Offsets<'_>, Offsets<'_>) =
+            read.partition(|(at, _)| self.cut_over.contains(&at.0));
+        let mut findings = vec![late_commit(group, &earlier), self.unsupported(group)];
+        if !moving.is_empty() {
+            findings.extend([
+                not_synchronized(group, &moving),
+                moved(group, &moving),
+                self.uncopied(group),
+            ]);
+            findings.extend([
+                missed(group, &moving),
+                self.skipped(group, &moving),
+                inexact(group, &moving),
+            ]);
+        }
+        findings
+    }
+
+    fn unsupported(&self, group: &Group) -> Option<Finding> {
+        let (message, remedy) = if group.on_source != Membership::Unknown {
+            return None;
+        } else if group.partitions.is_empty() && group.other_topics.is_empty() {
+            (
+                "is a share group, or a streams group without offsets, so its progress cannot be read or moved",
+                "if it reads these topics, let it finish them on the source, and set its start on the target",
+            )
+        } else if self.has_unread.contains(group.name.as_str()) {
+            (
+                "is a streams group with unread records, and whether it has stopped cannot be determined",
+                "let it read to the end, or check with `kafka-streams-groups.sh` that it has no members",
+            )
+        } else {
+            return None;
+        };
+        Some(finding("unsupported", group, message.to_owned(), remedy.to_owned()))
+    }
+
+    /// Reports the topics that a group needs and will not find on the target.
+    fn uncopied(&self, group: &Group) -> Option<Finding> {
+        let target_of =
+            |topic: &str| rule_of(&self.task.topics, topic).map(|rule| rule.renamed(topic));
+        let read = group
+            .other_topics
+            .iter()
+            .filter(|(topic, has_moved)| !**has_moved && target_of(topic).is_none());
+        let internal = self.source_topics.iter().filter(|topic| {
+            self.is_streams_topic(topic, &group.name) && target_of(topic).as_ref() != Some(*topic)
+        });
+        let topics: BTreeSet<_> = read.map(|(topic, _)| topic).chain(internal).cloned().collect();
+        let topics = listed(&Vec::from_iter(topics), ", ");
+        let message = format!(
+            "also reads or keeps its state in {topics}, which it will not find on the target"
+        );
+        let remedy = "add these topics to the task; Kafka Streams needs its internal topics under the same names";
+        (group.is_synchronized && !topics.is_empty())
+            .then(|| finding("uncopied", group, message, remedy.to_owned()))
+    }
+
+    /// Whether a topic is internal to the application `group`, and not to one with a longer name.
+    fn is_streams_topic(&self, topic: &str, group: &str) -> bool {
+        let has_prefix =
+            |name: &str| topic.strip_prefix(name).is_some_and(|rest| rest.starts_with('-'));
+        has_prefix(group)
+            && STREAMS_SUFFIXES.iter().any(|suffix| topic.ends_with(suffix))
+            && !self
+                .groups
+                .iter()
+                .any(|other| other.name.len() > group.len() && has_prefix(&other.name))
+    }
+
+    fn skipped(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+        let (count, partitions) = total(offsets, |it| it.losses.skipped)?;
+        let ((topic, partition), first) =
+            offsets.iter().find_map(|(at, it)| Some((at, it.losses.first_skipped?)))?;
+        let message = format!(
+            "would skip {count} that this task did not write, in the copies of {partitions}"
+        );
+        let remedy = format!(
+            "to read those, and the later copies again, reset it in each partition and accept `moved`, as in \
+             `kafka-consumer-groups.sh --bootstrap-server {} --group {} --reset-offsets --topic {}:{partition} \
+             --to-offset {first} --execute`",
+            self.task.target.brokers.join(","),
+            shell_word(&group.name),
+            rule_of(&self.task.topics, topic)?.renamed(topic),
+        );
+        let was_reset =
+            offsets.iter().all(|(_, it)| it.losses.skipped.records == 0 || is_before_skipped(it));
+        (!was_reset).then(|| Finding {
+            records: Some(count.records),
+            ..finding("skipped", group, message, remedy)
+        })
+    }
+}
+
+fn is_before_skipped(offsets: &PartitionOffsets) -> bool {
+    offsets.has_moved()
+        && offsets.target.as_ref().map(|it| it.offset) <= offsets.losses.first_skipped
+}
+
+fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+    let lost = |it: &PartitionOffsets| {
+        let Losses { mut uncopied, deleted, .. } = it.losses;
+        // A group that has moved may have read the copies before they were deleted.
+        uncopied += if it.has_moved() { Count::default() } else { deleted };
+        uncopied
+    };
+    let (count, partitions) = total(offsets, lost)?;
+    let (at, first) = offsets.iter().find(|(_, it)| lost(it).records > 0)?;
+    let message = format!(
+        "would miss {count} in {partitions}, which it has not read and the target does not have"
+    );
+    let remedy = format!(
+        "let it read them on the source, or copy them: pause the task, rewind each partition as in `tidewire task \
+         rewind <task> --to {}/{}={} --yes`, and resume it",
+        at.0,
+        at.1,
+        first.source.as_ref()?.offset
+    );
+    Some(Finding { records: Some(count.records), ..finding("missed", group, message, remedy) })
+}
+
+fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+    let partitions = select(offsets, |it| {
+        !it.has_moved() && it.translation.is_some_and(|it| it.precision == Precision::Inexact)
+    })?;
+    let message = format!(
+        "may read records again in {partitions}: they were copied twice, or the offset map and the records do not \
+         determine its offset"
+    );
+    Some(finding("inexact", group, message, "let it read to the end on the source".to_owned()))
+}
+
+fn moved(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+    let partitions = select(offsets, |it| it.has_moved() && !it.has_moved_exactly())?;
+    let message = format!(
+        "has committed offsets of its own in the copies of {partitions}, which are not known to continue those on \
+         the source"
+    );
+    let remedy =
+        "if they come from a trial, delete them with `kafka-consumer-groups.sh --delete-offsets`";
+    Some(finding("moved", group, message, remedy.to_owned()))
+}
+
+fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+    let partitions = select(offsets, |it| !group.is_synchronized && !it.has_moved())?;
+    let message = format!(
+        "reads {partitions}, but is not in syncGroups, so auto.offset.reset decides where it starts"
+    );
+    Some(finding("not_synchronized", group, message, "add it to syncGroups".to_owned()))
+}
+
+/// Reports a group that has committed on the source since its topics were cut over.
+fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+    let is_late = |it: &PartitionOffsets| match it.own_commit().or(it.history.written) {
+        Some(last) => it.source.as_ref().is_some_and(|source| source.offset != last.source_offset),
+        None => it.target.is_none(),
+    };
+    let partitions = select(offsets, |it| group.is_synchronized && is_late(it))?;
+    let (at, _) = offsets.iter().find(|(_, it)| is_late(it))?;
+    let message = format!(
+        "has committed on the source in {partitions} since its offsets were last translated"
+    );
+    let remedy = format!(
+        "stop it on both clusters, run `tidewire task resume <task> --topic {}` for each topic, and cut over again",
+        at.0
+    );
+    Some(finding("outdated", group, message, remedy))
+}
+
+/// Names the partitions whose offsets satisfy `has`, if there are any.
+fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Option<String> {
+    let names = offsets
+        .iter()
+        .filter(|(_, it)| has(it))
+        .map(|((topic, partition), _)| format!("{topic}/{partition}"));
+    Some(listed(&Vec::from_iter(names), ", ")).filter(|names| !names.is_empty())
+}
+
+/// Adds up a count, and names the partitions that contribute to it.
+fn total(
+    offsets: &Offsets<'_>,
+    count: impl Fn(&PartitionOffsets) -> Count,
+) -> Option<(Count, String)> {
+    let mut sum = Count::default();
+    offsets.iter().for_each(|(_, it)| sum += count(it));
+    Some((sum, select(offsets, |it| count(it).records > 0)?))
+}
+
+fn finding(kind: &str, group: &Group, message: String, remedy: String) -> Finding {
+    let object = format!("consumer group {}", group.name.escape_debug());
+    let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+    Finding { name: format!("{kind}:{}", group.name), fault, records: None }
+}

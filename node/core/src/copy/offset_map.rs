@@ -1,0 +1,150 @@
+//! Maintains offset maps, and translates offsets with them (docs/adr/0035-record-an-offset-map.md).
+
+mod content;
+mod losses;
+mod recorder;
+#[cfg(test)]
+mod tests;
+mod thin;
+mod translate;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use tidewire_shared::{MapPoint, OffsetMap};
+
+pub use losses::{Count, Losses};
+pub use recorder::MapRecorder;
+pub use thin::{Detail, append, trim};
+pub use translate::{Precision, RangeLog, Translation, Translator};
+
+/// The part of a map between two of its points.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    start: MapPoint,
+    end: MapPoint,
+}
+
+impl Span {
+    fn all(points: &[MapPoint]) -> impl Iterator<Item = Self> {
+        points
+            .iter()
+            .zip(points.iter().skip(1))
+            .map(|(start, end)| Self { start: *start, end: *end })
+    }
+
+    fn source(self) -> Range<i64> {
+        self.start.source..self.end.source
+    }
+
+    fn target(self) -> Range<i64> {
+        self.start.target..self.end.target
+    }
+
+    fn copied(self) -> i64 {
+        self.end.copied - self.start.copied
+    }
+
+    fn skipped(self) -> i64 {
+        self.end.skipped - self.start.skipped
+    }
+
+    fn foreign(self) -> i64 {
+        self.end.foreign - self.start.foreign
+    }
+
+    fn is_rewound(self) -> bool {
+        self.end.pass != self.start.pass
+    }
+
+    /// Whether both logs got the same committed records.
+    fn is_plain(self) -> bool {
+        self.skipped() == 0 && self.foreign() == 0 && !self.is_rewound()
+    }
+
+    /// Whether every one of these offsets of the span has a copied record.
+    fn fills(self, offsets: Range<i64>) -> bool {
+        self.is_plain() && offsets.end - offsets.start == self.copied()
+    }
+}
+
+/// Returns whether a stored map reaches up to the position `source`.
+#[must_use]
+pub fn is_current(stored: Option<&OffsetMap>, source: i64) -> bool {
+    stored.and_then(|map| map.points.last()).is_some_and(|last| last.source == source)
+}
+
+/// Returns the stored map if it is current. Otherwise starts one at the position `source` and the
+/// target's end offset `target`.
+#[must_use]
+pub fn open(stored: Option<&OffsetMap>, source: i64, target: i64) -> OffsetMap {
+    match stored {
+        Some(map) if is_current(stored, source) => map.clone(),
+        _ => OffsetMap {
+            points: Arc::new(vec![MapPoint { source, target, ..MapPoint::default() }]),
+            has_unmapped_past: target > 0 && !stored.is_some_and(|map| map.points.is_empty()),
+            ..OffsetMap::default()
+        },
+    }
+}
+
+/// Records that the copy continues at another source offset. In a recreated topic, no offset continues
+/// the earlier ones.
+pub fn move_source(map: &mut OffsetMap, source: i64, is_recreated: bool) {
+    let Some(&last) = map.points.last() else { return };
+    let moved = match is_recreated || source < last.source {
+        true => MapPoint { source, pass: last.pass + 1, ..last },
+        false => MapPoint { source, skipped: last.skipped + source - last.source, ..last },
+    };
+    append(map, &[moved], Detail::POSITION);
+}
+
+/// Adds the points of an earlier version of the same map. Does nothing if `earlier` is another map, or
+/// describes writes that were repeated after a failure.
+pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
+    let Some(last) = map.points.last().filter(|_| map.points.first() == earlier.points.first())
+    else {
+        return;
+    };
+    let details = earlier.points.iter().filter(|point| *point < last);
+    let mut points: Vec<_> = map.points.iter().chain(details).copied().collect();
+    points.sort_unstable();
+    points.dedup();
+    let is_possible = |span: Span| {
+        let (source, target) = (span.source(), span.target());
+        span.copied().min(span.skipped()).min(span.foreign()) >= 0
+            && target.end - target.start >= span.copied() + span.foreign()
+            && (span.is_rewound() || source.end - source.start >= span.copied() + span.skipped())
+    };
+    if Span::all(&points).all(is_possible) {
+        map.points = Arc::new(points);
+    }
+}
+
+/// Returns the map from the target to the source. It covers only what was copied since the last rewind.
+#[must_use]
+pub fn invert(map: &OffsetMap) -> OffsetMap {
+    let last = map.points.last().copied().unwrap_or_default();
+    let inverted =
+        map.points.iter().filter(|point| point.pass == last.pass).map(|point| MapPoint {
+            pass: 0,
+            source: point.target,
+            target: point.source,
+            skipped: point.foreign,
+            foreign: point.skipped,
+            ..*point
+        });
+    OffsetMap {
+        points: Arc::new(inverted.collect()),
+        has_unmapped_past: map.has_unmapped_past || last.pass > 0,
+        has_pending_marker: false,
+        returned_until: Some(last.source),
+    }
+}
+
+/// Returns the ranges of target offsets that lie between copies and hold none, in ascending order.
+#[must_use]
+pub fn foreign_ranges(map: &OffsetMap) -> Vec<Range<i64>> {
+    let spans = Span::all(&map.points).filter(|span| span.foreign() > 0 && span.copied() == 0);
+    spans.map(Span::target).collect()
+}

@@ -1,0 +1,141 @@
+//! Translates an offset by comparing records, where the map cannot count them: after compaction or
+//! retention inside a thinned span, and in records that were copied without a map.
+
+use std::collections::HashSet;
+
+use tidewire_shared::{Fault, MapPoint};
+
+use super::translate::{Boundary, READ_LIMIT, read};
+use super::{RangeLog, Span, Translator};
+use crate::copy::{LogRecord, RecordFingerprint};
+
+/// The numbers of offsets to go back in turn until a record is found. Transaction markers and aborted
+/// records occupy offsets too.
+const LOOK_BACK: [i64; 2] = [64, 65_536];
+/// The number of unread records whose timestamps decide where a search begins.
+const SAMPLE_RECORDS: usize = 1_000;
+
+impl<L: RangeLog> Translator<'_, L> {
+    /// Translates an offset inside a span that is short enough to read.
+    ///
+    /// The result is at the first unread record that both logs still have. An unread record that the
+    /// source has compacted would not be read there either.
+    pub(super) fn align(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
+        let fallback = Boundary { offset: span.start.target, is_exact: false };
+        if self.source.offsets().is_none_or(|source| offset < source.start) { return Ok(fallback); }
+        let source = read(&mut self.source, span.source(), READ_LIMIT)?;
+        let target = read(&mut self.target, span.target(), READ_LIMIT)?;
+        let logs = Alignment::new(&source, &target, offset);
+        let rest = &logs.target[logs.first_unread..];
+        // A consumed record that the source has removed can be identical to an unread one.
+        let is_unique =
+            rest.first().is_none_or(|next| count(rest, next) <= count(&logs.unread, next));
+        let is_source_complete = i64::try_from(source.len()) == Ok(span.copied() + span.skipped());
+        let is_trimmed = self.target.offsets().is_some_and(|it| it.start > span.start.target);
+        if is_trimmed && rest != logs.unread {
+            return Ok(fallback);
+        }
+        let is_exact = logs.after_consumed <= logs.first_unread
+            && is_unique
+            && (span.is_plain() || is_source_complete)
+            ;
+        let offset = target.get(logs.first_unread).map_or(span.end.target, |it| it.offset);
+        Ok(Boundary { offset, is_exact })
+    }
+
+    /// Translates an offset between two points that may be far apart. Timestamps narrow the search.
+    ///
+    /// The result is exact only if the target continues with the very records that are unread, up to
+    /// `end`, and repeats none of the others.
+    pub(super) fn search(
+        &mut self,
+        start: Option<MapPoint>,
+        end: MapPoint,
+        offset: i64,
+    ) -> Result<Boundary, Fault> {
+        let start = start.unwrap_or_default();
+        let fallback = Boundary { offset: start.target, is_exact: false };
+        if self.source.offsets().is_none_or(|source| offset < source.start) {
+            return Ok(fallback);
+        }
+        let mut sample = Vec::new();
+        for distance in LOOK_BACK {
+            if sample.is_empty() {
+                sample = read(
+                    &mut self.source,
+                    (offset - distance).max(start.source)..offset,
+                    READ_LIMIT,
+                )?;
+            }
+        }
+        sample.extend(read(&mut self.source, offset..end.source, SAMPLE_RECORDS)?);
+        let (mut from_source, mut from_target) = (start.source, start.target);
+        // Start 1 ms early: a time index may point past the first of several records with one timestamp.
+        if let Some(since) = sample.iter().map(|it| it.timestamp - 1).min().filter(|it| *it >= 0) {
+            from_source = from_source.max(self.source.offset_at(since)?.unwrap_or(0).min(offset));
+            from_target = from_target.max(self.target.offset_at(since)?.unwrap_or(0));
+        }
+        let source = read(&mut self.source, from_source..end.source, READ_LIMIT)?;
+        let target = read(&mut self.target, from_target..end.target, READ_LIMIT)?;
+        let is_complete = source.len().max(target.len()) < READ_LIMIT;
+
+        let logs = Alignment::new(&source, &target, offset);
+        let (before, rest) = logs.target.split_at(logs.first_unread);
+        let (index, is_exact) = match (logs.consumed.last(), logs.unread.first()) {
+            (_, Some(next)) if rest.first() == Some(next) => {
+                let is_adjacent = logs.consumed.is_empty() || logs.after_consumed == before.len();
+                let index = if logs.consumed.is_empty() {
+                    before.len()
+                } else {
+                    logs.after_consumed.min(before.len())
+                };
+                (index, is_adjacent && rest == logs.unread)
+            }
+            (Some(last), None)
+                if is_complete
+                    && (1..=count(&logs.consumed, last)).contains(&count(before, last)) =>
+            {
+                let index = before.iter().rposition(|it| it == last).map_or(0, |index| index + 1);
+                (index, index == before.len())
+            }
+            (None, None) if target.is_empty() => (0, true),
+            _ => return Ok(fallback),
+        };
+        let offset = target.get(index).map_or(end.target, |it| it.offset);
+        Ok(Boundary { offset, is_exact: is_exact && is_complete })
+    }
+}
+
+/// The records of both logs around a source offset.
+struct Alignment {
+    consumed: Vec<RecordFingerprint>,
+    unread: Vec<RecordFingerprint>,
+    target: Vec<RecordFingerprint>,
+    /// The index in `target` after the last record that equals a consumed one, or 0.
+    after_consumed: usize,
+    /// The index in `target` of the first record that equals an unread one, or its length.
+    first_unread: usize,
+}
+
+impl Alignment {
+    fn new(source: &[LogRecord], target: &[LogRecord], offset: i64) -> Self {
+        let keeps_timestamps =
+            !source.iter().chain(target).any(|it| it.is_restamped || it.timestamp == 0);
+        let fingerprints = |records: &[LogRecord]| -> Vec<_> {
+            let all = records.iter().map(|it| it.fingerprint);
+            all.map(|it| if keeps_timestamps { it } else { it.without_timestamp() }).collect()
+        };
+        let (consumed, unread) = source.split_at(source.partition_point(|it| it.offset < offset));
+        let [consumed, unread, target] = [consumed, unread, target].map(fingerprints);
+        let [is_consumed, is_unread] = [&consumed, &unread].map(HashSet::<_>::from_iter);
+        let after_consumed =
+            target.iter().rposition(|it| is_consumed.contains(it)).map_or(0, |it| it + 1);
+        let first_unread =
+            target.iter().position(|it| is_unread.contains(it)).unwrap_or(target.len());
+        Self { consumed, unread, target, after_consumed, first_unread }
+    }
+}
+
+fn count(records: &[RecordFingerprint], wanted: &RecordFingerprint) -> usize {
+    records.iter().filter(|it| *it == wanted).count()
+}

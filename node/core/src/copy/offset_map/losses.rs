@@ -1,0 +1,158 @@
+//! Counts the records that a group would never read if it continued at a translated offset, and checks
+//! the translation against the logs themselves.
+
+use std::fmt;
+use std::ops::{AddAssign, Range};
+
+use tidewire_shared::Fault;
+
+use super::translate::{available, read};
+use super::{Precision, RangeLog, Span, Translation, Translator};
+
+/// Longer ranges are counted by their offsets.
+const COUNT_LIMIT: usize = 10_000;
+
+/// A number of records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Count {
+    /// The number.
+    pub records: u64,
+    /// Whether it is only an upper bound.
+    pub is_bound: bool,
+}
+
+impl Count {
+    fn up_to(records: i64) -> Self {
+        let records = u64::try_from(records).unwrap_or(0);
+        Self { records, is_bound: records > 0 }
+    }
+}
+
+impl AddAssign for Count {
+    fn add_assign(&mut self, other: Self) {
+        *self = Self {
+            records: self.records + other.records,
+            is_bound: self.is_bound || other.is_bound,
+        };
+    }
+}
+
+impl fmt::Display for Count {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (bound, plural) =
+            (if self.is_bound { "up to " } else { "" }, if self.records == 1 { "" } else { "s" });
+        write!(f, "{bound}{} record{plural}", self.records)
+    }
+}
+
+/// What a group would not read in one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// Unread source records that were never copied.
+    pub uncopied: Count,
+    /// Unread source records whose copies were deleted.
+    pub deleted: Count,
+    /// Records of other producers before the translated offset.
+    pub skipped: Count,
+    /// The target offset from which the group would read those too.
+    pub first_skipped: Option<i64>,
+}
+
+impl Losses {
+    /// Whether the group would read everything.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.uncopied.records + self.deleted.records + self.skipped.records == 0
+    }
+}
+
+impl<L: RangeLog> Translator<'_, L> {
+    /// Translates an offset and counts its losses. Unless compaction may have removed either record, the
+    /// translation stays exact only if the same record is next in both logs.
+    ///
+    /// # Errors
+    /// If a log cannot be read.
+    pub fn prove(
+        &mut self,
+        offset: i64,
+        is_compacted: bool,
+    ) -> Result<(Translation, Losses), Fault> {
+        let (mut translation, last) = (self.translate(offset)?, self.last());
+        let mut losses = Losses { uncopied: self.count_uncopied(offset)?, ..Losses::default() };
+        self.count_skipped(translation.offset, &mut losses)?;
+
+        // What the source has deleted too is not lost by moving.
+        let readable = self.source.offsets().map_or(offset, |source| offset.max(source.start));
+        let next_copy =
+            if readable == offset { translation } else { self.translate(readable)? }.next_copy;
+        let target_start = self.target.offsets().map_or(0, |target| target.start);
+        losses.deleted = Count::up_to(target_start.min(last.target) - next_copy);
+
+        let is_comparable = losses.is_empty() && !is_compacted && self.source.offsets().is_some();
+        if is_comparable && translation.precision == Precision::Exact {
+            let next = |log: &mut L, offsets| {
+                Ok::<_, Fault>(
+                    read(log, offsets, 1)?.first().map(|it| it.fingerprint.without_timestamp()),
+                )
+            };
+            let original = next(&mut self.source, readable..last.source)?;
+            if original != next(&mut self.target, next_copy..last.target)? {
+                translation.precision = Precision::Inexact;
+            }
+        }
+        Ok((translation, losses))
+    }
+
+    fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
+        let (first, pass) = (self.first(), self.pass_of(offset).first().map_or(0, |it| it.pass));
+        let mut total = Count::default();
+        if pass == first.pass && !self.map.has_unmapped_past {
+            total += count(&mut self.source, offset..first.source)?;
+        }
+        for span in Span::all(&self.map.points).filter(|it| it.end.pass >= pass && it.skipped() > 0)
+        {
+            let unread = span.start.source.max(offset)..span.end.source;
+            total += if span.is_rewound() {
+                Count::up_to(if span.end.pass > pass { span.skipped() } else { 0 })
+            } else if span.copied() == 0 {
+                count(&mut self.source, unread)?
+            } else {
+                let unread = available(&self.source, unread);
+                Count::up_to(span.skipped().min(unread.end - unread.start))
+            };
+        }
+        Ok(total)
+    }
+
+    fn count_skipped(&mut self, translated: i64, losses: &mut Losses) -> Result<(), Fault> {
+        let (map, first) = (self.map, self.first());
+        let has_own_past = map.has_unmapped_past || map.returned_until.is_some();
+        let existing = (!has_own_past).then_some((0..first.target, None));
+        let spans = Span::all(&map.points).filter(|span| span.foreign() > 0);
+        let ranges =
+            spans.map(|span| (span.target(), (span.copied() > 0).then_some(span.foreign())));
+        for (offsets, among_copies) in existing.into_iter().chain(ranges) {
+            let offsets = available(&self.target, offsets.start..offsets.end.min(translated));
+            let skipped = match (among_copies, self.foreign.get(&offsets)) {
+                (Some(foreign), _) => Count::up_to(foreign.min(offsets.end - offsets.start)),
+                (None, Some(counted)) => *counted,
+                (None, None) => {
+                    let counted = count(&mut self.target, offsets.clone())?;
+                    *self.foreign.entry(offsets.clone()).or_insert(counted)
+                }
+            };
+            losses.skipped += skipped;
+            losses.first_skipped =
+                losses.first_skipped.or_else(|| (skipped.records > 0).then_some(offsets.start));
+        }
+        Ok(())
+    }
+}
+
+fn count(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<Count, Fault> {
+    let offsets = available(log, offsets);
+    Ok(match read(log, offsets.clone(), COUNT_LIMIT)?.len() {
+        COUNT_LIMIT => Count::up_to(offsets.end - offsets.start),
+        records => Count { records: records as u64, is_bound: false },
+    })
+}

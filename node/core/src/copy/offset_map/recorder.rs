@@ -1,0 +1,131 @@
+//! Extends a partition's map with each commit, from the source offsets that were sent and the target
+//! offsets that the brokers acknowledged. Both arrive as ranges, in the same order.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use tidewire_shared::{MapPoint, OffsetMap};
+
+use super::{Detail, append, open};
+
+/// Records what one partition's open transaction has copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MapRecorder {
+    /// The map of the position record.
+    map: OffsetMap,
+    is_transactional: bool,
+    runs: Vec<Run>,
+    acknowledged: VecDeque<Range<i64>>,
+}
+
+/// Consecutive source offsets whose records were all sent, or all left out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Run {
+    offsets: Range<i64>,
+    is_skipped: bool,
+    bytes: i64,
+}
+
+impl MapRecorder {
+    /// Continues a map that has at least one point.
+    #[must_use]
+    pub fn new(map: OffsetMap, is_transactional: bool) -> Self {
+        Self { map, is_transactional, runs: Vec::new(), acknowledged: VecDeque::new() }
+    }
+
+    /// Returns the map up to the last [`Self::seal`].
+    #[must_use]
+    pub fn map(&self) -> &OffsetMap {
+        &self.map
+    }
+
+    /// Notes that the records at these source offsets were sent.
+    pub fn send(&mut self, offsets: Range<i64>, bytes: i64) {
+        self.push(Run { offsets, is_skipped: false, bytes });
+    }
+
+    /// Notes that the record at this source offset was left out.
+    pub fn skip(&mut self, offset: i64) {
+        self.push(Run { offsets: offset..offset + 1, is_skipped: true, bytes: 0 });
+    }
+
+    fn push(&mut self, run: Run) {
+        match self.runs.last_mut() {
+            Some(last)
+                if (last.offsets.end, last.is_skipped) == (run.offsets.start, run.is_skipped) =>
+            {
+                (last.offsets.end, last.bytes) = (run.offsets.end, last.bytes + run.bytes);
+            }
+            _ => self.runs.push(run),
+        }
+    }
+
+    /// Notes the target offsets of the oldest records that were not acknowledged yet.
+    pub fn acknowledge(&mut self, offsets: Range<i64>) {
+        self.acknowledged.push_back(offsets);
+    }
+
+    /// Ends a transaction whose records are all acknowledged, and whose position is `source`. Returns
+    /// the points that it adds, or `None` if the map is unchanged.
+    ///
+    /// If the acknowledged offsets cannot follow the map, as in a recreated target, a new map begins.
+    pub fn seal(&mut self, source: i64) -> Option<Vec<MapPoint>> {
+        let last = *self.map.points.last()?;
+        if self.runs.is_empty() && last.source == source {
+            return None;
+        }
+        if let Some((run, first)) = self.runs.first().zip(self.acknowledged.front())
+            && first.start < last.target
+        {
+            self.map = open(None, run.offsets.start, first.start.max(0));
+        }
+        let end = self.acknowledged.back().map(|last| last.end.max(0));
+        let points = self.new_points(source);
+        self.acknowledged.clear();
+        match &points {
+            Some(points) => append(&mut self.map, points, Detail::POSITION),
+            None => self.map = open(None, source, end.unwrap_or(last.target)),
+        }
+        self.map.has_pending_marker |= self.is_transactional && end.is_some();
+        Some(points.unwrap_or_default())
+    }
+
+    /// Pairs the sent offsets with the acknowledged ones. Returns `None` if they do not correspond.
+    fn new_points(&mut self, source: i64) -> Option<Vec<MapPoint>> {
+        let (mut points, runs) = (Vec::new(), std::mem::take(&mut self.runs));
+        let (mut at, mut markers) =
+            (*self.map.points.last()?, i64::from(self.map.has_pending_marker));
+        let mut advance = |to: MapPoint, at: &mut MapPoint| {
+            points.extend((to != *at).then_some(to));
+            *at = to;
+        };
+        for Run { offsets, is_skipped, mut bytes } in runs {
+            advance(MapPoint { source: offsets.start, ..at }, &mut at);
+            if is_skipped {
+                let skipped = at.skipped + offsets.end - offsets.start;
+                advance(MapPoint { source: offsets.end, skipped, ..at }, &mut at);
+            }
+            while at.source < offsets.end {
+                let batch = self.acknowledged.pop_front().filter(|it| it.start >= at.target)?;
+                let foreign =
+                    at.foreign + (batch.start - at.target - std::mem::take(&mut markers)).max(0);
+                advance(MapPoint { target: batch.start, foreign, ..at }, &mut at);
+
+                let count = (batch.end - batch.start).min(offsets.end - at.source);
+                let share = bytes / (offsets.end - at.source) * count;
+                let (source, target, copied) =
+                    (at.source + count, at.target + count, at.copied + count);
+                advance(
+                    MapPoint { source, target, copied, bytes: at.bytes + share, ..at },
+                    &mut at,
+                );
+                bytes -= share;
+                if target < batch.end {
+                    self.acknowledged.push_front(target..batch.end);
+                }
+            }
+        }
+        advance(MapPoint { source, ..at }, &mut at);
+        self.acknowledged.is_empty().then_some(points)
+    }
+}

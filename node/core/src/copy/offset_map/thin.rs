@@ -1,0 +1,108 @@
+//! Keeps maps small. Recent spans stay short, because most groups are near the end of a partition.
+
+use std::sync::Arc;
+
+use tidewire_shared::{MapPoint, OffsetMap};
+
+use super::Span;
+
+/// The size up to which spans are merged. Translating an offset inside a span means reading it.
+const SPAN_RECORDS: i64 = 100_000;
+const SPAN_BYTES: i64 = 32 << 20;
+
+/// How many points a map keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct Detail {
+    /// The number to which merging reduces a map, as far as that costs only longer reads.
+    pub(super) wanted: usize,
+    /// The number above which spans are merged even if their offsets may then be untranslatable.
+    pub(super) limit: usize,
+}
+
+impl Detail {
+    /// For the position record, which every commit writes.
+    pub const POSITION: Self = Self { wanted: 2, limit: 4 };
+
+    /// For the detailed maps of a shard with this many partitions.
+    #[must_use]
+    pub fn for_partitions(count: usize) -> Self {
+        Self { wanted: (16_384 / count.max(1)).clamp(16, 512), limit: 4_096 }
+    }
+
+    /// For the points that wait in memory until they are added to such a map.
+    #[must_use]
+    pub fn for_recent(self) -> Self {
+        Self { limit: self.wanted * 2, ..self }
+    }
+
+    /// Returns whether the records since `saved` are more than a quarter of a span, or anything that a
+    /// later reader could not reconstruct by counting.
+    #[must_use]
+    pub fn is_worth_saving(saved: MapPoint, last: MapPoint) -> bool {
+        let span = Span { start: saved, end: last };
+        !span.is_plain()
+            || span.copied() > SPAN_RECORDS / 4
+            || last.bytes - saved.bytes > SPAN_BYTES / 4
+    }
+}
+
+/// Adds points to the end of a map, and thins it.
+pub fn append(map: &mut OffsetMap, later: &[MapPoint], detail: Detail) {
+    let points = Arc::make_mut(&mut map.points);
+    points.extend_from_slice(later);
+    merge(points, 2, is_implied);
+    let is_bounded = |span: Span| {
+        span.copied() <= SPAN_RECORDS && span.end.bytes - span.start.bytes <= SPAN_BYTES
+    };
+    merge_by_age(points, detail.wanted, |span| span.is_plain() && is_bounded(span));
+    merge_by_age(points, detail.limit, Span::is_plain);
+    merge_by_age(points, detail.limit, |_| true);
+}
+
+/// Removes the details of records that the target has deleted, given its log start offset.
+pub fn trim(map: &mut OffsetMap, target_start: i64) {
+    let deleted = map.points.partition_point(|point| point.target < target_start);
+    if deleted > 2 {
+        Arc::make_mut(&mut map.points).drain(1..deleted - 1);
+    }
+}
+
+/// Whether the points inside a span say nothing that its ends do not.
+fn is_implied(span: Span) -> bool {
+    match span.copied() {
+        0 => span.is_plain(),
+        _ => span.fills(span.source()) && span.fills(span.target()),
+    }
+}
+
+/// Merges spans until `goal` points remain, first those that are smallest for their age.
+fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span) -> bool) {
+    let newest = points.last().map_or(0, |last| last.copied);
+    let mut tolerance = 1_i64;
+    while points.len() > goal {
+        let is_last_pass = tolerance > newest.saturating_mul(64);
+        merge(points, goal, |span| {
+            let age = newest - span.end.copied + 1;
+            span.copied().saturating_mul(64) <= age.saturating_mul(tolerance) && may_merge(span)
+        });
+        if is_last_pass || tolerance == i64::MAX {
+            return;
+        }
+        tolerance = tolerance.saturating_mul(4);
+    }
+}
+
+/// Removes points, oldest first, if `may_merge` accepts the span that results.
+fn merge(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span) -> bool) {
+    let (mut excess, mut length) = (points.len().saturating_sub(goal), points.len().min(1));
+    for index in 1..points.len() {
+        let merged = points.get(index + 1).map(|end| Span { start: points[length - 1], end: *end });
+        if excess > 0 && merged.is_some_and(&may_merge) {
+            excess -= 1;
+        } else {
+            points[length] = points[index];
+            length += 1;
+        }
+    }
+    points.truncate(length);
+}

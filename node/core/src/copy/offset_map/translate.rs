@@ -1,0 +1,204 @@
+//! Finds the target offset for a source offset: by lookup where the map has every record, by counting
+//! the records of a thinned span, and by content where neither is possible.
+//!
+//! No translation is after the copy of an unread record. An exact one is also after the copy of every
+//! record that was read.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use tidewire_shared::{Fault, MapPoint, OffsetMap};
+
+use super::{Count, Span};
+use crate::copy::LogRecord;
+
+/// The most records that one translation reads from a log.
+pub(super) const READ_LIMIT: usize = 200_000;
+
+/// The committed records of a partition, in any order of access.
+pub trait RangeLog {
+    /// Returns the log start offset and the high watermark, or `None` if the log is gone. They must be
+    /// newer than the map.
+    fn offsets(&self) -> Option<Range<i64>>;
+
+    /// Returns the first `limit` records at `offsets`, which is a part of [`Self::offsets`].
+    ///
+    /// # Errors
+    /// If the partition cannot be read.
+    fn read(&mut self, offsets: Range<i64>, limit: usize) -> Result<Vec<LogRecord>, Fault>;
+
+    /// Returns the offset of the first record at or after a timestamp.
+    ///
+    /// # Errors
+    /// If the partition cannot be read.
+    fn offset_at(&mut self, millis: i64) -> Result<Option<i64>, Fault>;
+}
+
+/// How far a translation can be relied on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precision {
+    /// No record is read twice.
+    Exact,
+    /// The copy has not reached the source offset yet.
+    Ahead,
+    /// Records may be read twice.
+    Inexact,
+}
+
+/// The target offset for a source offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Translation {
+    /// The offset to commit.
+    pub offset: i64,
+    /// How far it can be relied on.
+    pub precision: Precision,
+    /// A target offset up to this one was committed before the copy began, and may be replaced.
+    pub replaces_until: Option<i64>,
+    /// The offset of the first unread copy, which may have been deleted, or a lower bound.
+    pub(crate) next_copy: i64,
+}
+
+/// Translates the offsets of one partition. With an inverted map and swapped logs, it translates back.
+#[derive(Debug)]
+pub struct Translator<'m, L> {
+    pub(super) map: &'m OffsetMap,
+    pub(super) source: L,
+    pub(super) target: L,
+    /// The numbers of other producers' records in ranges of the target.
+    pub(super) foreign: HashMap<Range<i64>, Count>,
+}
+
+/// A target offset that skips nothing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Boundary {
+    pub(super) offset: i64,
+    pub(super) is_exact: bool,
+}
+
+impl<'m, L: RangeLog> Translator<'m, L> {
+    /// Creates a translator for a map that has at least one point.
+    pub fn new(map: &'m OffsetMap, source: L, target: L) -> Self {
+        Self { map, source, target, foreign: HashMap::new() }
+    }
+
+    /// Returns the logs of the source and the target.
+    pub fn into_logs(self) -> (L, L) {
+        (self.source, self.target)
+    }
+
+    /// Translates the offset of the next source record to read.
+    ///
+    /// # Errors
+    /// If a log cannot be read.
+    pub fn translate(&mut self, offset: i64) -> Result<Translation, Fault> {
+        let (pass, target) = (self.pass_of(offset), self.target.offsets().unwrap_or(0..i64::MAX));
+        let (first, last) = (self.first(), self.last());
+        let index = pass.partition_point(|point| point.source < offset);
+        let span = Span::all(pass).nth(index.saturating_sub(1)).filter(|_| index > 0);
+        let (boundary, next_copy) = match span
+            .filter(|it| it.copied() > 0 && offset < it.end.source)
+        {
+            Some(span) => self.refine(span, offset).map(|it| (it, it.offset))?,
+            None if index == 0 && pass.first() == Some(&first) && self.map.has_unmapped_past => {
+                self.search(None, first, offset).map(|it| (it, it.offset))?
+            }
+            None => between_copies(pass, index.min(pass.len().saturating_sub(1))),
+        };
+        let is_repeated = pass.last() != Some(&last);
+        let is_truncated = target.end < last.target;
+        let precision = if !boundary.is_exact || is_repeated || is_truncated {
+            Precision::Inexact
+        } else if offset <= last.source {
+            Precision::Exact
+        } else if self.source.offsets().is_some_and(|source| offset > source.end) {
+            Precision::Inexact
+        } else {
+            Precision::Ahead
+        };
+        // A group that has read everything shows no lag only if it is after the last marker.
+        let is_drained = self.map.has_pending_marker
+            && (boundary.offset, target.end) == (last.target, last.target + 1);
+        let offset = match is_truncated {
+            true => target.start,
+            false => (boundary.offset + i64::from(is_drained)).max(target.start),
+        };
+        let replaces_until = match self.map.returned_until {
+            Some(returned_until) => Some(returned_until.min(offset)),
+            None => (!self.map.has_unmapped_past).then(|| first.target.min(target.start)),
+        };
+        Ok(Translation { offset, precision, replaces_until, next_copy })
+    }
+
+    pub(super) fn first(&self) -> MapPoint {
+        self.map.points.first().copied().unwrap_or_default()
+    }
+
+    pub(super) fn last(&self) -> MapPoint {
+        self.map.points.last().copied().unwrap_or_default()
+    }
+
+    /// Returns the points of the latest pass that began at or before a source offset, or of the first.
+    pub(super) fn pass_of(&self, offset: i64) -> &'m [MapPoint] {
+        let mut passes = self.map.points.chunk_by(|one, next| one.pass == next.pass);
+        let first = passes.next().unwrap_or_default();
+        passes.rfind(|pass| pass[0].source <= offset).unwrap_or(first)
+    }
+
+    /// Translates an offset inside a span that has copied records.
+    fn refine(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
+        let records = span.copied() + span.skipped().max(span.foreign());
+        let is_readable = usize::try_from(records).is_ok_and(|records| records < READ_LIMIT);
+        let complete = |log: &mut L, offsets| {
+            let records = if is_readable && span.is_plain() {
+                read(log, offsets, READ_LIMIT)?
+            } else {
+                Vec::new()
+            };
+            Ok::<_, Fault>((i64::try_from(records.len()) == Ok(span.copied())).then_some(records))
+        };
+        let consumed = match span.fills(span.source()) {
+            true => usize::try_from(offset - span.start.source).ok(),
+            false => complete(&mut self.source, span.source())?
+                .map(|all| all.partition_point(|it| it.offset < offset)),
+        };
+        let counted = match consumed {
+            Some(count) if span.fills(span.target()) => {
+                i64::try_from(count).ok().map(|it| span.start.target + it)
+            }
+            Some(count) => complete(&mut self.target, span.target())?
+                .map(|all| all.get(count).map_or(span.end.target, |it| it.offset)),
+            None => None,
+        };
+        match counted {
+            Some(offset) => Ok(Boundary { offset, is_exact: true }),
+            None if is_readable => self.align(span, offset),
+            None => self.search(Some(span.start), span.end, offset),
+        }
+    }
+}
+
+/// Translates an offset for which the same records are copied as for `pass[index]`. The result is before
+/// what other producers wrote after the last of them. Also returns the offset of the next copy.
+fn between_copies(pass: &[MapPoint], index: usize) -> (Boundary, i64) {
+    let copied = pass.get(index).map_or(0, |point| point.copied);
+    let equal = || pass.iter().filter(|point| point.copied == copied);
+    let foreign = equal().next().map_or(0, |point| point.foreign);
+    let offset = equal().rfind(|point| point.foreign == foreign).map_or(0, |point| point.target);
+    (Boundary { offset, is_exact: true }, equal().next_back().map_or(offset, |point| point.target))
+}
+
+/// Returns the part of `offsets` that a log still has.
+pub(super) fn available(log: &impl RangeLog, offsets: Range<i64>) -> Range<i64> {
+    let present = log.offsets().unwrap_or_default();
+    offsets.start.max(present.start)..offsets.end.min(present.end)
+}
+
+/// Returns the first `limit` records that a log still has at `offsets`.
+pub(super) fn read(
+    log: &mut impl RangeLog,
+    offsets: Range<i64>,
+    limit: usize,
+) -> Result<Vec<LogRecord>, Fault> {
+    let offsets = available(log, offsets);
+    if offsets.is_empty() { Ok(Vec::new()) } else { log.read(offsets, limit) }
+}

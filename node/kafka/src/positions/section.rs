@@ -1,0 +1,120 @@
+//! The parts of the positions topic that belong to no shard. They are written without transactions, and
+//! only the last record of each key counts.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::Fault;
+
+use super::read::{Log, client, watermarks};
+use super::{PARTITIONS, Positions, TOPIC};
+use crate::config::{Idempotence, Isolation, Settings};
+use crate::ffi::{Client, Record};
+use crate::producer::{PlainProducer, Sent};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One partition of the positions topic, with the offset up to which it has been read.
+#[derive(Debug)]
+pub struct Section {
+    settings: Settings,
+    partition: u32,
+    next: i64,
+    reader: Option<Arc<Client>>,
+    /// Absent at first and after an error.
+    producer: Option<PlainProducer>,
+}
+
+impl Positions {
+    /// Returns the section that holds offset maps. Shards use its partition last.
+    #[must_use]
+    pub fn maps(&self) -> Section {
+        self.section(PARTITIONS - 1)
+    }
+
+    /// Returns the section that holds the history of the offsets committed for consumer groups.
+    #[must_use]
+    pub fn commits(&self) -> Section {
+        self.section(PARTITIONS - 2)
+    }
+
+    fn section(&self, ordinal: u32) -> Section {
+        let (settings, partition) = (self.settings.clone(), self.partition_of(ordinal.into()));
+        Section { settings, partition, next: 0, reader: None, producer: None }
+    }
+}
+
+impl Section {
+    /// Passes each record since the previous call to `accept`, if its key starts with one of `prefixes`.
+    /// A tombstone or an undecodable value is `None`.
+    ///
+    /// # Errors
+    ///
+    /// If the partition cannot be read to its end. The next call repeats the records.
+    pub fn read(
+        &mut self,
+        prefixes: &[&str],
+        mut accept: impl FnMut(&str, Option<PositionRecord>),
+    ) -> Result<(), Fault> {
+        let reader = self
+            .reader
+            .take()
+            .map_or_else(|| client(&self.settings, Isolation::Uncommitted), Ok)?;
+        let (partition, deadline) = (self.partition, Instant::now() + TIMEOUT);
+        let log = Log {
+            client: &reader,
+            partition,
+            native: i32::try_from(partition).unwrap_or(i32::MAX),
+        };
+        let (low, end) = watermarks(&reader, log.native, partition, deadline)?;
+        if self.next.max(low) < end {
+            log.read_to(self.next.max(low), end, deadline, |_, key, value| {
+                if let Some(key) = str::from_utf8(key)
+                    .ok()
+                    .filter(|key| prefixes.iter().any(|it| key.starts_with(it)))
+                {
+                    accept(key, value.and_then(|value| PositionRecord::decode(value).ok()));
+                }
+                Ok(())
+            })?;
+        }
+        (self.next, self.reader) = (end, Some(reader));
+        Ok(())
+    }
+
+    /// Writes records, or tombstones for `None`, and waits until they are acknowledged.
+    ///
+    /// # Errors
+    ///
+    /// Any error of [`PlainProducer`]. Some of the records may have been written.
+    pub fn write(&mut self, records: Vec<(String, Option<PositionRecord>)>) -> Result<(), Fault> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let mut producer = match self.producer.take() {
+            Some(producer) => producer,
+            None => {
+                let mut producer = PlainProducer::create(&self.settings, Idempotence::Off)?;
+                producer.topic(TOPIC, None);
+                producer
+            }
+        };
+        for (key, value) in records {
+            let (key, value) = (Some(key.as_bytes()), value.map(|it| it.encode_to_vec()));
+            let record = Record {
+                partition: self.partition,
+                key,
+                value: value.as_deref(),
+                ..Record::default()
+            };
+            while producer.send_record(0, &record)? == Sent::Full {
+                producer.flush(TIMEOUT, || Ok(()))?;
+            }
+        }
+        producer.flush(TIMEOUT, || Ok(()))?;
+        self.producer = Some(producer);
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! Compares the topic settings and the ACLs that clients have in the two clusters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidewire_node_core::copy::cutover::{Finding, acl_findings, setting_differences};
+use tidewire_node_core::copy::precheck::setting_warnings;
+use tidewire_node_core::copy::{CopiedTopic, Layout, compacts};
+use tidewire_proto::cutover::v1::Group;
+use tidewire_shared::Fault;
+
+use crate::copy::inspection::InspectedTask;
+use crate::copy::metadata_sync::{CopiedTopics, TopicPair};
+use crate::runtime::target::REQUEST_TIMEOUT;
+
+/// The comparison for the topics that are not cut over yet. It is empty if the source is unreachable.
+pub(super) struct ClientChecks<'a> {
+    task: &'a InspectedTask,
+    topics: Vec<CopiedTopic>,
+    pub(super) warnings: Vec<String>,
+    /// The source topics from which compaction removes no records in either cluster.
+    pub(super) uncompacted: BTreeSet<String>,
+}
+
+impl<'a> ClientChecks<'a> {
+    pub(super) fn new(
+        task: &'a InspectedTask,
+        layout: Option<&Layout>,
+        cut_over: &BTreeSet<String>,
+    ) -> Result<Self, Fault> {
+        let topics = layout
+            .iter()
+            .flat_map(|it| it.topics())
+            .filter(|it| !cut_over.contains(&it.source.name));
+        let (source, target) = (Arc::clone(&task.source.topics), Arc::clone(&task.target.topics));
+        let topics = CopiedTopics { source, target, topics: topics.cloned().collect() };
+        let (mut warnings, mut uncompacted) = (Vec::new(), BTreeSet::new());
+        for TopicPair { copied, target_partitions, source, target } in topics.settings()? {
+            if let (Ok(source), Ok(target)) = (&source, &target) {
+                warnings.extend(setting_differences(&task.spec, &copied.target, source, target));
+                if [source, target]
+                    .iter()
+                    .all(|it| it.get("cleanup.policy").is_some_and(|it| !compacts(&it.value)))
+                {
+                    uncompacted.insert(copied.source.name.clone());
+                }
+            }
+            let problems = setting_warnings(&task.spec, copied, target_partitions, source, target);
+            warnings.extend(problems.into_iter().map(|it| it.fault.to_string()));
+        }
+        Ok(Self { task, topics: topics.topics, warnings, uncompacted })
+    }
+
+    pub(super) fn acl_findings(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
+        let InspectedTask { spec, source, target, .. } = self.task;
+        if !spec.sync_acls || self.topics.is_empty() {
+            return Ok(Vec::new());
+        }
+        let acls = [
+            source.topics.client_acls(REQUEST_TIMEOUT)?,
+            target.topics.client_acls(REQUEST_TIMEOUT)?,
+        ];
+        let groups: Vec<_> = groups.iter().map(|it| it.name.as_str()).collect();
+        Ok(acl_findings(spec, &self.topics, &groups, &acls))
+    }
+}

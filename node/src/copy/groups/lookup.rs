@@ -1,0 +1,206 @@
+//! Translates the offsets of many groups, and reads from the partitions where their maps need it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use tidewire_kafka::Isolation;
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_node_core::copy::offset_map::{RangeLog, Translator};
+use tidewire_node_core::copy::verify::Log;
+use tidewire_node_core::copy::{Group, LogRecord, PartitionKey, PartitionOffsets};
+use tidewire_shared::{Fault, FaultKind, OffsetMap};
+
+use super::{REQUEST_TIMEOUT, in_parallel};
+use crate::copy::clients::ClusterClient;
+use crate::copy::maps::Maps;
+use crate::copy::partition_log::{ClusterReader, Progress};
+
+/// Each thread may open two consumers, and hold a span of each log in memory.
+const THREADS: usize = 4;
+
+/// The offsets to translate in one partition, and their results.
+pub(in crate::copy) struct Lookup<'a, T> {
+    /// The partition from which the map leads.
+    pub(in crate::copy) from: PartitionKey,
+    pub(in crate::copy) to_topic: &'a str,
+    pub(in crate::copy) map: &'a OffsetMap,
+    pub(in crate::copy) offsets: BTreeSet<i64>,
+    /// The start and end offsets on both sides, once known.
+    pub(in crate::copy) bounds: [Option<Range<i64>>; 2],
+    pub(in crate::copy) results: Result<BTreeMap<i64, T>, Fault>,
+}
+
+impl<'a, T> Lookup<'a, T> {
+    pub(in crate::copy) fn new(from: PartitionKey, to_topic: &'a str, map: &'a OffsetMap) -> Self {
+        Self {
+            from,
+            to_topic,
+            map,
+            offsets: BTreeSet::new(),
+            bounds: [None, None],
+            results: Ok(BTreeMap::new()),
+        }
+    }
+}
+
+/// The cluster whose offsets are translated, unless it is lost, and the other one.
+#[derive(Clone, Copy)]
+pub(in crate::copy) struct Clusters<'a> {
+    pub(in crate::copy) from: Option<&'a ClusterClient>,
+    pub(in crate::copy) to: &'a ClusterClient,
+}
+
+impl Clusters<'_> {
+    /// Fills in the bounds. A partition that reports none gets an error as its result.
+    pub(in crate::copy) fn fetch_bounds<T>(
+        self,
+        lookups: &mut [Lookup<'_, T>],
+    ) -> Result<(), Fault> {
+        for (side, cluster) in [self.from, Some(self.to)].into_iter().enumerate() {
+            let Some(cluster) = cluster else { continue };
+            let names = lookups
+                .iter()
+                .map(|it| (if side == 0 { it.from.0.as_str() } else { it.to_topic }, it.from.1));
+            let names: Vec<_> = names.collect();
+            let starts = cluster.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
+            let ends = cluster.topics.offsets(
+                &names,
+                OffsetSpec::Latest(Isolation::Uncommitted),
+                REQUEST_TIMEOUT,
+            )?;
+            for ((lookup, start), end) in lookups.iter_mut().zip(starts).zip(ends) {
+                match start.and_then(|start| Ok(start.unwrap_or(0)..end?.unwrap_or(0))) {
+                    Ok(bounds) => lookup.bounds[side] = Some(bounds),
+                    Err(fault) => lookup.results = Err(fault),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the result of `translate` for each offset that has none yet.
+    pub(in crate::copy) fn run<T: Send>(
+        self,
+        lookups: &mut [Lookup<'_, T>],
+        is_cancelled: &(dyn Fn() -> bool + Sync),
+        translate: impl Fn(&mut Translator<'_, ClusterLog<'_>>, &PartitionKey, i64) -> Result<T, Fault>
+        + Sync,
+    ) {
+        let cancelled = || {
+            Fault::new(
+                FaultKind::TargetBusy,
+                "consumer groups",
+                "could not all be translated in time",
+            )
+        };
+        let progress =
+            |_| if is_cancelled() { Err(cancelled().remedy("try again")) } else { Ok(()) };
+        in_parallel(lookups, THREADS, |lookups| {
+            let mut logs = (
+                ClusterLog::new(self.from.unwrap_or(self.to), &progress),
+                ClusterLog::new(self.to, &progress),
+            );
+            for Lookup { from, to_topic, map, offsets, bounds, results } in lookups {
+                let Ok(known) = results else { continue };
+                logs.0.select(from.clone(), bounds[0].clone());
+                logs.1.select(((*to_topic).to_owned(), from.1), bounds[1].clone());
+                let mut translator = Translator::new(map, logs.0, logs.1);
+                let new = offsets.iter().filter(|offset| !known.contains_key(offset));
+                match new
+                    .map(|it| Ok((*it, translate(&mut translator, from, *it)?)))
+                    .collect::<Result<Vec<_>, Fault>>()
+                {
+                    Ok(new) => known.extend(new),
+                    Err(fault) => *results = Err(fault),
+                }
+                logs = translator.into_logs();
+            }
+        });
+    }
+}
+
+/// One partition at a time of a cluster. Connects only when it has to read.
+pub(in crate::copy) struct ClusterLog<'a> {
+    cluster: &'a ClusterClient,
+    reader: ClusterReader<'a>,
+    at: PartitionKey,
+    bounds: Option<Range<i64>>,
+    /// The last read of more than one record. Several groups are often in the same span.
+    last_read: Option<(Range<i64>, usize, Vec<LogRecord>)>,
+}
+
+impl<'a> ClusterLog<'a> {
+    fn new(cluster: &'a ClusterClient, progress: Progress<'a>) -> Self {
+        let reader = ClusterReader::new(&cluster.settings, progress);
+        Self { cluster, reader, at: PartitionKey::default(), bounds: None, last_read: None }
+    }
+
+    fn select(&mut self, at: PartitionKey, bounds: Option<Range<i64>>) {
+        (self.at, self.bounds, self.last_read) = (at, bounds, None);
+    }
+}
+
+impl RangeLog for ClusterLog<'_> {
+    fn offsets(&self) -> Option<Range<i64>> {
+        self.bounds.clone()
+    }
+
+    fn read(&mut self, offsets: Range<i64>, limit: usize) -> Result<Vec<LogRecord>, Fault> {
+        if let Some((last, last_limit, records)) = &self.last_read
+            && (last, *last_limit) == (&offsets, limit)
+        {
+            return Ok(records.clone());
+        }
+        let mut log = self.reader.open((&self.at.0, self.at.1), offsets.clone())?;
+        let records = std::iter::from_fn(|| log.read().transpose())
+            .take(limit)
+            .collect::<Result<Vec<_>, _>>()?;
+        if records.len() > 1 {
+            self.last_read = Some((offsets, limit, records.clone()));
+        }
+        Ok(records)
+    }
+
+    fn offset_at(&mut self, millis: i64) -> Result<Option<i64>, Fault> {
+        let (at, spec) = ([(self.at.0.as_str(), self.at.1)], OffsetSpec::Timestamp(millis));
+        self.cluster.topics.offsets(&at, spec, REQUEST_TIMEOUT)?.pop().unwrap_or(Ok(None))
+    }
+}
+
+/// Returns a lookup for each partition in which a group has an offset and is synchronized.
+pub(in crate::copy) fn lookups_for<'m, T>(groups: &[Group], maps: &'m Maps) -> Vec<Lookup<'m, T>> {
+    let mut lookups = BTreeMap::new();
+    for (at, offsets) in groups.iter().filter(|it| it.is_synchronized).flat_map(|it| &it.partitions)
+    {
+        let Some((at, partition)) = maps.get_key_value(at) else { continue };
+        let lookup = lookups
+            .entry(at)
+            .or_insert_with(|| Lookup::new(at.clone(), &partition.target_topic, &partition.map));
+        lookup.offsets.extend(offsets.source.as_ref().map(|it| it.offset));
+    }
+    lookups.into_values().collect()
+}
+
+/// Passes the result for each source offset of the synchronized groups to `accept`. Partitions without a
+/// result are removed from the groups. Returns the first error among those.
+pub(in crate::copy) fn distribute<T>(
+    groups: &mut [Group],
+    lookups: &[Lookup<'_, T>],
+    accept: impl Fn(&mut PartitionOffsets, &T),
+) -> Option<Fault> {
+    let by_partition: BTreeMap<_, _> = lookups.iter().map(|it| (&it.from, it)).collect();
+    for group in groups.iter_mut().filter(|it| it.is_synchronized) {
+        group.partitions.retain(|at, offsets| {
+            let Some(Lookup { results: Ok(results), bounds, .. }) = by_partition.get(at) else {
+                return false;
+            };
+            if let Some(result) = offsets.source.as_ref().and_then(|it| results.get(&it.offset)) {
+                accept(offsets, result);
+            }
+            // Kafka deletes offsets together with their topic. That is no request to read the copy again.
+            let source_end = bounds[0].as_ref().map(|it| it.end);
+            !offsets.is_orphaned() || offsets.own_commit().map(|it| it.source_offset) <= source_end
+        });
+    }
+    lookups.iter().find_map(|it| it.results.as_ref().err().cloned())
+}

@@ -1,0 +1,343 @@
+//! Reads the offsets of many groups in both clusters, and writes the translated ones to the target.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_kafka::topics::GroupOffset;
+use tidewire_node_core::copy::{
+    Commit, CommitHistory, Group, Membership, PartitionKey, PartitionOffsets, TranslatedOffset,
+};
+use tidewire_shared::spec::SyncGroups;
+use tidewire_shared::{Fault, FaultKind, RetryClass};
+
+use super::commit_log::{Change, CommitLog};
+use super::{REQUEST_TIMEOUT, in_parallel};
+use crate::copy::clients::ClusterClient;
+use crate::copy::maps::{MapStore, Maps};
+
+/// Each group takes its own requests, so distant brokers need several in flight.
+const THREADS: usize = 16;
+
+/// The offsets of groups in a fixed set of partitions.
+pub(in crate::copy) struct GroupOffsets {
+    sync: SyncGroups,
+    target: ClusterClient,
+    /// The target partition of each source partition, and the reverse.
+    targets: BTreeMap<PartitionKey, PartitionKey>,
+    sources: BTreeMap<PartitionKey, PartitionKey>,
+    log: CommitLog,
+}
+
+/// Which of the wanted changes a commit makes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::copy) enum CommitMode {
+    /// Those that differ. Keeps the offsets of a group that consumers have joined on the target, even if
+    /// the source has none: they may have expired there after the group moved.
+    Periodic,
+    /// The same, but also unchanged offsets, so that they do not expire.
+    Renewal,
+    /// All that differ.
+    Cutover,
+}
+
+/// The changes to one group on the target.
+struct Update<'g> {
+    group: &'g mut Group,
+    /// By source partition. `None` removes the offset.
+    changes: Vec<(PartitionKey, Option<(TranslatedOffset, Commit)>)>,
+}
+
+impl GroupOffsets {
+    pub(in crate::copy) fn new(
+        sync: &SyncGroups,
+        target: &ClusterClient,
+        store: &MapStore,
+        maps: &Maps,
+    ) -> Self {
+        let pairs = || maps.iter().map(|(at, it)| (at.clone(), (it.target_topic.clone(), at.1)));
+        Self {
+            sync: sync.clone(),
+            target: target.clone(),
+            targets: pairs().collect(),
+            sources: pairs().map(|(source, target)| (target, source)).collect(),
+            log: CommitLog::new(store, pairs().map(|(_, target)| target).collect()),
+        }
+    }
+
+    /// Reads the groups that `source` has listed, and the synchronized ones that it no longer lists.
+    pub(in crate::copy) fn read(
+        &mut self,
+        source: &ClusterClient,
+        listed: &BTreeMap<String, Membership>,
+    ) -> Result<Vec<Group>, Fault> {
+        self.log.refresh()?;
+        let earlier = self.log.groups().filter(|name| self.sync.selects(name));
+        let names: BTreeSet<_> = listed.keys().chain(earlier).collect();
+        let mut groups: Vec<_> =
+            names.into_iter().map(|name| self.group(name, listed.get(name).copied())).collect();
+        for_each(&mut groups, |group| {
+            self.read_source(source, group)?;
+            let is_relevant = !group.partitions.is_empty() || self.log.of(&group.name).is_some();
+            if is_relevant { self.read_target(group) } else { Ok(()) }
+        });
+        self.complete(groups)
+    }
+
+    /// Reads the synchronized groups that the target lists. Without `source`, their offsets there are
+    /// those that were last translated.
+    pub(in crate::copy) fn read_from_target(
+        &mut self,
+        source: Option<&ClusterClient>,
+    ) -> Result<Vec<Group>, Fault> {
+        let names = self
+            .target
+            .topics
+            .groups(REQUEST_TIMEOUT)?
+            .into_iter()
+            .filter(|name| self.sync.selects(name));
+        let mut groups: Vec<_> = names.map(|name| self.group(&name, None)).collect();
+        for_each(&mut groups, |group| {
+            self.read_target(group)?;
+            source
+                .filter(|_| !group.partitions.is_empty())
+                .map_or(Ok(()), |source| self.read_source(source, group))
+        });
+        let mut groups = self.complete(groups)?;
+        for offsets in
+            groups.iter_mut().flat_map(|it| it.partitions.values_mut()).filter(|_| source.is_none())
+        {
+            let last = offsets.own_commit().or(offsets.history.written).zip(offsets.target.clone());
+            offsets.source =
+                last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
+        }
+        Ok(groups)
+    }
+
+    fn group(&self, name: &str, on_source: Option<Membership>) -> Group {
+        let (is_synchronized, on_source) = (self.sync.selects(name), on_source.unwrap_or_default());
+        Group { name: name.to_owned(), is_synchronized, on_source, ..Group::default() }
+    }
+
+    fn read_source(&self, source: &ClusterClient, group: &mut Group) -> Result<(), Fault> {
+        for (at, commit) in fetch(source, &group.name)? {
+            if self.targets.contains_key(&at) {
+                group.partitions.entry(at).or_default().source = Some(commit);
+            } else {
+                group.other_topics.entry(at.0).or_default();
+            }
+        }
+        Ok(())
+    }
+
+    fn read_target(&self, group: &mut Group) -> Result<(), Fault> {
+        for (at, commit) in fetch(&self.target, &group.name)? {
+            match self.sources.get(&at) {
+                Some(source) => {
+                    group.partitions.entry(source.clone()).or_default().target = Some(commit)
+                }
+                None => {
+                    drop(group.other_topics.entry(at.0).and_modify(|has_moved| *has_moved = true))
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the histories and the target's members. Histories come last, so that they explain every
+    /// offset that a task committed before.
+    fn complete(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
+        if groups.is_empty() {
+            return Ok(groups);
+        }
+        let on_target = self.target.topics.group_membership(REQUEST_TIMEOUT)?;
+        self.log.refresh()?;
+        for group in &mut groups {
+            group.on_target = on_target.get(&group.name).copied().unwrap_or_default();
+            for (at, history) in self.log.of(&group.name).into_iter().flatten() {
+                group.partitions.entry(self.sources[at].clone()).or_default().history = *history;
+            }
+            if group.fault.is_some() {
+                group.partitions.clear();
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Writes the translations of the synchronized groups in the source topics that `includes` accepts.
+    /// The history records each commit before and after it happens.
+    pub(in crate::copy) fn commit(
+        &mut self,
+        groups: &mut [Group],
+        mode: CommitMode,
+        includes: impl Fn(&str) -> bool,
+    ) -> Result<(), Fault> {
+        let groups =
+            groups.iter_mut().filter(|group| group.is_synchronized && group.fault.is_none());
+        let mut updates: Vec<_> = groups.map(|group| self.plan(group, mode, &includes)).collect();
+        for Update { group, changes } in &mut updates {
+            for (at, wanted) in changes {
+                let Some((offsets, (pending, _))) =
+                    group.partitions.get_mut(at).zip(wanted.as_ref())
+                else {
+                    continue;
+                };
+                let written = offsets.own_commit();
+                offsets.history =
+                    CommitHistory { written, pending: Some(*pending), ..offsets.history };
+            }
+        }
+        self.record(updates.iter().map(|it| &*it.group))?;
+        in_parallel(&mut updates, THREADS, |updates| {
+            for update in updates.iter_mut().filter(|it| !it.changes.is_empty()) {
+                update.group.fault = self.apply(update).err();
+            }
+        });
+        self.record(updates.iter().map(|it| &*it.group))
+    }
+
+    fn plan<'g>(
+        &self,
+        group: &'g mut Group,
+        mode: CommitMode,
+        includes: impl Fn(&str) -> bool,
+    ) -> Update<'g> {
+        let may_remove = mode == CommitMode::Cutover || group.on_target == Membership::Never;
+        let (mut changes, mut is_different) = (Vec::new(), false);
+        for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
+            let own = offsets.own_commit();
+            offsets.history.written = own.or(offsets.history.written);
+            offsets.history.pending = None;
+            if let Some((wanted, mut commit)) = offsets.wanted() {
+                if !self.log.is_durable() && commit.metadata.is_empty() {
+                    commit.metadata = wanted.mark();
+                }
+                let is_written = offsets.target.as_ref() == Some(&commit);
+                is_different |= offsets.target.as_ref().is_none_or(|it| it.offset != commit.offset);
+                if is_written {
+                    offsets.history =
+                        CommitHistory { written: Some(wanted), ..CommitHistory::default() };
+                }
+                changes.extend(
+                    (!is_written || mode == CommitMode::Renewal)
+                        .then(|| (at.clone(), Some((wanted, commit)))),
+                );
+            } else if offsets.is_orphaned() {
+                changes.extend(may_remove.then(|| (at.clone(), None)));
+                is_different |= may_remove;
+            } else if offsets.source.is_none() && !offsets.history.is_of_other_task {
+                offsets.history = CommitHistory::default();
+            }
+        }
+        if group.on_target == Membership::Active {
+            let object = format!("consumer group {}", group.name);
+            let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
+                .remedy("no action is needed if the consumers have moved to the target; otherwise stop them");
+            (group.fault, changes) = (is_different.then_some(fault), Vec::new());
+        }
+        Update { group, changes }
+    }
+
+    /// Makes the changes, except to offsets that another client has changed since they were read.
+    fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
+        let now = fetch(&self.target, &group.name)?;
+        changes
+            .retain(|(at, _)| now.get(&self.targets[at]) == group.partitions[at].target.as_ref());
+        let (mut commits, mut removals) = (Vec::new(), Vec::new());
+        for (at, wanted) in changes.iter() {
+            match wanted {
+                Some((_, commit)) => commits.push(group_offset(&self.targets[at], commit.clone())),
+                None => removals.push(group_offset(
+                    &self.targets[at],
+                    Commit { offset: 0, metadata: String::new() },
+                )),
+            }
+        }
+        self.target.topics.alter_group_offsets(&group.name, &commits, REQUEST_TIMEOUT)?;
+        let removed =
+            self.target.topics.delete_group_offsets(&group.name, &removals, REQUEST_TIMEOUT);
+        for (at, wanted) in
+            changes.drain(..).filter(|(_, wanted)| wanted.is_some() || removed.is_ok())
+        {
+            let (written, target) = wanted.unzip();
+            let history = CommitHistory { written, ..CommitHistory::default() };
+            group
+                .partitions
+                .entry(at)
+                .and_modify(|it| *it = PartitionOffsets { target, history, ..it.clone() });
+        }
+        removed
+    }
+
+    /// Stores those histories of the groups that have changed.
+    pub(super) fn record<'g>(
+        &mut self,
+        groups: impl Iterator<Item = &'g Group>,
+    ) -> Result<(), Fault> {
+        let mut changes = Vec::<Change>::new();
+        for group in groups {
+            for (at, offsets) in &group.partitions {
+                let at = &self.targets[at];
+                if self.log.of(&group.name).and_then(|it| it.get(at)).copied().unwrap_or_default()
+                    != offsets.history
+                {
+                    changes.push((group.name.clone(), at.clone(), offsets.history));
+                }
+            }
+        }
+        self.log.record(changes)
+    }
+}
+
+/// Runs `work` for all groups, and stores its errors in them. After a timeout, the further groups of a
+/// thread get the same error without a request.
+fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault> + Sync) {
+    in_parallel(groups, THREADS, |groups| {
+        let mut outage = None;
+        for group in groups {
+            group.fault = outage.clone().or_else(|| work(group).err());
+            outage = group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection);
+        }
+    });
+}
+
+/// Returns the offsets of those groups that can be read.
+pub(in crate::copy) fn read_all(
+    cluster: &ClusterClient,
+    names: Vec<String>,
+) -> BTreeMap<String, BTreeMap<PartitionKey, i64>> {
+    let mut groups: Vec<_> =
+        names.into_iter().map(|name| Group { name, ..Group::default() }).collect();
+    for_each(&mut groups, |group| {
+        let offsets = fetch(cluster, &group.name)?.into_iter();
+        group.partitions = offsets
+            .map(|(at, it)| (at, PartitionOffsets { source: Some(it), ..Default::default() }))
+            .collect();
+        Ok(())
+    });
+    let offsets = |group: Group| {
+        group.partitions.into_iter().filter_map(|(at, it)| Some((at, it.source?.offset))).collect()
+    };
+    groups
+        .into_iter()
+        .filter(|it| it.fault.is_none())
+        .map(|group| (group.name.clone(), offsets(group)))
+        .collect()
+}
+
+pub(super) fn fetch(
+    cluster: &ClusterClient,
+    group: &str,
+) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+    let offsets = cluster.topics.group_offsets(group, REQUEST_TIMEOUT)?.into_iter();
+    Ok(offsets
+        .map(|GroupOffset { topic, partition, offset, metadata }| {
+            ((topic, partition), Commit { offset, metadata })
+        })
+        .collect())
+}
+
+pub(super) fn group_offset(
+    (topic, partition): &PartitionKey,
+    Commit { offset, metadata }: Commit,
+) -> GroupOffset {
+    GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
+}

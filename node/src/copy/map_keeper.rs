@@ -1,0 +1,164 @@
+//! The thread that holds the detailed offset maps of a running shard, saves them, and synchronizes
+//! consumer groups with them.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_node_core::copy::PartitionKey;
+use tidewire_node_core::copy::offset_map::{Detail, add_details, append, trim};
+use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
+
+use super::clients::ClusterClient;
+use super::groups::REQUEST_TIMEOUT;
+use super::groups::sync::GroupSync;
+use super::maps::{MapStore, Maps};
+use crate::fault_point;
+use crate::runtime::kill::KillSwitch;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The latest points of a shard's maps, by slot. The delivery thread adds those of each commit.
+#[derive(Clone)]
+pub(crate) struct RecentMaps {
+    maps: Arc<Mutex<Vec<OffsetMap>>>,
+    detail: Detail,
+}
+
+impl RecentMaps {
+    pub(super) fn new(maps: Vec<OffsetMap>) -> Self {
+        Self { detail: Detail::for_partitions(maps.len()), maps: Arc::new(Mutex::new(maps)) }
+    }
+
+    /// Adds the points of a commit. `committed` is the map in its position record.
+    pub(super) fn add(&self, slot: usize, points: &[MapPoint], committed: &OffsetMap) {
+        let recent = &mut self.lock()[slot];
+        if recent.points.first() == committed.points.first() {
+            append(recent, points, self.detail.for_recent());
+            recent.has_pending_marker = committed.has_pending_marker;
+        } else {
+            recent.clone_from(committed);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<OffsetMap>> {
+        self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The inputs of the thread.
+pub(crate) struct MapKeeper {
+    pub(super) spec: KafkaTask,
+    pub(super) ids: (ClusterId, TaskId),
+    pub(super) target: ClusterClient,
+    /// The maps at the start of the pipeline. Their order is that of the slots.
+    pub(super) maps: Maps,
+    pub(super) recent: RecentMaps,
+    pub(super) groups: Option<GroupSync>,
+    pub(super) kill: KillSwitch,
+    /// Closed when the pipeline has ended.
+    pub(super) ended: Receiver<()>,
+}
+
+/// What the thread has read and written so far.
+struct Stored {
+    /// Present once the stored details are loaded.
+    store: Option<MapStore>,
+    /// The last point of each map that needs no saving.
+    saved: BTreeMap<PartitionKey, MapPoint>,
+}
+
+impl MapKeeper {
+    /// Runs until the pipeline has ended. Blocks, so it needs a dedicated thread. Errors do not stop
+    /// replication.
+    pub(crate) fn run(mut self) {
+        let kill = self.kill.clone();
+        let _guard = kill.guard("watch-offsets");
+        let last_points =
+            self.maps.iter().filter_map(|(at, it)| Some((at.clone(), *it.map.points.last()?)));
+        let mut stored = Stored { store: None, saved: last_points.collect() };
+        let interval = fault_point::interval(ROUND_INTERVAL);
+        loop {
+            let is_last = self.ended.recv_timeout(interval) != Err(RecvTimeoutError::Timeout);
+            if let Err(fault) = self.save(&mut stored, is_last) {
+                tracing::debug!(%fault, "could not save the offset maps");
+            }
+            if is_last {
+                return;
+            }
+            if let Some(mut groups) = self.groups.take() {
+                let result = self.synchronize(&mut groups, &mut stored);
+                groups.report(result);
+                self.groups = Some(groups);
+            }
+        }
+    }
+
+    fn synchronize(
+        &mut self,
+        sync: &mut GroupSync,
+        stored: &mut Stored,
+    ) -> Result<BTreeMap<String, String>, Fault> {
+        let mut groups = sync.read(self.store(stored)?, &self.maps)?;
+        // The maps must be newer than the offsets, or groups would be ahead of them.
+        self.catch_up();
+        let kill = &self.kill;
+        sync.translate(&mut groups, &self.maps, &|| kill.is_tripped())?;
+        if kill.is_tripped() || self.ended.try_recv() == Err(TryRecvError::Disconnected) {
+            return Ok(BTreeMap::new());
+        }
+        sync.commit(&mut groups, &self.maps)
+    }
+
+    /// Adds the recent points to the detailed maps.
+    fn catch_up(&mut self) {
+        let recent = self.recent.lock().clone();
+        for (partition, mut map) in self.maps.values_mut().zip(recent) {
+            if map.points.last() != partition.map.points.last() {
+                add_details(&mut map, &partition.map);
+                append(&mut map, &[], self.recent.detail);
+                partition.map = map;
+            }
+        }
+    }
+
+    fn store<'s>(&mut self, stored: &'s mut Stored) -> Result<&'s MapStore, Fault> {
+        let store = match stored.store.take() {
+            Some(store) => store,
+            None => {
+                let store = MapStore::open(&self.spec, &self.ids.0, &self.ids.1)?;
+                store.load(&mut self.maps)?;
+                store
+            }
+        };
+        Ok(stored.store.insert(store))
+    }
+
+    /// Saves the maps that have changed enough, or at the end, at all.
+    fn save(&mut self, stored: &mut Stored, is_last: bool) -> Result<(), Fault> {
+        self.catch_up();
+        let changed = self.maps.iter().filter_map(|(at, partition)| {
+            let (saved, last) = (*stored.saved.get(at)?, *partition.map.points.last()?);
+            (saved != last && (is_last || Detail::is_worth_saving(saved, last)))
+                .then(|| (at.clone(), last))
+        });
+        let mut changed: BTreeMap<_, _> = changed.collect();
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let store = self.store(stored)?;
+        let mut due: Vec<_> =
+            self.maps.iter_mut().filter(|(at, _)| changed.contains_key(at)).collect();
+        let names: Vec<_> = due.iter().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
+        let starts = self.target.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
+        for ((_, partition), start) in due.iter_mut().zip(starts) {
+            trim(&mut partition.map, start.ok().flatten().unwrap_or(0));
+        }
+        store.save(due.iter().map(|(at, partition)| (*at, &partition.map)))?;
+        stored.saved.append(&mut changed);
+        Ok(())
+    }
+}

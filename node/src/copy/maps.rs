@@ -1,0 +1,242 @@
+//! Stores the detailed offset maps of a copy task in the target's positions topic.
+//!
+//! A position record has only a few points of each map. The details describe committed transactions, so
+//! they can be written later and by any producer. Losing some only lengthens the reads of a translation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_kafka::{Isolation, Positions, Settings, positions};
+use tidewire_node_core::copy::PartitionKey;
+use tidewire_node_core::copy::offset_map::{add_details, invert, is_current, open};
+use tidewire_node_core::facts::topic_ids_differ;
+use tidewire_proto::position::v1 as pb;
+use tidewire_shared::spec::{Delivery, KafkaTask};
+use tidewire_shared::{ClusterId, Fault, OffsetMap, RetryClass, TaskId};
+
+use crate::runtime::target::REQUEST_TIMEOUT;
+
+const DETAILS: &str = "map/";
+/// A cutover stores each map once more, complete, and under a key that no shard writes.
+const CUTOVER: &str = "cutover/";
+
+/// The map of a partition, and the topic to which it leads.
+#[derive(Clone, Debug)]
+pub(super) struct MappedPartition {
+    pub(super) target_topic: String,
+    pub(super) map: OffsetMap,
+}
+
+pub(super) type Maps = BTreeMap<PartitionKey, MappedPartition>;
+
+/// The maps of a task, as a work order sees them.
+pub(super) struct TaskMaps {
+    pub(super) partitions: Maps,
+    /// The source topics that a cutover has stopped, even if they were resumed afterwards.
+    pub(super) once_cut_over: BTreeSet<String>,
+}
+
+/// A partition's position, with the map that was stored in it.
+pub(super) struct Resumed {
+    pub(super) at: PartitionKey,
+    pub(super) target_topic: String,
+    pub(super) next: i64,
+    pub(super) stored: Option<OffsetMap>,
+}
+
+/// Continues the stored maps, and starts the others at the end of their target partitions.
+pub(super) fn open_maps(target: &Topics, partitions: Vec<Resumed>) -> Result<Maps, Fault> {
+    let needs_end = |it: &Resumed| !is_current(it.stored.as_ref(), it.next);
+    let names: Vec<_> = partitions
+        .iter()
+        .filter(|it| needs_end(it))
+        .map(|it| (it.target_topic.as_str(), it.at.1))
+        .collect();
+    let mut ends =
+        target.all_offsets(&names, OffsetSpec::Latest(Isolation::Uncommitted))?.into_iter();
+    let maps = partitions.into_iter().map(|it| {
+        let end = needs_end(&it).then(|| ends.next()).flatten().unwrap_or(0);
+        (
+            it.at,
+            MappedPartition {
+                target_topic: it.target_topic,
+                map: open(it.stored.as_ref(), it.next, end),
+            },
+        )
+    });
+    Ok(maps.collect())
+}
+
+/// Returns the identities of source topics and of their targets, without targets that do not exist.
+pub(super) fn identify(
+    target: &Topics,
+    topics: Vec<(TopicIdentity, String)>,
+) -> Result<TopicPairs, Fault> {
+    let names: Vec<_> = topics.iter().map(|(_, name)| name.as_str()).collect();
+    let mut pairs = TopicPairs::new();
+    for (found, (source, _)) in target.identify(&names, REQUEST_TIMEOUT)?.into_iter().zip(&topics) {
+        pairs.extend(found.1?.map(|it| (source.0.clone(), [source.clone(), (it.name, it.id)])));
+    }
+    Ok(pairs)
+}
+
+/// Source topics by name, each with its own identity and that of its target.
+pub(super) type TopicPairs = BTreeMap<String, [TopicIdentity; 2]>;
+
+/// A topic's name and ID.
+pub(super) type TopicIdentity = (String, (i64, i64));
+
+/// The records of one task in the positions topic that belong to none of its shards.
+#[derive(Clone, Debug)]
+pub(crate) struct MapStore {
+    /// Absent for an at_least_once task that synchronizes no groups or may not use the topic.
+    pub(super) positions: Option<Positions>,
+    /// `CLUSTER/TASK`.
+    pub(super) task: String,
+}
+
+impl MapStore {
+    /// Creates the positions topic if the task needs it.
+    pub(crate) fn open(
+        spec: &KafkaTask,
+        cluster: &ClusterId,
+        task: &TaskId,
+    ) -> Result<Self, Fault> {
+        let settings = Settings::new(&spec.target, spec.limits.record_bytes)?;
+        let ensure =
+            || Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT).map(Some);
+        let positions = match spec.delivery {
+            Delivery::ExactlyOnce => ensure()?,
+            Delivery::AtLeastOnce if spec.sync_groups.is_off() => None,
+            Delivery::AtLeastOnce => unless_refused(ensure())?.flatten(),
+        };
+        Ok(Self { positions, task: format!("{cluster}/{task}") })
+    }
+
+    /// Adds the stored details to `maps`. Returns the topics that were once cut over.
+    pub(super) fn load(&self, maps: &mut Maps) -> Result<BTreeSet<String>, Fault> {
+        let (mut stored, mut once_cut_over) = (BTreeMap::new(), BTreeSet::new());
+        self.read(|key, record| {
+            let Some(at) = partition_of(key).filter(|at| maps.contains_key(at)) else { return };
+            stored.insert((key.starts_with(CUTOVER), at), record.and_then(|it| it.map?.map));
+        })?;
+        for ((is_of_cutover, at), details) in stored {
+            let details = details.and_then(|it| OffsetMap::try_from(it).ok());
+            if let Some((partition, details)) = maps.get_mut(&at).zip(details) {
+                add_details(&mut partition.map, &details);
+                once_cut_over.extend(is_of_cutover.then_some(at.0));
+            }
+        }
+        Ok(once_cut_over)
+    }
+
+    pub(super) fn save<'m>(
+        &self,
+        maps: impl Iterator<Item = (&'m PartitionKey, &'m OffsetMap)>,
+    ) -> Result<(), Fault> {
+        self.write(
+            DETAILS,
+            maps.map(|(at, map)| {
+                (at, pb::MapRecord { map: Some(map.into()), ..Default::default() })
+            }),
+        )
+    }
+
+    /// Stores the maps of stopped topics for [`returned_maps`].
+    pub(super) fn save_cutover(
+        &self,
+        maps: &Maps,
+        source_cluster: Option<&String>,
+        topics: &TopicPairs,
+    ) -> Result<(), Fault> {
+        let pin = |(name, (id_high, id_low)): TopicIdentity| {
+            Some(pb::TopicPin { name, id_high, id_low, partitions: 0 })
+        };
+        let records = maps.iter().filter_map(|(at, partition)| {
+            let [source, target] = topics.get(&at.0)?.clone().map(pin);
+            let (map, source_cluster) =
+                (Some((&partition.map).into()), source_cluster.cloned().unwrap_or_default());
+            Some((at, pb::MapRecord { map, source_cluster, source, target }))
+        });
+        self.write(CUTOVER, records)
+    }
+
+    /// Removes the maps of a deleted task.
+    pub(crate) fn erase(&self) -> Result<(), Fault> {
+        let mut keys = BTreeSet::new();
+        self.read(|key, _| keys.extend([key.to_owned()]))?;
+        let tombstones = keys.into_iter().map(|key| (key, None)).collect();
+        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(tombstones))
+    }
+
+    fn read(&self, accept: impl FnMut(&str, Option<pb::PositionRecord>)) -> Result<(), Fault> {
+        let [details, cutover] = [DETAILS, CUTOVER].map(|kind| format!("{kind}{}/", self.task));
+        self.positions.as_ref().map_or(Ok(()), |it| it.maps().read(&[&details, &cutover], accept))
+    }
+
+    fn write<'m>(
+        &self,
+        kind: &str,
+        maps: impl Iterator<Item = (&'m PartitionKey, pb::MapRecord)>,
+    ) -> Result<(), Fault> {
+        let records = maps.map(|((topic, partition), map)| {
+            let record = pb::PositionRecord { map: Some(map), ..Default::default() };
+            (format!("{kind}{}/{topic}/{partition}", self.task), Some(record))
+        });
+        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(records.collect()))
+    }
+}
+
+/// Returns the inverted maps of the partitions that were cut over from a task's target to its source, by
+/// source partition.
+pub(super) fn returned_maps(
+    source: &Settings,
+    target_cluster: Option<&String>,
+    topics: &TopicPairs,
+) -> Result<BTreeMap<PartitionKey, OffsetMap>, Fault> {
+    let Some(positions) = unless_refused(Positions::existing(source, REQUEST_TIMEOUT))?.flatten()
+    else {
+        return Ok(BTreeMap::new());
+    };
+    let is_same = |pin: &pb::TopicPin, (name, id): &TopicIdentity| {
+        pin.name == *name && !topic_ids_differ((pin.id_high, pin.id_low), *id)
+    };
+    let inverted = |key: &str, record: pb::MapRecord| {
+        let (original, copy) = (record.source?, record.target?);
+        let [ours, our_target] = topics.get(&copy.name)?;
+        let is_same_cluster = match (original.id_high, original.id_low) {
+            (0, 0) => target_cluster == Some(&record.source_cluster),
+            _ => our_target.1 != (0, 0),
+        };
+        let map = record.map.filter(|_| {
+            is_same_cluster && is_same(&copy, ours) && is_same(&original, our_target)
+        })?;
+        Some(((copy.name, partition_of(key)?.1), invert(&map.try_into().ok()?)))
+    };
+    let mut stored = BTreeMap::new();
+    let read = positions.maps().read(&[CUTOVER], |key, record| {
+        stored.insert(key.to_owned(), record.and_then(|it| inverted(key, it.map?)));
+    });
+    unless_refused(read)?;
+    // If topics have moved several times, the last move counts.
+    let mut maps = Vec::from_iter(stored.into_values().flatten());
+    maps.sort_by_key(|(_, map)| map.returned_until);
+    Ok(maps.into_iter().collect())
+}
+
+fn partition_of(key: &str) -> Option<PartitionKey> {
+    let mut parts = key.rsplit('/');
+    let partition = parts.next()?.parse().ok()?;
+    Some((parts.next()?.to_owned(), partition))
+}
+
+/// Converts a permanent error, such as a missing ACL, to `None`.
+fn unless_refused<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match result {
+        Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+            tracing::debug!(%fault, "cannot use the positions topic");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

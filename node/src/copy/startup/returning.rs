@@ -1,0 +1,65 @@
+//! Starts a copy back to the original cluster after the records that came from there.
+
+use tidewire_node_core::copy::offset_map::{Detail, append, move_source};
+use tidewire_shared::spec::ExistingData;
+use tidewire_shared::{Fault, KafkaPosition, PartitionPosition};
+
+use super::KafkaStartup;
+use crate::copy::maps::{MapStore, identify, returned_maps};
+use crate::runtime::target::blocking;
+
+impl KafkaStartup<'_> {
+    /// Gives each new partition that was cut over from the target the inverted map of that copy, so that
+    /// offsets among the original records translate too, and moves its start to the end of that map.
+    pub(super) async fn skip_returned(
+        &mut self,
+        mut position: KafkaPosition,
+    ) -> Result<KafkaPosition, Fault> {
+        let is_new = |position: &KafkaPosition, topic: &str, partition: u32| {
+            position
+                .topics
+                .get(topic)
+                .and_then(|it| it.maps.get(&partition))
+                .is_some_and(|it| it.points.is_empty())
+        };
+        let has_new = self
+            .layout
+            .partitions()
+            .any(|at| is_new(&position, &at.copied.source.name, at.partition));
+        if !has_new || self.task.existing_data != ExistingData::Append {
+            return Ok(position);
+        }
+        let (source, target) = (self.source.clone(), self.clients()?.target);
+        let topics = self
+            .layout
+            .topics_of_shard()
+            .map(|it| ((it.source.name.clone(), it.source.id), it.target.clone()));
+        let topics = topics.collect();
+        let mut maps = blocking(move || {
+            let topics = identify(&target, topics)?;
+            returned_maps(&source, target.cluster_id().as_ref(), &topics)
+        })
+        .await?;
+        maps.retain(|(topic, partition), _| is_new(&position, topic, *partition));
+        if maps.is_empty() {
+            return Ok(position);
+        }
+        for ((topic, partition), details) in &maps {
+            let (mut map, start) =
+                (details.clone(), position.of(topic, *partition).map_or(0, |it| it.next));
+            let next = map.points.last().map_or(start, |last| last.source.max(start));
+            append(&mut map, &[], Detail::POSITION);
+            move_source(&mut map, next, false);
+            let known = position.topics.entry(topic.clone()).or_default();
+            known.partitions.insert(*partition, PartitionPosition { next, leader_epoch: None });
+            known.maps.insert(*partition, map);
+        }
+        self.log_lines.push(format!(
+            "{} partitions start after the records that were cut over from the target",
+            maps.len()
+        ));
+        let (task, cluster, id) = (self.task.clone(), self.cluster.clone(), self.task_id.clone());
+        blocking(move || MapStore::open(&task, &cluster, &id)?.save(maps.iter())).await?;
+        Ok(position)
+    }
+}

@@ -1,0 +1,45 @@
+//! Protobuf conversions for offset maps.
+
+use std::sync::Arc;
+
+use tidewire_shared::{MapPoint, OffsetMap};
+
+use super::ConvertError;
+use crate::position::v1 as pb;
+
+/// The values of a point, in their stored order.
+type Values = [i64; 7];
+
+impl From<&OffsetMap> for pb::OffsetMap {
+    fn from(map: &OffsetMap) -> Self {
+        let (mut points, mut previous) = (Vec::new(), Values::default());
+        for &MapPoint { pass, copied, target, source, skipped, foreign, bytes } in map.points.iter()
+        {
+            let values = [pass, copied, target, source, skipped, foreign, bytes];
+            points.extend(values.iter().zip(previous).map(|(value, previous)| value - previous));
+            previous = values;
+        }
+        let OffsetMap { has_unmapped_past, has_pending_marker, returned_until, .. } = *map;
+        Self { points, has_unmapped_past, has_pending_marker, returned_until }
+    }
+}
+
+impl TryFrom<pb::OffsetMap> for OffsetMap {
+    type Error = ConvertError;
+
+    fn try_from(map: pb::OffsetMap) -> Result<Self, Self::Error> {
+        let invalid = || ConvertError::new("points", "has an incomplete point or a negative value");
+        let (stored, []) = map.points.as_chunks::<7>() else { return Err(invalid()) };
+        let (mut points, mut values) = (Vec::with_capacity(stored.len()), Values::default());
+        for differences in stored {
+            for (value, difference) in values.iter_mut().zip(differences) {
+                *value =
+                    value.checked_add(*difference).filter(|it| *it >= 0).ok_or_else(invalid)?;
+            }
+            let [pass, copied, target, source, skipped, foreign, bytes] = values;
+            points.push(MapPoint { pass, copied, target, source, skipped, foreign, bytes });
+        }
+        let pb::OffsetMap { has_unmapped_past, has_pending_marker, returned_until, .. } = map;
+        Ok(Self { points: Arc::new(points), has_unmapped_past, has_pending_marker, returned_until })
+    }
+}

@@ -1,0 +1,41 @@
+//! The correspondence between the offsets of a source partition and those of its copy.
+
+use std::sync::Arc;
+
+/// The state of a partition's copy at one moment. The counts are totals since the map's first point,
+/// so any two points describe the span between them, and a map is thinned by removing points.
+///
+/// The field order sorts the points of one map by time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MapPoint {
+    /// How often the copy has been rewound to an earlier source offset.
+    pub pass: i64,
+    /// The records written.
+    pub copied: i64,
+    /// Those records are below this target offset, and all later ones are at or above it.
+    pub target: i64,
+    /// The next source offset to read.
+    pub source: i64,
+    /// The source offsets whose records were left out, by `onBadRecord` or a forward rewind.
+    pub skipped: i64,
+    /// The target offsets that hold neither a copy nor one of the task's commit markers. They belong to
+    /// other producers or to aborted transactions.
+    pub foreign: i64,
+    /// The size of the keys and values written.
+    pub bytes: i64,
+}
+
+/// The offset map of one partition (docs/adr/0035-record-an-offset-map.md).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct OffsetMap {
+    /// Oldest first. The first point identifies the map and is never removed. Empty until the shard has
+    /// looked up the end of the target partition.
+    pub points: Arc<Vec<MapPoint>>,
+    /// Whether records were copied before the first point, by a release that kept no map.
+    pub has_unmapped_past: bool,
+    /// Whether one of the task's commit markers follows the last point in the target.
+    pub has_pending_marker: bool,
+    /// For a copy back to the original cluster, the target offset up to which the points describe the
+    /// earlier copy in the other direction.
+    pub returned_until: Option<i64>,
+}
