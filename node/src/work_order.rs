@@ -154,13 +154,8 @@ async fn precheck(
         }
         TaskSpec::KafkaToKafka(task) => {
             let known = copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
-            let other_tasks = copy::work_order::with_unskipped_topics(
-                &task,
-                other_tasks,
-                cut_over,
-                order.started_before,
-            )
-            .await;
+            let other_tasks =
+                copy::work_order::with_unskipped_topics(&task, other_tasks, cut_over).await;
             copy::work_order::precheck(origin, &task, positions_in, known, other_tasks).await?
         }
     };
@@ -209,28 +204,24 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
     if let TaskSpec::PostgresToKafka(task) = &spec {
         cdc::work_order::clean_source(cluster, task, &first, &order.in_use, &mut leftovers).await;
     }
-    if let TaskSpec::KafkaToKafka(task) = spec.clone() {
-        let (cluster, id) = (cluster.clone(), first.task.clone());
-        if let Err(fault) = blocking(move || MapStore::open(&task, &cluster, &id)?.erase()).await {
-            tracing::info!(%fault, "could not remove the offset maps of a deleted task");
-        }
-    }
-    // An at_least_once task stores its position only in the coordinators.
-    if spec.delivery() == Delivery::AtLeastOnce {
-        return Ok(leftovers);
-    }
+
     let shards = order.shards.into_iter().map(|entry| {
         let shard = ShardId { index: entry.shard, ..first.clone() };
         (shard.transactional_id(cluster), shard.position_key(cluster), entry.ordinal)
     });
     let shards: Vec<_> = shards.collect();
     let key = first.position_key(cluster);
+    let cluster = cluster.clone();
     let erased = blocking(move || {
-        let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
-        let positions = Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?;
-        shards.iter().try_for_each(|(id, key, ordinal)| {
-            positions.erase(id, key, positions.partition_of(*ordinal), REQUEST_TIMEOUT)
-        })
+        // An at_least_once task stores its position only in the coordinators.
+        if spec.delivery() == Delivery::ExactlyOnce {
+            let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+            let positions = Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?;
+            for (id, key, ordinal) in &shards {
+                positions.erase(id, key, positions.partition_of(*ordinal), REQUEST_TIMEOUT)?;
+            }
+        }
+        spec.as_copy().map_or(Ok(()), |task| MapStore::open(task, &cluster, &first.task)?.erase())
     });
     if let Err(fault) = erased.await {
         let object = format!("positions of {key} in {}", positions::TOPIC);

@@ -38,8 +38,8 @@ pub(super) fn neighbours(
     neighbours
 }
 
-/// Lets topics be copied back after their cutover. A paused task that has cut topics over is checked for
-/// loops when it is resumed instead.
+/// Lets topics be copied back after their cutover. The patterns of a paused task that has cut topics over
+/// are checked for loops when it is resumed instead.
 fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbour) {
     let cut_over = state.cut_over_topics(task.spec());
     let Some(copy) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return };
@@ -52,8 +52,12 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     });
     neighbour.cut_over_rules = exact.collect();
     let (running, _) = state.apply_topic_holds(task.spec());
-    let rules = running.as_copy().into_iter().flat_map(|it| &it.topics).filter(|_| task.may_run());
-    neighbour.rules = rules.cloned().map(Into::into).collect();
+    let rules =
+        running.as_copy().into_iter().flat_map(|it| it.topics.clone()).filter_map(|mut rule| {
+            rule.topics.retain(|it| task.may_run() || matches!(it, NamePattern::Exact(_)));
+            (task.may_run() || !rule.topics.is_empty()).then(|| rule.into())
+        });
+    neighbour.rules = rules.collect();
 }
 
 /// Returns the topics of other tasks that may write to the same topics in the target cluster.

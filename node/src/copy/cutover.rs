@@ -9,12 +9,14 @@ use std::time::Duration;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_node_core::copy::cutover::Finding;
+use tidewire_node_core::copy::offset_map::Count;
 use tidewire_node_core::copy::{Layout, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 
+use super::groups::lookup::{Clusters, Lookup};
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use super::maps::{Maps, identify};
 use crate::fault_point;
@@ -82,6 +84,9 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     };
     let mut findings = groups.run(&mut facts);
     findings.extend(clients.acl_findings(&facts.groups)?);
+    if layout.is_some() {
+        findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
+    }
     findings.sort_by(|one, other| one.name.cmp(&other.name));
     let to_wire = |it: Finding| pb::Finding {
         name: it.name,
@@ -94,6 +99,33 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         warnings: clients.warnings,
         ..facts
     })
+}
+
+/// Returns a finding for each topic that a copy back does not return completely.
+fn unreturned(
+    task: &InspectedTask,
+    maps: &Maps,
+    cut_over: &BTreeSet<String>,
+) -> Result<Vec<Finding>, Fault> {
+    let returned =
+        maps.iter().filter(|(at, it)| it.map.returned_until.is_some() && !cut_over.contains(&at.0));
+    let lookups = returned.map(|(at, it)| Lookup {
+        offsets: [0].into(),
+        ..Lookup::new(at.clone(), &it.target_topic, &it.map)
+    });
+    let (clusters, mut lookups) =
+        (Clusters { from: Some(&task.source), to: &task.target }, Vec::from_iter(lookups));
+    clusters.fetch_bounds(&mut lookups)?;
+    clusters.run(&mut lookups, &|| false, |translator, _, _| translator.count_unreturned());
+    let mut counts = BTreeMap::<_, Count>::new();
+    for Lookup { from, results, .. } in lookups {
+        *counts.entry(from.0).or_default() += results?.into_values().next().unwrap_or_default();
+    }
+    Ok(counts
+        .into_iter()
+        .filter(|(_, count)| count.records > 0)
+        .map(|(topic, count)| Finding::unreturned(&topic, count))
+        .collect())
 }
 
 /// Stores the final maps of the stopped topics, for a later copy in the other direction.

@@ -102,13 +102,16 @@ impl MapStore {
         cluster: &ClusterId,
         task: &TaskId,
     ) -> Result<Self, Fault> {
-        let settings = Settings::new(&spec.target, spec.limits.record_bytes)?;
-        let ensure =
-            || Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT).map(Some);
+        let ensure = || {
+            let settings = Settings::new(&spec.target, spec.limits.record_bytes)?;
+            Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)
+        };
         let positions = match spec.delivery {
-            Delivery::ExactlyOnce => ensure()?,
+            Delivery::ExactlyOnce => Some(ensure()?),
             Delivery::AtLeastOnce if spec.sync_groups.is_off() => None,
-            Delivery::AtLeastOnce => unless_refused(ensure())?.flatten(),
+            Delivery::AtLeastOnce => unless_refused(
+                ensure().and_then(|it| it.check_access(REQUEST_TIMEOUT).map(|()| it)),
+            )?,
         };
         Ok(Self { positions, task: format!("{cluster}/{task}") })
     }

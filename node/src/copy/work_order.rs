@@ -55,14 +55,13 @@ pub(crate) async fn with_unskipped_topics(
     task: &KafkaTask,
     mut other_tasks: Vec<OtherTask>,
     mut cut_over: Vec<Vec<TopicRule>>,
-    has_started: bool,
 ) -> Vec<OtherTask> {
     cut_over
         .iter_mut()
         .for_each(|rules| rules.retain(|rule| rule_of(&task.topics, &rule.rename).is_some()));
     let appends_all =
         task.existing_data == ExistingData::Append && task.start == KafkaStart::Earliest;
-    if has_started || !appends_all || cut_over.iter().all(Vec::is_empty) {
+    if !appends_all || cut_over.iter().all(Vec::is_empty) {
         return other_tasks;
     }
     let spec = task.clone();

@@ -57,7 +57,7 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     assert_mentions(&task.run("history"), &["accepted moved:drained"]);
 
     // The map tells the copies from the records of the producer that moved.
-    assert_eq!(task.query("verify --topic early")["partitions"][0]["verdict"], "match");
+    assert_eq!(task.query("verify --topic early")["partitions"][0]["result"], "match");
 
     task.run("cutover");
     source.commit("behind", "late", 70, "");

@@ -6,7 +6,7 @@ use tidewire_testbed::cluster::binary;
 use tidewire_testbed::previous_release;
 use tidewire_testbed::wait::TIMEOUT;
 
-use super::{consume, fill, unread, wait_for_unread};
+use super::{blocking_findings, consume, fill, unread, wait_for_unread};
 
 const SYNC: &str = "syncGroups.match: ['*']";
 
@@ -62,16 +62,30 @@ fn offsets_are_exact_whatever_the_records_and_follow_the_source() {
     assert_eq!(after, before - 1);
 
     wait_for_unread(target, "replay", "orders", 40);
-    let deleted =
-        GroupOffset { topic: "orders".into(), partition: 0, offset: 0, metadata: String::new() };
-    source.client().delete_group_offsets("replay", &[deleted], TIMEOUT).unwrap();
+    // The source offset of a group that has moved expires eventually.
+    source.commit("moved", "orders", 99, "");
+    wait_for_unread(target, "moved", "orders", 1);
+    consume(target, "moved", "restamped", 1);
+    for group in ["moved", "replay"] {
+        let deleted = GroupOffset {
+            topic: "orders".into(),
+            partition: 0,
+            offset: 0,
+            metadata: String::new(),
+        };
+        source.client().delete_group_offsets(group, &[deleted], TIMEOUT).unwrap();
+    }
     until("the translated offset is removed", || committed("replay").is_empty());
+    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"orphaned:moved": null}));
 
-    let report = task.query("cutover");
+    let report = task.query("cutover --accept orphaned:moved");
     let states: Value = items(&report["groups"])
         .map(|it| (it["name"].as_str().unwrap(), it["state"].clone()))
         .collect();
-    assert_eq!(states, json!({"": "translated", "app": "translated", "back": "translated"}));
+    assert_eq!(
+        states,
+        json!({"": "translated", "app": "translated", "back": "translated", "moved": "untranslatable"})
+    );
     assert_eq!(consume(target, "app", "restamped", 1), ["restamped 60"]);
     assert_eq!(unread(target, "app", "identical").unwrap().len(), 40);
 }

@@ -23,7 +23,7 @@ fn allows_for_compaction_and_retention_and_names_the_first_difference() {
     target.delete_records("trimmed", 0, 3).unwrap();
     assert_eq!(verify("expired", 0)[0]["unverified"], 4);
     assert_eq!(
-        verify("trimmed", 1)[0]["verdict"],
+        verify("trimmed", 4)[0]["result"],
         "inconclusive",
         "retention would keep these records"
     );

@@ -24,7 +24,9 @@ pub(super) fn check_resume(
         state.tasks().filter(is_live).filter(|other| are_opposite(state, task, other) == Some(true))
     {
         let Some(theirs) = other.spec().as_copy() else { continue };
-        let named = released.iter().filter_map(|topic| copy_of(&ours.topics, topic));
+        let topics =
+            released.iter().cloned().chain(ours.topics.iter().flat_map(TopicRule::examples));
+        let named = topics.filter_map(|topic| copy_of(&ours.topics, &topic));
         let mut copies = named.chain(theirs.topics.iter().flat_map(TopicRule::examples));
         let looping = copies.find_map(|copy| {
             let topic = copy_of(&theirs.topics, &copy)?;
@@ -36,7 +38,11 @@ pub(super) fn check_resume(
                 "would copy topics such as {topic} in an endless loop with task {}",
                 other.name()
             );
-            let remedy = format!("delete task {}, or exclude those topics from it", other.name());
+            let remedy = format!(
+                "exclude them from this task; to move them again, cut task {} over, delete this task, and create a new \
+                 one with existingData: append",
+                other.name()
+            );
             return Err(error::refused(&format!("task {}", task.name()), &message, &remedy));
         }
     }

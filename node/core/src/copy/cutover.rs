@@ -6,6 +6,8 @@ mod groups;
 
 use tidewire_shared::{Fault, FaultKind};
 
+use super::offset_map::Count;
+
 pub use clients::{AclResource, ClusterAcls, acl_findings, setting_differences};
 pub use groups::GroupChecks;
 
@@ -21,6 +23,18 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Returns the finding for a topic that is copied back without the records that producers wrote
+    /// between the copies of the earlier task.
+    #[must_use]
+    pub fn unreturned(topic: &str, count: Count) -> Self {
+        let message = format!(
+            "has {count} from before its last cutover that were written here and are not copied back"
+        );
+        let fault = Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
+            .remedy("copy it with a new task and existingData: rewrite");
+        Self { name: format!("unreturned:{topic}"), fault, records: Some(count.records) }
+    }
+
     /// Returns the finding for a source whose groups cannot be listed.
     #[must_use]
     pub fn unlisted_groups(cause: &Fault) -> Self {

@@ -3,7 +3,7 @@
 //! An offset that the group's consumers have committed there is never changed. The task recognizes its
 //! own commits by a history in the positions topic, because commit metadata belongs to the application.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidewire_shared::Fault;
 
@@ -118,21 +118,31 @@ impl PartitionOffsets {
     /// Whether consumers have committed an offset among the task's copies.
     #[must_use]
     pub fn has_moved(&self) -> bool {
-        let replaces_until = self.translation.and_then(|it| it.replaces_until);
+        // Once the task has committed, no other offset can be from before the copy.
+        let has_committed = self.history.written.is_some() && !self.history.is_of_other_task;
+        let replaces_until =
+            self.translation.and_then(|it| it.replaces_until).filter(|_| !has_committed);
         self.own_commit().is_none()
             && self.target.as_ref().is_some_and(|it| Some(it.offset) > replaces_until)
     }
 
-    /// Whether the consumers that have moved began on the target where they had stopped on the source.
+    /// Whether the consumers that have moved continue where they had stopped on the source. If they are
+    /// not running, later offsets may be those of a trial.
     #[must_use]
-    pub fn has_moved_exactly(&self) -> bool {
-        let source = self.source.as_ref().map(|it| it.offset);
-        let is_translation = |it: Translation| {
-            it.precision == Precision::Exact
-                && self.target.as_ref().is_some_and(|target| target.offset == it.offset)
+    pub fn has_moved_exactly(&self, on_target: Membership) -> bool {
+        let [source, target] = [&self.source, &self.target].map(|it| Some(it.as_ref()?.offset));
+        let Some(translation) = self.translation.filter(|it| it.precision == Precision::Exact)
+        else {
+            return false;
         };
-        self.history.written.is_some_and(|it| it.is_exact && Some(it.source_offset) == source)
-            || self.translation.is_some_and(is_translation)
+        let is_start = |it: TranslatedOffset| {
+            it.is_exact
+                && Some(it.source_offset) == source
+                && Some(it.target_offset.max(translation.offset)) <= target
+        };
+        let has_continued =
+            !self.history.is_of_other_task && self.history.written.is_some_and(is_start);
+        Some(translation.offset) == target || (has_continued && on_target == Membership::Active)
     }
 
     /// Whether the task wrote the target offset, and the source no longer has one.
@@ -172,7 +182,8 @@ impl PartitionOffsets {
             || self.wanted().is_some_and(|(wanted, _)| self.own_commit() == Some(wanted));
         Some(match &self.source {
             None => {
-                return (is_synchronized && self.is_orphaned()).then_some(OffsetState::Outdated);
+                return (is_synchronized && self.is_orphaned())
+                    .then_some(OffsetState::Untranslatable);
             }
             Some(_) if self.has_moved() => OffsetState::Moved,
             Some(_) if !is_synchronized => OffsetState::NotSynchronized,
@@ -222,13 +233,12 @@ pub struct Group {
 }
 
 impl Group {
-    /// Returns the source topics in which an offset satisfies `has`.
-    pub fn topics(&self, has: impl Fn(&PartitionOffsets) -> bool) -> BTreeSet<&str> {
-        self.partitions
-            .iter()
-            .filter(|(_, offsets)| has(offsets))
-            .map(|(at, _)| at.0.as_str())
-            .collect()
+    /// Whether consumers have used the group on the target. Its offsets there must then outlive those on
+    /// the source, which expire after a move.
+    #[must_use]
+    pub fn has_used_target(&self) -> bool {
+        self.on_target != Membership::Never
+            || self.partitions.values().any(PartitionOffsets::has_moved)
     }
 }
 
@@ -266,10 +276,33 @@ mod tests {
         let history =
             CommitHistory { written: exact(30, 40), pending: exact(50, 55), ..Default::default() };
         let wanted = |target| offsets(target, history, Precision::Exact).wanted().map(|it| it.1);
-        for own in [None, commit(40, ""), commit(55, ""), commit(9, "tidewire +3"), commit(5, "")] {
+        for own in [None, commit(40, ""), commit(55, ""), commit(9, "tidewire +3")] {
             assert_eq!(wanted(own), commit(70, "state"));
         }
         assert_eq!(wanted(commit(56, "")), None);
+    }
+
+    #[test]
+    fn later_offset_continues_the_translation_only_while_its_consumers_run() {
+        let history = CommitHistory { written: exact(60, 70), ..Default::default() };
+        let is_exact = |offset, members| {
+            offsets(commit(offset, ""), history, Precision::Exact).has_moved_exactly(members)
+        };
+        assert!(is_exact(90, Membership::Active));
+        assert!(!is_exact(90, Membership::Empty) && !is_exact(10, Membership::Active));
+    }
+
+    #[test]
+    fn offset_from_before_the_copy_is_replaced_only_once() {
+        let has_moved = |written| {
+            offsets(
+                commit(5, ""),
+                CommitHistory { written, ..Default::default() },
+                Precision::Exact,
+            )
+            .has_moved()
+        };
+        assert_eq!([None, exact(30, 40)].map(has_moved), [false, true]);
     }
 
     #[test]

@@ -66,6 +66,15 @@ impl Positions {
         Ok(facts.map(|facts| Self { settings: settings.clone(), facts }))
     }
 
+    /// Checks that the user may read and write the topic, if the brokers report that.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::ensure`].
+    pub fn check_access(&self, timeout: Duration) -> Result<(), Fault> {
+        probe(&Topics::new(&self.settings)?, timeout).map(drop)
+    }
+
     /// Returns the topic's metadata.
     #[must_use]
     pub fn facts(&self) -> &TopicFacts {

@@ -52,7 +52,7 @@ impl Section {
     ///
     /// # Errors
     ///
-    /// If the partition cannot be read to its end. The next call repeats the records.
+    /// If the partition cannot be read to its end. The next call continues.
     pub fn read(
         &mut self,
         prefixes: &[&str],
@@ -70,7 +70,8 @@ impl Section {
         };
         let (low, end) = watermarks(&reader, log.native, partition, deadline)?;
         if self.next.max(low) < end {
-            log.read_to(self.next.max(low), end, deadline, |_, key, value| {
+            log.read_to(self.next.max(low), end, deadline, |offset, key, value| {
+                self.next = offset + 1;
                 if let Some(key) = str::from_utf8(key)
                     .ok()
                     .filter(|key| prefixes.iter().any(|it| key.starts_with(it)))

@@ -19,6 +19,9 @@ use crate::copy::maps::Maps;
 
 /// How long one step may read records. It must end before the leader gives up on it.
 const READ_TIMEOUT: Duration = Duration::from_secs(480);
+/// How long errors such as a loading group coordinator are retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The offsets of each group on the source.
 pub(super) type SourceOffsets = BTreeMap<String, BTreeMap<PartitionKey, i64>>;
@@ -44,26 +47,36 @@ pub(super) struct GroupInspection<'a> {
 impl GroupInspection<'_> {
     /// Adds the groups that have offsets in the partitions of `facts`, and returns their findings.
     pub(super) fn run(&self, facts: &mut CutoverFacts) -> Vec<Finding> {
-        let listed =
-            self.has_source.then(|| self.task.source.topics.groups_of_any_type(REQUEST_TIMEOUT));
-        let result = match listed.transpose() {
-            Ok(listed) => self.inspect(listed.as_ref(), facts),
-            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-                Ok(vec![Finding::unlisted_groups(&fault)])
+        let started = Instant::now();
+        loop {
+            let listed = self
+                .has_source
+                .then(|| self.task.source.topics.groups_of_any_type(REQUEST_TIMEOUT));
+            let (findings, fault) = match listed.transpose() {
+                Ok(listed) => self
+                    .inspect(listed.as_ref(), facts)
+                    .unwrap_or_else(|fault| (Vec::new(), Some(fault))),
+                Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                    (vec![Finding::unlisted_groups(&fault)], None)
+                }
+                Err(fault) => (Vec::new(), Some(fault)),
+            };
+            if fault.as_ref().is_none_or(|it| it.retry_class() != RetryClass::Other)
+                || started.elapsed() > RETRY_TIMEOUT
+            {
+                facts.group_fault = fault.map(Into::into);
+                return findings;
             }
-            Err(fault) => Err(fault),
-        };
-        result.unwrap_or_else(|fault| {
-            facts.group_fault = Some(fault.into());
-            Vec::new()
-        })
+            std::thread::sleep(RETRY_INTERVAL);
+        }
     }
 
+    /// Also returns the first error that concerns only a group or a partition.
     fn inspect(
         &self,
         listed: Option<&BTreeMap<String, Membership>>,
         facts: &mut CutoverFacts,
-    ) -> Result<Vec<Finding>, Fault> {
+    ) -> Result<(Vec<Finding>, Option<Fault>), Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
         let mut offsets =
             GroupOffsets::new(&spec.sync_groups, target, self.task.store()?, self.maps);
@@ -77,7 +90,6 @@ impl GroupInspection<'_> {
                 .commit(&mut groups, CommitMode::Cutover, |topic| self.translate.contains(topic))?;
         }
         let fault = groups.iter().filter(|it| it.is_synchronized).find_map(|it| it.fault.clone());
-        facts.group_fault = fault.or(unread_fault).map(Into::into);
 
         let ends =
             facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));
@@ -99,14 +111,14 @@ impl GroupInspection<'_> {
         let topics =
             if self.has_source { source.topics.list_basic(REQUEST_TIMEOUT)? } else { Vec::new() };
         let source_topics = &Vec::from_iter(topics.into_iter().map(|topic| topic.name));
-        Ok(GroupChecks {
+        let checks = GroupChecks {
             task: spec,
             cut_over: &self.cut_over,
             source_topics,
             groups: &groups,
             has_unread: &has_unread,
-        }
-        .findings())
+        };
+        Ok((checks.findings(), fault.or(unread_fault)))
     }
 
     /// Translates the offsets and counts their losses. Returns the error of a partition, if any.

@@ -22,42 +22,54 @@ pub(super) struct CommitLog {
     section: Option<Section>,
     task: String,
     partitions: BTreeSet<PartitionKey>,
-    histories: Histories,
+    histories: BTreeMap<String, BTreeMap<PartitionKey, CommitHistory>>,
 }
-
-#[derive(Default)]
-struct Histories(BTreeMap<String, BTreeMap<PartitionKey, CommitHistory>>);
 
 impl CommitLog {
     pub(super) fn new(store: &MapStore, partitions: BTreeSet<PartitionKey>) -> Self {
         let section = store.positions.as_ref().map(tidewire_kafka::Positions::commits);
-        Self { section, task: store.task.clone(), partitions, histories: Histories::default() }
+        Self { section, task: store.task.clone(), partitions, histories: BTreeMap::new() }
     }
 
     pub(super) fn is_durable(&self) -> bool {
         self.section.is_some()
     }
 
-    /// Reads what has been recorded since the last call.
-    pub(super) fn refresh(&mut self) -> Result<(), Fault> {
-        let Self { section: Some(section), task, partitions, histories } = self else {
-            return Ok(());
-        };
-        section.read(&[PREFIX], |key, record| {
-            if let Some((group, at)) = parse_key(key).filter(|(_, at)| partitions.contains(at)) {
-                let history = record.and_then(|it| it.commits).map(|it| from_wire(&it, task));
-                histories.apply((group, at, history.unwrap_or_default()));
+    /// Reads what has been recorded since the last call. Returns the groups whose history it changes.
+    pub(super) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
+        let Some(section) = &mut self.section else { return Ok(BTreeSet::new()) };
+        let (mut latest, mut changed) = (BTreeMap::new(), BTreeSet::new());
+        let result = section.read(&[PREFIX], |key, record| {
+            if let Some(key) = parse_key(key).filter(|(_, at)| self.partitions.contains(at)) {
+                latest.insert(
+                    key,
+                    record
+                        .and_then(|it| it.commits)
+                        .map(|it| from_wire(&it, &self.task))
+                        .unwrap_or_default(),
+                );
             }
-        })
+        });
+        for ((group, at), history) in latest {
+            if self.get(&group, &at) != history {
+                changed.insert(group.clone());
+                self.apply((group, at, history));
+            }
+        }
+        result.map(|()| changed)
+    }
+
+    pub(super) fn get(&self, group: &str, at: &PartitionKey) -> CommitHistory {
+        self.of(group).and_then(|it| it.get(at)).copied().unwrap_or_default()
     }
 
     /// Returns the groups that have a history.
     pub(super) fn groups(&self) -> impl Iterator<Item = &String> {
-        self.histories.0.keys()
+        self.histories.keys()
     }
 
     pub(super) fn of(&self, group: &str) -> Option<&BTreeMap<PartitionKey, CommitHistory>> {
-        self.histories.0.get(group)
+        self.histories.get(group)
     }
 
     pub(super) fn record(&mut self, changes: Vec<Change>) -> Result<(), Fault> {
@@ -71,19 +83,17 @@ impl CommitLog {
             });
             section.write(records.collect())?;
         }
-        changes.into_iter().for_each(|change| self.histories.apply(change));
+        changes.into_iter().for_each(|change| self.apply(change));
         Ok(())
     }
-}
 
-impl Histories {
     fn apply(&mut self, (group, at, history): Change) {
         if history != CommitHistory::default() {
-            self.0.entry(group).or_default().insert(at, history);
-        } else if let Some(histories) = self.0.get_mut(&group) {
+            self.histories.entry(group).or_default().insert(at, history);
+        } else if let Some(histories) = self.histories.get_mut(&group) {
             histories.remove(&at);
             if histories.is_empty() {
-                self.0.remove(&group);
+                self.histories.remove(&group);
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::copy::maps::{MapStore, Maps};
 
 /// Each group takes its own requests, so distant brokers need several in flight.
 const THREADS: usize = 16;
+const MAX_REREADS: usize = 10;
 
 /// The offsets of groups in a fixed set of partitions.
 pub(in crate::copy) struct GroupOffsets {
@@ -30,12 +31,11 @@ pub(in crate::copy) struct GroupOffsets {
 /// Which of the wanted changes a commit makes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::copy) enum CommitMode {
-    /// Those that differ. Keeps the offsets of a group that consumers have joined on the target, even if
-    /// the source has none: they may have expired there after the group moved.
+    /// Those that differ.
     Periodic,
     /// The same, but also unchanged offsets, so that they do not expire.
     Renewal,
-    /// All that differ.
+    /// Those that differ, without removals, which a cutover reports instead.
     Cutover,
 }
 
@@ -88,6 +88,7 @@ impl GroupOffsets {
         &mut self,
         source: Option<&ClusterClient>,
     ) -> Result<Vec<Group>, Fault> {
+        self.log.refresh()?;
         let names = self
             .target
             .topics
@@ -129,6 +130,7 @@ impl GroupOffsets {
     }
 
     fn read_target(&self, group: &mut Group) -> Result<(), Fault> {
+        group.partitions.values_mut().for_each(|offsets| offsets.target = None);
         for (at, commit) in fetch(&self.target, &group.name)? {
             match self.sources.get(&at) {
                 Some(source) => {
@@ -142,14 +144,24 @@ impl GroupOffsets {
         Ok(())
     }
 
-    /// Adds the histories and the target's members. Histories come last, so that they explain every
-    /// offset that a task committed before.
+    /// Adds the histories and the target's members. A group whose history another writer has changed
+    /// meanwhile is read again, because its commit would look like a consumer's.
     fn complete(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
         if groups.is_empty() {
             return Ok(groups);
         }
         let on_target = self.target.topics.group_membership(REQUEST_TIMEOUT)?;
-        self.log.refresh()?;
+        for _ in 0..MAX_REREADS {
+            let changed = self.log.refresh()?;
+            if changed.is_empty() {
+                break;
+            }
+            let (mut stale, current): (Vec<_>, Vec<_>) =
+                groups.into_iter().partition(|it| it.fault.is_none() && changed.contains(&it.name));
+            for_each(&mut stale, |group| self.read_target(group));
+            groups = current.into_iter().chain(stale).collect();
+        }
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
         for group in &mut groups {
             group.on_target = on_target.get(&group.name).copied().unwrap_or_default();
             for (at, history) in self.log.of(&group.name).into_iter().flatten() {
@@ -200,7 +212,7 @@ impl GroupOffsets {
         mode: CommitMode,
         includes: impl Fn(&str) -> bool,
     ) -> Update<'g> {
-        let may_remove = mode == CommitMode::Cutover || group.on_target == Membership::Never;
+        let may_remove = mode != CommitMode::Cutover && !group.has_used_target();
         let (mut changes, mut is_different) = (Vec::new(), false);
         for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
             let own = offsets.own_commit();
@@ -276,9 +288,7 @@ impl GroupOffsets {
         for group in groups {
             for (at, offsets) in &group.partitions {
                 let at = &self.targets[at];
-                if self.log.of(&group.name).and_then(|it| it.get(at)).copied().unwrap_or_default()
-                    != offsets.history
-                {
+                if self.log.get(&group.name, at) != offsets.history {
                     changes.push((group.name.clone(), at.clone(), offsets.history));
                 }
             }

@@ -57,7 +57,8 @@ impl GroupChecks<'_> {
         let read = group.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
         let (earlier, moving): (Offsets<'_>, Offsets<'_>) =
             read.partition(|(at, _)| self.cut_over.contains(&at.0));
-        let mut findings = vec![late_commit(group, &earlier), self.unsupported(group)];
+        let mut findings =
+            vec![late_commit(group, &earlier), self.unsupported(group), self.orphaned(group)];
         if !moving.is_empty() {
             findings.extend([
                 not_synchronized(group, &moving),
@@ -90,6 +91,17 @@ impl GroupChecks<'_> {
             return None;
         };
         Some(finding("unsupported", group, message.to_owned(), remedy.to_owned()))
+    }
+
+    fn orphaned(&self, group: &Group) -> Option<Finding> {
+        let remaining = group.partitions.iter().filter(|(at, _)| !self.cut_over.contains(&at.0));
+        let partitions =
+            select(&remaining.collect(), |it| group.is_synchronized && it.is_orphaned())?;
+        let message = format!(
+            "no longer has offsets on the source in {partitions}, but still has their translations on the target"
+        );
+        let remedy = "if it should start by auto.offset.reset, delete those with `kafka-consumer-groups.sh --delete-offsets`";
+        Some(finding("orphaned", group, message, remedy.to_owned()))
     }
 
     /// Reports the topics that a group needs and will not find on the target.
@@ -188,7 +200,8 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 }
 
 fn moved(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let partitions = select(offsets, |it| it.has_moved() && !it.has_moved_exactly())?;
+    let partitions =
+        select(offsets, |it| it.has_moved() && !it.has_moved_exactly(group.on_target))?;
     let message = format!(
         "has committed offsets of its own in the copies of {partitions}, which are not known to continue those on \
          the source"

@@ -22,7 +22,9 @@ impl<L: RangeLog> Translator<'_, L> {
     /// source has compacted would not be read there either.
     pub(super) fn align(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
         let fallback = Boundary { offset: span.start.target, is_exact: false };
-        if self.source.offsets().is_none_or(|source| offset < source.start) { return Ok(fallback); }
+        if self.source.offsets().is_none_or(|source| offset < source.start) {
+            return Ok(fallback);
+        }
         let source = read(&mut self.source, span.source(), READ_LIMIT)?;
         let target = read(&mut self.target, span.target(), READ_LIMIT)?;
         let logs = Alignment::new(&source, &target, offset);
@@ -37,8 +39,7 @@ impl<L: RangeLog> Translator<'_, L> {
         }
         let is_exact = logs.after_consumed <= logs.first_unread
             && is_unique
-            && (span.is_plain() || is_source_complete)
-            ;
+            && (span.is_plain() || is_source_complete);
         let offset = target.get(logs.first_unread).map_or(span.end.target, |it| it.offset);
         Ok(Boundary { offset, is_exact })
     }

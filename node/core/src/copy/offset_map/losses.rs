@@ -1,6 +1,7 @@
 //! Counts the records that a group would never read if it continued at a translated offset, and checks
 //! the translation against the logs themselves.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::ops::{AddAssign, Range};
 
@@ -8,6 +9,7 @@ use tidewire_shared::Fault;
 
 use super::translate::{available, read};
 use super::{Precision, RangeLog, Span, Translation, Translator};
+use crate::copy::LogRecord;
 
 /// Longer ranges are counted by their offsets.
 const COUNT_LIMIT: usize = 10_000;
@@ -103,6 +105,44 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok((translation, losses))
     }
 
+    /// In a copy back, counts the source records that lie between those that came from the target.
+    ///
+    /// # Errors
+    /// If the source cannot be read.
+    pub fn count_unreturned(&mut self) -> Result<Count, Fault> {
+        let (mut total, map) = (Count::default(), self.map);
+        for span in Span::all(&map.points)
+            .filter(|it| it.skipped() > 0 && Some(it.start.target) < map.returned_until)
+        {
+            total += if span.copied() == 0 {
+                count(&mut self.source, span.source())?
+            } else {
+                Count::up_to(span.skipped())
+            };
+        }
+        Ok(total)
+    }
+
+    /// Counts the records at target offsets that hold no recorded copy. Without transactions, they include
+    /// copies that were written before a failure, and again after it.
+    fn count_foreign(&mut self, offsets: Range<i64>) -> Result<Count, Fault> {
+        let counted = count(&mut self.target, offsets.clone())?;
+        if self.map.has_pending_marker || counted.is_bound || counted.records == 0 {
+            return Ok(counted);
+        }
+        let identity = |it: &LogRecord| {
+            if it.is_restamped { it.fingerprint.without_timestamp() } else { it.fingerprint }
+        };
+        let (end, records) =
+            (self.last().target, read(&mut self.target, offsets.clone(), COUNT_LIMIT)?);
+        let copies: HashSet<_> =
+            read(&mut self.target, offsets.end..end, records.len())?.iter().map(identity).collect();
+        Ok(Count {
+            records: records.iter().filter(|it| !copies.contains(&identity(it))).count() as u64,
+            is_bound: false,
+        })
+    }
+
     fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
         let (first, pass) = (self.first(), self.pass_of(offset).first().map_or(0, |it| it.pass));
         let mut total = Count::default();
@@ -137,7 +177,7 @@ impl<L: RangeLog> Translator<'_, L> {
                 (Some(foreign), _) => Count::up_to(foreign.min(offsets.end - offsets.start)),
                 (None, Some(counted)) => *counted,
                 (None, None) => {
-                    let counted = count(&mut self.target, offsets.clone())?;
+                    let counted = self.count_foreign(offsets.clone())?;
                     *self.foreign.entry(offsets.clone()).or_insert(counted)
                 }
             };

@@ -287,6 +287,37 @@ fn recent_offsets_need_no_read_and_old_ones_no_source() {
 }
 
 #[test]
+fn copies_that_are_repeated_without_transactions_are_not_foreign() {
+    let mut model = Model::run(Detail::POSITION, &[]);
+    model.recorder = MapRecorder::new(model.map.clone(), false);
+    for content in [1, 2, 255] {
+        model.target.push(content, None);
+    }
+    (1..=3).for_each(|content| _ = model.source.push(content, None));
+    model.copy(3, usize::MAX, usize::MAX);
+    assert_eq!(
+        model.translator().prove(3, false).unwrap().1.skipped,
+        Count { records: 1, is_bound: false }
+    );
+}
+
+#[test]
+fn copy_back_counts_what_producers_wrote_between_the_copies() {
+    let steps = [
+        Step::Produce(vec![1, 2, 3]),
+        Step::Abort(5),
+        Step::Copy { records: 3, foreign: 1, bad: usize::MAX },
+        Step::Foreign,
+    ];
+    let model = Model::run(Detail { wanted: 32, limit: 32 }, &steps);
+    let inverted = invert(&model.map);
+    assert_eq!(
+        Translator::new(&inverted, model.target, model.source).count_unreturned().unwrap().records,
+        1
+    );
+}
+
+#[test]
 fn spans_stay_short_enough_to_read() {
     let mut map = open(None, 0, 0);
     for number in 1..=2_000 {

@@ -124,7 +124,8 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         };
         let replaces_until = match self.map.returned_until {
             Some(returned_until) => Some(returned_until.min(offset)),
-            None => (!self.map.has_unmapped_past).then(|| first.target.min(target.start)),
+            None => Some(first.target)
+                .filter(|it| !self.map.has_unmapped_past && (1..=target.start).contains(it)),
         };
         Ok(Translation { offset, precision, replaces_until, next_copy })
     }
