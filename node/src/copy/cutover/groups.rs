@@ -89,7 +89,13 @@ impl GroupInspection<'_> {
             offsets
                 .commit(&mut groups, CommitMode::Cutover, |topic| self.translate.contains(topic))?;
         }
-        let fault = groups.iter().filter(|it| it.is_synchronized).find_map(|it| it.fault.clone());
+        // A permanent error of another group is a finding.
+        let fault = groups.iter().find_map(|group| {
+            group
+                .fault
+                .clone()
+                .filter(|it| group.is_synchronized || it.retry_class() != RetryClass::Permanent)
+        });
 
         let ends =
             facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::table_report::shell_word;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::Finding;
 use crate::copy::offset_map::{Count, Losses, Precision};
@@ -49,10 +49,15 @@ impl GroupChecks<'_> {
         {
             let message =
                 format!("may read these topics, but its offsets cannot be read: {}", cause.message);
-            return vec![
-                (!group.is_synchronized)
-                    .then(|| finding("unreadable", group, message, cause.remedy.clone())),
-            ];
+            let is_lasting = !group.is_synchronized && cause.retry_class() == RetryClass::Permanent;
+            return vec![is_lasting.then(|| {
+                finding(
+                    "unreadable",
+                    group,
+                    message,
+                    "grant the task's user Describe on the group in both clusters".to_owned(),
+                )
+            })];
         }
         let read = group.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
         let (earlier, moving): (Offsets<'_>, Offsets<'_>) =

@@ -70,7 +70,7 @@ impl Side {
     fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
         let at = Unmatched { gap, offset: record.offset };
         let key = record.key.filter(|_| self.other_is_compacted);
-        self.starts_earlier |= gap == 0 && key.is_none();
+        self.starts_earlier |= gap == 0 && key.is_none() && !record.is_foreign;
         match key {
             _ if is_allowed => self.allowed += 1,
             Some(_) if record.is_tombstone => self.allowed += 1,
