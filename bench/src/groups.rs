@@ -8,7 +8,7 @@ use tidewire_kafka::topics::{GroupOffset, Topics};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::Kafka;
-use tidewire_testbed::wait::TIMEOUT;
+use tidewire_testbed::wait::{self, TIMEOUT};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{self, Distance};
@@ -47,6 +47,11 @@ pub(crate) fn measure(topics_per_group: u32) -> Result<ResultTable> {
 
     step("committing the offsets");
     let (source, target) = (client(&source)?, client(&target)?);
+    for client in [&source, &target] {
+        wait::until("the group coordinator has loaded", || {
+            client.group_offsets("any", TIMEOUT).is_ok()
+        })?;
+    }
     for group in 0..GROUPS {
         let topics =
             (group..group + topics_per_group).map(|number| format!("topic-{}", number % TOPICS));
@@ -63,7 +68,7 @@ pub(crate) fn measure(topics_per_group: u32) -> Result<ResultTable> {
     cluster.cli_ok(&["task", "resume", "copy", "--wait"])?;
     let resumed = Instant::now();
     for group in (0..GROUPS).rev() {
-        while target.group_offsets(&format!("group-{group}"), TIMEOUT)?.len()
+        while target.group_offsets(&format!("group-{group}"), TIMEOUT).map_or(0, |it| it.len())
             < (topics_per_group * PARTITIONS) as usize
         {
             ensure!(

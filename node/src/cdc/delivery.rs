@@ -25,7 +25,7 @@ use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
-use crate::runtime::sink::{Outgoing, Sink};
+use crate::runtime::sink::Outgoing;
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
 const WAL_END_MAX_AGE_MS: i64 = 2_500;
@@ -307,7 +307,7 @@ impl BatchWriter for PostgresBatchWriter {
         ));
     }
 
-    fn seal(&mut self, _: &mut Sink) -> Result<Option<PositionEntry<PgPosition>>, Fault> {
+    fn seal(&mut self) -> Result<Option<PositionEntry<PgPosition>>, Fault> {
         self.progress.seal()
     }
 

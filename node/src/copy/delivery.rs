@@ -206,28 +206,6 @@ impl CopyBatchWriter {
         Ok(())
     }
 
-    /// Waits for the target offsets of the open transaction, and puts the offset maps into its position.
-    fn record_offsets(
-        &mut self,
-        sink: &mut Sink,
-        position: &mut KafkaPosition,
-    ) -> Result<(), Fault> {
-        sink.wait_for_delivery()?;
-        for (slot, offsets) in sink.queue().take_acknowledged() {
-            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
-        }
-        for (number, slot) in self.slots.iter_mut().enumerate() {
-            if let Some(points) =
-                self.progress.next(number).and_then(|next| slot.recorder.seal(next))
-            {
-                self.pending.points.push((number, points));
-            }
-            let topic = position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?;
-            topic.maps.insert(slot.partition, slot.recorder.map().clone());
-        }
-        Ok(())
-    }
-
     /// Updates the tombstone watch at a limited rate, because it visits every partition.
     fn watch_tombstones(&mut self) {
         let now = now_ms();
@@ -334,7 +312,7 @@ impl BatchWriter for CopyBatchWriter {
         }
     }
 
-    fn seal(&mut self, sink: &mut Sink) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
+    fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
         // Records of a recreated topic must not be committed under the old topic's position.
         if self.requests > self.verified {
             self.checks.source.verify()?;
@@ -343,9 +321,48 @@ impl BatchWriter for CopyBatchWriter {
         let mut entry = self.progress.seal()?;
         if let Some(entry) = &mut entry {
             self.checks.tombstones.record(&mut entry.position);
-            self.record_offsets(sink, &mut entry.position)?;
+            for (number, slot) in self.slots.iter().enumerate() {
+                let map =
+                    slot.recorder.predict(self.progress.next(number).ok_or_else(unknown_slot)?);
+                entry
+                    .position
+                    .topics
+                    .get_mut(&slot.topic)
+                    .ok_or_else(unknown_slot)?
+                    .maps
+                    .insert(slot.partition, map);
+            }
         }
         Ok(entry)
+    }
+
+    /// Replaces the predicted offset maps that the brokers' acknowledgements contradict.
+    fn amend(
+        &mut self,
+        entry: &mut PositionEntry<KafkaPosition>,
+        sink: &mut Sink,
+    ) -> Result<bool, Fault> {
+        sink.wait_for_delivery()?;
+        for (slot, offsets) in sink.queue().take_acknowledged() {
+            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
+        }
+        let mut is_changed = false;
+        for (number, slot) in self.slots.iter_mut().enumerate() {
+            let Some(points) = self.progress.next(number).and_then(|next| slot.recorder.seal(next))
+            else {
+                continue;
+            };
+            self.pending.points.push((number, points));
+            let (map, topic) = (
+                slot.recorder.map(),
+                entry.position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?,
+            );
+            is_changed |= topic.maps.insert(slot.partition, map.clone()).as_ref() != Some(map);
+        }
+        if is_changed {
+            entry.serial = self.progress.reseal()?;
+        }
+        Ok(is_changed)
     }
 
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {

@@ -60,7 +60,17 @@ pub(crate) trait BatchWriter: Send + 'static {
 
     /// Returns the position that covers all batches written so far, or `None` if it has not
     /// advanced.
-    fn seal(&mut self, sink: &mut Sink) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
+    fn seal(&mut self) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
+
+    /// Called after the sealed position was sent, and before it is committed. Returns whether it has
+    /// changed the position, which must then have a new serial.
+    fn amend(
+        &mut self,
+        _entry: &mut PositionEntry<Self::Position>,
+        _sink: &mut Sink,
+    ) -> Result<bool, Fault> {
+        Ok(false)
+    }
 
     /// Called once the sealed position is durable. `at` locates its record for the coordinators.
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault>;
@@ -209,9 +219,13 @@ impl Writer {
         batch_writer: &mut impl BatchWriter,
     ) -> Result<Option<PositionHint>, Fault> {
         let (started, partitions) = (Instant::now(), self.sink.queue().partitions());
-        let Some(entry) = batch_writer.seal(&mut self.sink)? else {
+        let Some(mut entry) = batch_writer.seal()? else {
             return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
         };
+        self.sink.send_position(&entry)?;
+        if batch_writer.amend(&mut entry, &mut self.sink)? {
+            self.sink.send_position(&entry)?;
+        }
         let at = self.sink.commit(&entry)?;
         let round_trip = self.sink.queue().round_trip();
         self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };

@@ -92,7 +92,20 @@ impl Sink {
         }
     }
 
-    /// Commits the records sent since [`Sink::begin`] with the position that covers them. Returns
+    /// Adds a position record to the open transaction, if there are transactions.
+    pub(crate) fn send_position<P: StoredPosition>(
+        &mut self,
+        entry: &PositionEntry<P>,
+    ) -> Result<(), Fault> {
+        match self {
+            Self::Fenced(sink) => {
+                sink.positions.send(&mut sink.producer, entry, sink.meter.as_of())
+            }
+            Self::Leased(_) => Ok(()),
+        }
+    }
+
+    /// Commits the records sent since [`Sink::begin`] with the position that was sent last. Returns
     /// the location of the position record for the coordinators.
     pub(crate) fn commit<P: StoredPosition>(
         &mut self,

@@ -166,6 +166,17 @@ impl CopyProgress {
         Ok(Some(entry))
     }
 
+    /// Gives the sealed position the next serial, so that it can be written again in its transaction.
+    ///
+    /// # Errors
+    /// [`FaultKind::Internal`] if nothing was sealed.
+    pub fn reseal(&mut self) -> Result<u64, Fault> {
+        let entry = self.sealed.as_mut().ok_or_else(|| internal("has no sealed position"))?;
+        entry.serial =
+            entry.serial.checked_add(1).ok_or_else(|| internal("position serial overflowed"))?;
+        Ok(entry.serial)
+    }
+
     /// Marks the sealed position as durable.
     ///
     /// # Errors

@@ -46,7 +46,6 @@ impl FencedSink {
         &mut self,
         entry: &PositionEntry<P>,
     ) -> Result<Option<PositionHint>, Fault> {
-        self.positions.send(&mut self.producer, entry, self.meter.as_of())?;
         fault_point::reach("before_end_txn");
         let end = self.producer.commit(COMMIT_TIMEOUT);
         fault_point::reach("after_end_txn");

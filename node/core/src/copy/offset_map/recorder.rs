@@ -62,7 +62,30 @@ impl MapRecorder {
 
     /// Notes the target offsets of the oldest records that were not acknowledged yet.
     pub fn acknowledge(&mut self, offsets: Range<i64>) {
-        self.acknowledged.push_back(offsets);
+        match self.acknowledged.back_mut() {
+            Some(last) if last.end == offsets.start => last.end = offsets.end,
+            _ => self.acknowledged.push_back(offsets),
+        }
+    }
+
+    /// Returns the map that [`Self::seal`] will leave, unless something else has been written to the target
+    /// partition since the last transaction. The position can thus be sent without waiting for the records.
+    #[must_use]
+    pub fn predict(&self, source: i64) -> OffsetMap {
+        let sent = self
+            .runs
+            .iter()
+            .filter(|run| !run.is_skipped)
+            .map(|run| run.offsets.end - run.offsets.start)
+            .sum::<i64>();
+        let start = self.map.points.last().map_or(0, |last| last.target)
+            + i64::from(self.map.has_pending_marker);
+        let mut expected = Self {
+            acknowledged: (sent > 0).then_some(start..start + sent).into_iter().collect(),
+            ..self.clone()
+        };
+        expected.seal(source);
+        expected.map
     }
 
     /// Ends a transaction whose records are all acknowledged, and whose position is `source`. Returns

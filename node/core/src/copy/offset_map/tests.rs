@@ -141,6 +141,9 @@ impl Model {
 
     fn copy(&mut self, records: usize, foreign: usize, bad: usize) {
         let batch: Vec<_> = self.source.from(self.position).take(records).copied().collect();
+        let expected_at =
+            self.map.points.last().unwrap().target + i64::from(self.map.has_pending_marker);
+        let is_undisturbed = self.target.offsets.end == expected_at && foreign >= batch.len();
         for (index, entry) in batch.iter().enumerate() {
             if index == foreign {
                 self.target.push(255, None);
@@ -158,7 +161,13 @@ impl Model {
         if batch.len() < records {
             self.position = self.source.offsets.end;
         }
+        let predicted = self.recorder.predict(self.position);
         append(&mut self.map, &self.recorder.seal(self.position).unwrap_or_default(), self.detail);
+        assert!(
+            !is_undisturbed || predicted == *self.recorder.map(),
+            "{predicted:?} {:?}",
+            self.recorder
+        );
         self.map.has_pending_marker = self.recorder.map().has_pending_marker;
     }
 
