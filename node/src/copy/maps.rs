@@ -164,10 +164,11 @@ impl MapStore {
         self.write(CUTOVER, records)
     }
 
-    /// Removes the maps of a deleted task.
+    /// Removes the maps of a deleted task, except those of its cutovers, without which a copy back would
+    /// duplicate the records.
     pub(crate) fn erase(&self) -> Result<(), Fault> {
         let mut keys = BTreeSet::new();
-        self.read(|key, _| keys.extend([key.to_owned()]))?;
+        self.read(|key, _| keys.extend(key.starts_with(DETAILS).then(|| key.to_owned())))?;
         let tombstones = keys.into_iter().map(|key| (key, None)).collect();
         self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(tombstones))
     }

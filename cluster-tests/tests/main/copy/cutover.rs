@@ -51,6 +51,21 @@ fn interrupted_cutover_of_one_topic_resumes() {
 }
 
 #[test]
+fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
+    let task = copy_two_topics(CopyTask::new(1), LINES);
+    consume(&task.source, "app", "orders", 1);
+    task.run("cutover");
+    task.run("delete --yes");
+    let written = task.target.write("orders", "orders", 5..7);
+    consume(&task.target, "app", "orders", 2);
+    let back = Document::copy("back", &task.target.bootstrap(), &task.source.bootstrap());
+    task.cluster.apply(back.with(LINES).with("existingData: append"), "--start --wait");
+    (&task.cluster, "back").run("cutover");
+    assert_eq!(task.source.values("orders")[5..], written);
+    assert_eq!(consume(&task.source, "app", "orders", 1), ["orders 3"]);
+}
+
+#[test]
 fn forced_cutover_needs_no_source() {
     let task = copy_two_topics(CopyTask::new(1), LINES);
     consume(&task.source, "app", "clicks", 3);

@@ -38,9 +38,14 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     assert_eq!(blocking_findings(&task, "--dry-run").0, expected);
     assert_eq!(blocking_findings(&task, "").0, expected);
     task.exits(
-        "cutover",
+        "cutover --accept behind",
         4,
-        &["would miss 40 records", "--to late/0=60 --yes", "--topic early:0 --to-offset 0"],
+        &[
+            "would miss 40 records",
+            "--to late/0=60 --yes",
+            "--to-offset 0 --execute --topic early:0",
+            "--accept behind matches no finding",
+        ],
     );
     assert_eq!(task.status()["heldTopics"], json!({}));
 
@@ -61,7 +66,7 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
 
     task.run("cutover");
     source.commit("behind", "late", 70, "");
-    assert_eq!(blocking_findings(&task, "").0, json!({"outdated:behind": null}));
+    assert_eq!(blocking_findings(&task, "").0, json!({"late_commit:behind": null}));
     task.run("resume --topic late");
     task.run(&format!("cutover {accept}"));
     assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 70"]);

@@ -28,10 +28,11 @@ impl Finding {
     #[must_use]
     pub fn unreturned(topic: &str, count: Count) -> Self {
         let message = format!(
-            "has {count} from before its last cutover that were written here and are not copied back"
+            "has {count} that producers wrote before its last cutover, which are not copied back"
         );
         let fault = Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
-            .remedy("copy it with a new task and existingData: rewrite");
+            .remedy("if the source still has every record that you need, replace this task by one with existingData: rewrite, \
+                 which deletes the target's records");
         Self { name: format!("unreturned:{topic}"), fault, records: Some(count.records) }
     }
 

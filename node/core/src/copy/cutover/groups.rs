@@ -67,7 +67,7 @@ impl GroupChecks<'_> {
         if !moving.is_empty() {
             findings.extend([
                 not_synchronized(group, &moving),
-                moved(group, &moving),
+                self.moved(group, &moving),
                 self.uncopied(group),
             ]);
             findings.extend([
@@ -99,14 +99,19 @@ impl GroupChecks<'_> {
     }
 
     fn orphaned(&self, group: &Group) -> Option<Finding> {
-        let remaining = group.partitions.iter().filter(|(at, _)| !self.cut_over.contains(&at.0));
-        let partitions =
-            select(&remaining.collect(), |it| group.is_synchronized && it.is_orphaned())?;
+        let is_orphaned = |(at, it): &(&PartitionKey, &PartitionOffsets)| {
+            group.is_synchronized && it.is_orphaned() && !self.cut_over.contains(&at.0)
+        };
+        let offsets: Offsets<'_> = group.partitions.iter().filter(is_orphaned).collect();
+        let (partitions, (at, _)) = select(&offsets, |_| true).zip(offsets.first())?;
         let message = format!(
             "no longer has offsets on the source in {partitions}, but still has their translations on the target"
         );
-        let remedy = "if it should start by auto.offset.reset, delete those with `kafka-consumer-groups.sh --delete-offsets`";
-        Some(finding("orphaned", group, message, remedy.to_owned()))
+        let remedy = format!(
+            "if it should start by auto.offset.reset, delete those as in `{}`",
+            self.command(group, "--delete-offsets", &at.0)
+        );
+        Some(finding("orphaned", group, message, remedy))
     }
 
     /// Reports the topics that a group needs and will not find on the target.
@@ -143,32 +148,52 @@ impl GroupChecks<'_> {
     }
 
     fn skipped(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-        let (count, partitions) = total(offsets, |it| it.losses.skipped)?;
-        let ((topic, partition), first) =
-            offsets.iter().find_map(|(at, it)| Some((at, it.losses.first_skipped?)))?;
+        let was_reset = |it: &PartitionOffsets| {
+            it.has_moved() && it.target.as_ref().map(|it| it.offset) <= it.losses.first_skipped
+        };
+        let offsets: Offsets<'_> =
+            offsets.iter().filter(|(_, it)| !was_reset(it)).copied().collect();
+        let (count, partitions) = total(&offsets, |it| it.losses.skipped)?;
+        let resets = offsets.iter().filter_map(|((topic, partition), it)| {
+            let action =
+                format!("--reset-offsets --to-offset {} --execute", it.losses.first_skipped?);
+            Some(format!("{}:{partition}", self.command(group, &action, topic)))
+        });
         let message = format!(
             "would skip {count} that this task did not write, in the copies of {partitions}"
         );
         let remedy = format!(
-            "to read those, and the later copies again, reset it in each partition and accept `moved`, as in \
-             `kafka-consumer-groups.sh --bootstrap-server {} --group {} --reset-offsets --topic {}:{partition} \
-             --to-offset {first} --execute`",
-            self.task.target.brokers.join(","),
-            shell_word(&group.name),
-            rule_of(&self.task.topics, topic)?.renamed(topic),
+            "to read those, and the later copies again, run `{}` and add --accept {}",
+            listed(&Vec::from_iter(resets), "; "),
+            shell_word(&format!("moved:{}", group.name))
         );
-        let was_reset =
-            offsets.iter().all(|(_, it)| it.losses.skipped.records == 0 || is_before_skipped(it));
-        (!was_reset).then(|| Finding {
-            records: Some(count.records),
-            ..finding("skipped", group, message, remedy)
-        })
+        Some(Finding { records: Some(count.records), ..finding("skipped", group, message, remedy) })
     }
-}
 
-fn is_before_skipped(offsets: &PartitionOffsets) -> bool {
-    offsets.has_moved()
-        && offsets.target.as_ref().map(|it| it.offset) <= offsets.losses.first_skipped
+    fn moved(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+        let is_unexplained =
+            |it: &PartitionOffsets| it.has_moved() && !it.has_moved_exactly(group.on_target);
+        let (partitions, (at, _)) = select(offsets, is_unexplained)
+            .zip(offsets.iter().find(|(_, it)| is_unexplained(it)))?;
+        let message = format!(
+            "has offsets of its own in the copies of {partitions}, which are not known to continue those on the source"
+        );
+        let remedy = format!(
+            "unless you want it to start there, delete them as in `{}`",
+            self.command(group, "--delete-offsets", &at.0)
+        );
+        Some(finding("moved", group, message, remedy))
+    }
+
+    /// Returns the command that changes a group's offsets in the copy of a topic. It ends with the topic.
+    fn command(&self, group: &Group, action: &str, topic: &str) -> String {
+        let copy =
+            rule_of(&self.task.topics, topic).map(|rule| rule.renamed(topic)).unwrap_or_default();
+        let (brokers, group) = (self.task.target.brokers.join(","), shell_word(&group.name));
+        format!(
+            "kafka-consumer-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"
+        )
+    }
 }
 
 fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
@@ -185,7 +210,7 @@ fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     );
     let remedy = format!(
         "let it read them on the source, or copy them: pause the task, rewind each partition as in `tidewire task \
-         rewind <task> --to {}/{}={} --yes`, and resume it",
+         rewind <task> --to {}/{}={} --yes`, and resume it, which copies the later records twice",
         at.0,
         at.1,
         first.source.as_ref()?.offset
@@ -202,18 +227,6 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
          determine its offset"
     );
     Some(finding("inexact", group, message, "let it read to the end on the source".to_owned()))
-}
-
-fn moved(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let partitions =
-        select(offsets, |it| it.has_moved() && !it.has_moved_exactly(group.on_target))?;
-    let message = format!(
-        "has committed offsets of its own in the copies of {partitions}, which are not known to continue those on \
-         the source"
-    );
-    let remedy =
-        "if they come from a trial, delete them with `kafka-consumer-groups.sh --delete-offsets`";
-    Some(finding("moved", group, message, remedy.to_owned()))
 }
 
 fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
@@ -239,7 +252,7 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
         "stop it on both clusters, run `tidewire task resume <task> --topic {}` for each topic, and cut over again",
         at.0
     );
-    Some(finding("outdated", group, message, remedy))
+    Some(finding("late_commit", group, message, remedy))
 }
 
 /// Names the partitions whose offsets satisfy `has`, if there are any.

@@ -123,24 +123,28 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(total)
     }
 
-    /// Counts the records at target offsets that hold no recorded copy. Without transactions, they include
-    /// copies that were written before a failure, and again after it.
-    fn count_foreign(&mut self, offsets: Range<i64>) -> Result<Count, Fault> {
-        let counted = count(&mut self.target, offsets.clone())?;
-        if self.map.has_pending_marker || counted.is_bound || counted.records == 0 {
-            return Ok(counted);
-        }
-        let identity = |it: &LogRecord| {
-            if it.is_restamped { it.fingerprint.without_timestamp() } else { it.fingerprint }
-        };
-        let (end, records) =
+    /// Counts the records at target offsets that hold no recorded copy, and returns the first one's offset.
+    /// Without transactions, some are copies that were written before a failure, and again after it.
+    fn count_foreign(&mut self, offsets: Range<i64>) -> Result<(Count, i64), Fault> {
+        let (end, mut records) =
             (self.last().target, read(&mut self.target, offsets.clone(), COUNT_LIMIT)?);
-        let copies: HashSet<_> =
-            read(&mut self.target, offsets.end..end, records.len())?.iter().map(identity).collect();
-        Ok(Count {
-            records: records.iter().filter(|it| !copies.contains(&identity(it))).count() as u64,
-            is_bound: false,
-        })
+        if records.len() == COUNT_LIMIT {
+            return Ok((Count::up_to(offsets.end - offsets.start), records[0].offset));
+        }
+        if !self.map.has_pending_marker && !records.is_empty() {
+            let identity = |it: &LogRecord| {
+                if it.is_restamped { it.fingerprint.without_timestamp() } else { it.fingerprint }
+            };
+            let copies: HashSet<_> = read(&mut self.target, offsets.end..end, records.len())?
+                .iter()
+                .map(identity)
+                .collect();
+            records.retain(|it| !copies.contains(&identity(it)));
+        }
+        Ok((
+            Count { records: records.len() as u64, is_bound: false },
+            records.first().map_or(offsets.start, |it| it.offset),
+        ))
     }
 
     fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
@@ -173,8 +177,10 @@ impl<L: RangeLog> Translator<'_, L> {
             spans.map(|span| (span.target(), (span.copied() > 0).then_some(span.foreign())));
         for (offsets, among_copies) in existing.into_iter().chain(ranges) {
             let offsets = available(&self.target, offsets.start..offsets.end.min(translated));
-            let skipped = match (among_copies, self.foreign.get(&offsets)) {
-                (Some(foreign), _) => Count::up_to(foreign.min(offsets.end - offsets.start)),
+            let (skipped, first) = match (among_copies, self.foreign.get(&offsets)) {
+                (Some(foreign), _) => {
+                    (Count::up_to(foreign.min(offsets.end - offsets.start)), offsets.start)
+                }
                 (None, Some(counted)) => *counted,
                 (None, None) => {
                     let counted = self.count_foreign(offsets.clone())?;
@@ -183,7 +189,7 @@ impl<L: RangeLog> Translator<'_, L> {
             };
             losses.skipped += skipped;
             losses.first_skipped =
-                losses.first_skipped.or_else(|| (skipped.records > 0).then_some(offsets.start));
+                losses.first_skipped.or_else(|| (skipped.records > 0).then_some(first));
         }
         Ok(())
     }

@@ -64,8 +64,8 @@ pub struct Translator<'m, L> {
     pub(super) map: &'m OffsetMap,
     pub(super) source: L,
     pub(super) target: L,
-    /// The numbers of other producers' records in ranges of the target.
-    pub(super) foreign: HashMap<Range<i64>, Count>,
+    /// The numbers of other producers' records in ranges of the target, and the offsets of the first.
+    pub(super) foreign: HashMap<Range<i64>, (Count, i64)>,
 }
 
 /// A target offset that skips nothing.

@@ -72,13 +72,14 @@ fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: Str
         ExistingData::Stop => Finding::fail(
             found,
             "a target topic is not empty, and existingData is stop",
-            "set existingData: append to keep the existing records, or existingData: rewrite to \
-             delete them once; or rename the target topics",
+            "set existingData: append to keep the existing records, as when moving back after a cutover, or \
+             existingData: rewrite to delete them once; or rename the target topics",
         ),
         ExistingData::Append => Finding::warn(
             found,
             "copied records will be appended after the existing records",
-            "set existingData: rewrite to delete the existing records once",
+            "none is needed when moving back after a cutover; if the existing records are not wanted, set \
+             existingData: rewrite before the first start",
         ),
         ExistingData::Rewrite => rewrite(context, non_empty, found),
     }

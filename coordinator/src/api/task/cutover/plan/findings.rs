@@ -137,6 +137,22 @@ impl Situation<'_> {
         let group_fault = parsed(self.facts.group_fault.as_ref()).filter(|_| is_forced);
         warnings.extend(group_fault.map(|fault| fault.to_string()));
         warnings.extend(self.group_warnings());
+        let is_unused = |name: &&String| {
+            let pattern = NamePattern::name_or_glob(name);
+            !self.facts.findings.iter().any(|it| pattern.matches(&it.name))
+        };
+        let unused = self
+            .request
+            .accept
+            .iter()
+            .filter(is_unused)
+            .filter(|_| self.remaining().next().is_some());
+        warnings.extend(unused.map(|name| {
+            format!(
+                "--accept {} matches no finding; their names have the form KIND:GROUP",
+                shell_word(name)
+            )
+        }));
         warnings
     }
 
@@ -148,7 +164,7 @@ impl Situation<'_> {
 
         warn(
             &mut self.groups(GroupState::Moved),
-            &format!("keeps the offsets that it has committed on the target; {DELETE_ON_TARGET}"),
+            "keeps the offsets that it has committed on the target",
         );
 
         if self.request.force {
