@@ -18,12 +18,13 @@ use crate::usage;
 const GROUPS: u32 = 1_000;
 const TOPICS: u32 = 100;
 const PARTITIONS: u32 = 10;
-const RECORDS: u32 = 20;
+/// How far the groups advance before each round.
+const STEP: u32 = 20;
 /// How long a shard runs before its first round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Copies 1,000 partitions, commits the offsets of 1,000 groups that each read `topics_per_group` of the
-/// topics, and times the first round after the task is resumed.
+/// topics, and times the first round after the task is resumed, twice.
 pub(crate) fn measure(topics_per_group: u32) -> Result<ResultTable> {
     let ((source, _), (target, _)) =
         (broker::start(Distance::Local)?, broker::start(Distance::Local)?);
@@ -35,7 +36,7 @@ pub(crate) fn measure(topics_per_group: u32) -> Result<ResultTable> {
     };
     for topic in (0..TOPICS).map(|number| format!("topic-{number}")) {
         source.create_topic(&topic, PARTITIONS, &[])?;
-        writer.send(&topic, &Vec::from_iter((0..RECORDS * PARTITIONS).map(record)))?;
+        writer.send(&topic, &Vec::from_iter((0..2 * STEP * PARTITIONS).map(record)))?;
     }
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     cluster.apply_and_start(
@@ -43,52 +44,64 @@ pub(crate) fn measure(topics_per_group: u32) -> Result<ResultTable> {
             .with("syncGroups.match: ['*']"),
     )?;
     cluster.cli_ok(&["task", "wait", "copy", "--for", "caught-up", "--timeout", "10m"])?;
-    cluster.cli_ok(&["task", "pause", "copy", "--wait"])?;
 
-    step("committing the offsets");
     let (source, target) = (client(&source)?, client(&target)?);
     for client in [&source, &target] {
         wait::until("the group coordinator has loaded", || {
             client.group_offsets("any", TIMEOUT).is_ok()
         })?;
     }
-    for group in 0..GROUPS {
-        let topics =
-            (group..group + topics_per_group).map(|number| format!("topic-{}", number % TOPICS));
-        let offset = |topic: &str, partition| GroupOffset {
-            topic: topic.to_owned(),
-            partition,
-            offset: (group % RECORDS).into(),
-            metadata: String::new(),
-        };
-        let offsets = topics
-            .flat_map(|topic| (0..PARTITIONS).map(move |partition| offset(&topic, partition)));
-        source.alter_group_offsets(&format!("group-{group}"), &Vec::from_iter(offsets), TIMEOUT)?;
+    let mut rows = Vec::new();
+    for (title, first) in [("the first", 0), ("after all groups have advanced", STEP)] {
+        step(&format!("round: {title}"));
+        cluster.cli_ok(&["task", "pause", "copy", "--wait"])?;
+        for group in 0..GROUPS {
+            let topics = (group..group + topics_per_group)
+                .map(|number| format!("topic-{}", number % TOPICS));
+            let offset = (first + group % (STEP / 2)).into();
+            let commit = |topic: &str, partition| GroupOffset {
+                topic: topic.to_owned(),
+                partition,
+                offset,
+                metadata: String::new(),
+            };
+            let commits = topics
+                .flat_map(|topic| (0..PARTITIONS).map(move |partition| commit(&topic, partition)));
+            source.alter_group_offsets(
+                &format!("group-{group}"),
+                &Vec::from_iter(commits),
+                TIMEOUT,
+            )?;
+        }
+        cluster.cli_ok(&["task", "resume", "copy", "--wait"])?;
+        let seconds = wait_for_groups(&target, topics_per_group * PARTITIONS, first)?.as_secs_f64();
+        let peak_mib = usage::peak_mib(cluster.member("node-1")?.pid)?;
+        rows.push(vec![title.to_owned(), format!("{seconds:.1}"), format!("{peak_mib:.0}")]);
     }
-    cluster.cli_ok(&["task", "resume", "copy", "--wait"])?;
+    Ok(ResultTable {
+        title: format!(
+            "{GROUPS} groups, each on {} of {} partitions",
+            topics_per_group * PARTITIONS,
+            TOPICS * PARTITIONS
+        ),
+        headers: vec!["round", "seconds", "peak RSS MiB so far"],
+        rows,
+    })
+}
+
+/// Returns the time from the start of the round until every group has `count` offsets of at least `least`.
+fn wait_for_groups(target: &Topics, count: u32, least: u32) -> Result<Duration> {
     let resumed = Instant::now();
-    for group in (0..GROUPS).rev() {
-        while target.group_offsets(&format!("group-{group}"), TIMEOUT).map_or(0, |it| it.len())
-            < (topics_per_group * PARTITIONS) as usize
-        {
-            ensure!(
-                resumed.elapsed() < Duration::from_secs(300),
-                "group-{group} is not synchronized"
-            );
+    for group in (0..GROUPS).map(|number| format!("group-{number}")) {
+        let advanced = |offsets: Vec<GroupOffset>| {
+            offsets.iter().filter(|it| it.offset >= least.into()).count()
+        };
+        while target.group_offsets(&group, TIMEOUT).map_or(0, advanced) < count as usize {
+            ensure!(resumed.elapsed() < Duration::from_secs(300), "{group} is not synchronized");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    let seconds = resumed.elapsed().saturating_sub(ROUND_INTERVAL).as_secs_f64();
-    let peak_mib = usage::peak_mib(cluster.member("node-1")?.pid)?;
-    Ok(ResultTable {
-        title: format!("{GROUPS} groups on {} partitions", TOPICS * PARTITIONS),
-        headers: vec!["offsets", "seconds for a round", "peak RSS MiB"],
-        rows: vec![vec![
-            (GROUPS * topics_per_group * PARTITIONS).to_string(),
-            format!("{seconds:.1}"),
-            format!("{peak_mib:.0}"),
-        ]],
-    })
+    Ok(resumed.elapsed().saturating_sub(ROUND_INTERVAL))
 }
 
 fn client(kafka: &Kafka) -> Result<Topics> {

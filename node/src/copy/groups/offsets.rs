@@ -14,8 +14,9 @@ use super::{REQUEST_TIMEOUT, in_parallel};
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
 
-/// Each group takes its own requests, so distant brokers need several in flight.
-const THREADS: usize = 16;
+/// Each group takes its own requests, so distant brokers need several in flight. librdkafka
+/// remembers the coordinators of only ten groups, so more threads would cause more lookups.
+const THREADS: usize = 8;
 const MAX_REREADS: usize = 10;
 
 /// The offsets of groups in a fixed set of partitions.
@@ -70,13 +71,18 @@ impl GroupOffsets {
         listed: &BTreeMap<String, Membership>,
     ) -> Result<Vec<Group>, Fault> {
         self.log.refresh()?;
+        let on_target = self.target.topics.group_membership(REQUEST_TIMEOUT)?;
         let earlier = self.log.groups().filter(|name| self.sync.selects(name));
         let names: BTreeSet<_> = listed.keys().chain(earlier).collect();
         let mut groups: Vec<_> =
             names.into_iter().map(|name| self.group(name, listed.get(name).copied())).collect();
         for_each(&mut groups, |group| {
             self.read_source(source, group)?;
-            let is_relevant = !group.partitions.is_empty() || self.log.of(&group.name).is_some();
+            // Should an unlisted group have offsets after all, the commit notices them, and leaves a history.
+            let may_have_offsets =
+                on_target.contains_key(&group.name) || group.on_source == Membership::Unknown;
+            let is_relevant = (may_have_offsets && !group.partitions.is_empty())
+                || self.log.of(&group.name).is_some();
             if is_relevant { self.read_target(group) } else { Ok(()) }
         });
         self.complete(groups)
