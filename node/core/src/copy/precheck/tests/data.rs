@@ -19,8 +19,8 @@ fn existing_data_policy_applies_to_non_empty_target() {
         Fail,
         HOLDS,
         "a target topic is not empty, and existingData is stop",
-        "set existingData: append to keep the existing records, or existingData: rewrite to \
-         delete them once; or rename the target topics",
+        "set existingData: append to keep the existing records, as when moving back after a cutover, or \
+         existingData: rewrite to delete them once; or rename the target topics",
         false,
     );
     assert_eq!(fields(&with_policy(ExistingData::Stop, |_| {})), expected);
@@ -29,7 +29,8 @@ fn existing_data_policy_applies_to_non_empty_target() {
         Warn,
         HOLDS,
         "copied records will be appended after the existing records",
-        "set existingData: rewrite to delete the existing records once",
+        "none is needed when moving back after a cutover; if the existing records are not wanted, set \
+         existingData: rewrite before the first start",
         false,
     );
     assert_eq!(fields(&with_policy(ExistingData::Append, |_| {})), expected);
