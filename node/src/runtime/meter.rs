@@ -260,14 +260,15 @@ impl Meter {
     }
 
     /// Adds the error that was blocking the pipeline to a `TargetBusy` error, which is usually just
-    /// a timeout.
+    /// a timeout. A stopped broker turns the same timeout into `TargetUnreachable`, which keeps its kind.
     pub(crate) fn with_blocking_cause(&self, fault: Fault) -> Fault {
-        match self.state().obstacles.at(Side::Target) {
-            Some(cause) if fault.kind == FaultKind::TargetBusy => {
-                let message =
-                    format!("{}; meanwhile: {}: {}", fault.message, cause.object, cause.message);
+        let Some(cause) = self.state().obstacles.at(Side::Target).cloned() else { return fault };
+        let message = format!("{}; meanwhile: {}: {}", fault.message, cause.object, cause.message);
+        match fault.kind {
+            FaultKind::TargetBusy => {
                 Fault::new(cause.kind, fault.object, message).remedy(&cause.remedy)
             }
+            FaultKind::TargetUnreachable if cause.kind != fault.kind => Fault { message, ..fault },
             _ => fault,
         }
     }
@@ -447,11 +448,20 @@ mod tests {
         let unreachable = || Some(Fault::new(FaultKind::TargetUnreachable, "k1:9092", "refused"));
         meter.set_obstacle(Side::Target, unreachable());
         assert_eq!(meter.report().fault, unreachable());
-        // The blocking error is added only to `TargetBusy` errors.
+        // The blocking error replaces the kind of only `TargetBusy` errors.
         let ended =
             |kind| meter.with_blocking_cause(Fault::new(kind, "producer", "timed out")).kind;
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetUnreachable);
         assert_eq!(ended(FaultKind::SourceBusy), FaultKind::SourceBusy);
+        meter.set_obstacle(
+            Side::Target,
+            Some(Fault::new(FaultKind::TargetBusy, "topic t", "lacks replicas")),
+        );
+        let explained = meter.with_blocking_cause(unreachable().expect("an error"));
+        assert_eq!(
+            (explained.kind, explained.message.as_str()),
+            (FaultKind::TargetUnreachable, "refused; meanwhile: topic t: lacks replicas")
+        );
         meter.set_obstacle(Side::Target, None);
         assert_eq!(meter.report().fault, None);
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetBusy);
