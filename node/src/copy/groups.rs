@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// Timeout of one broker request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a cutover step or a failback round may read records. It must end before the leader gives up
+/// on it.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// Divides `items` among at most `threads` threads, and waits for them.
 fn in_parallel<T: Send>(items: &mut [T], threads: usize, work: impl Fn(&mut [T]) + Sync) {

@@ -107,6 +107,12 @@ impl PartitionOffsets {
             .find(|it| it.target_offset == target.offset)
     }
 
+    /// Returns the translation that was committed last, even if a consumer has committed since.
+    #[must_use]
+    pub fn last_translation(&self) -> Option<TranslatedOffset> {
+        self.own_commit().or(self.history.written)
+    }
+
     /// Returns the target offset if consumers committed it and failback has not rejected it.
     #[must_use]
     pub fn consumed(&self) -> Option<i64> {

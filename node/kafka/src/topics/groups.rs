@@ -119,14 +119,9 @@ impl Topics {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let list = partition_list(group, offsets)?;
-        let alter =
-            |client: &Client| client.alter_group_offsets(group, &list, timeout, |it| it.error());
-        let first_error = self.ask_coordinator(group, "Read", alter)?.into_iter().flatten().next();
-        first_error.map_or(Ok(()), |error| Err(self.group_fault(group, "Read", &error)))
+        self.change_offsets(group, offsets, "Read", |client, list| {
+            client.alter_group_offsets(group, list, timeout, |it| it.error())
+        })
     }
 
     /// Deletes a group's committed offsets in these partitions. Requires Kafka 2.4, Delete on the group
@@ -141,14 +136,26 @@ impl Topics {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
+        self.change_offsets(group, offsets, "Delete", |client, list| {
+            client.delete_group_offsets(group, list, timeout)
+        })
+    }
+
+    /// Sends a request that can fail for each partition, and returns the first error.
+    fn change_offsets(
+        &self,
+        group: &str,
+        offsets: &[GroupOffset],
+        operation: &str,
+        request: impl FnOnce(&Client, &Partitions) -> Result<Vec<Option<KafkaError>>, KafkaError>,
+    ) -> Result<(), Fault> {
         if offsets.is_empty() {
             return Ok(());
         }
         let list = partition_list(group, offsets)?;
-        let delete = |client: &Client| client.delete_group_offsets(group, &list, timeout);
-        let first_error =
-            self.ask_coordinator(group, "Delete", delete)?.into_iter().flatten().next();
-        first_error.map_or(Ok(()), |error| Err(self.group_fault(group, "Delete", &error)))
+        let errors = self.ask_coordinator(group, operation, |client| request(client, &list))?;
+        let first_error = errors.into_iter().flatten().next();
+        first_error.map_or(Ok(()), |error| Err(self.group_fault(group, operation, &error)))
     }
 
     fn group_fault(&self, group: &str, operation: &str, error: &KafkaError) -> Fault {

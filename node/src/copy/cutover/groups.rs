@@ -11,14 +11,12 @@ use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::clients::ClientChecks;
-use crate::copy::groups::REQUEST_TIMEOUT;
 use crate::copy::groups::lookup::{Clusters, distribute, lookups_for};
 use crate::copy::groups::offsets::{CommitMode, GroupOffsets, read_all};
+use crate::copy::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::inspection::InspectedTask;
 use crate::copy::maps::Maps;
 
-/// How long one step may read records. It must end before the leader gives up on it.
-const READ_TIMEOUT: Duration = Duration::from_secs(480);
 /// How long errors such as a loading group coordinator are retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@
 //! both offsets agree, they are recorded as a translation, and the forward task resumes synchronizing.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidewire_node_core::copy::offset_map::{Precision, Translation, invert};
 use tidewire_node_core::copy::{
@@ -16,18 +16,15 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
 
-use super::REQUEST_TIMEOUT;
 use super::lookup::{Clusters, Lookup};
 use super::offsets::{GroupOffsets, fetch, group_offset};
 use super::sync::error_text;
+use super::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::clients::ClusterClient;
 use crate::copy::inspection::{InspectedTask, copy_spec, target_client};
 use crate::copy::maps::Maps;
 use crate::runtime::work_order::first_shard;
 use crate::task_log::TaskLog;
-
-/// How long one round may read records. It must end before the leader gives up on it.
-const READ_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// The source offset for each consumed target offset, by source partition.
 type Translations = BTreeMap<PartitionKey, BTreeMap<i64, Translation>>;

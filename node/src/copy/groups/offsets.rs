@@ -112,7 +112,7 @@ impl GroupOffsets {
         for offsets in
             groups.iter_mut().flat_map(|it| it.partitions.values_mut()).filter(|_| source.is_none())
         {
-            let last = offsets.own_commit().or(offsets.history.written).zip(offsets.target.clone());
+            let last = offsets.last_translation().zip(offsets.target.clone());
             offsets.source =
                 last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
         }
@@ -221,8 +221,7 @@ impl GroupOffsets {
         let may_remove = mode != CommitMode::Cutover && !group.has_used_target();
         let (mut changes, mut is_different) = (Vec::new(), false);
         for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
-            let own = offsets.own_commit();
-            offsets.history.written = own.or(offsets.history.written);
+            offsets.history.written = offsets.last_translation();
             offsets.history.pending = None;
             if let Some((wanted, mut commit)) = offsets.wanted() {
                 if !self.log.is_durable() && commit.metadata.is_empty() {

@@ -239,7 +239,7 @@ fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 
 /// Reports a group that has committed on the source since its topics were cut over.
 fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let is_late = |it: &PartitionOffsets| match it.own_commit().or(it.history.written) {
+    let is_late = |it: &PartitionOffsets| match it.last_translation() {
         Some(last) => it.source.as_ref().is_some_and(|source| source.offset != last.source_offset),
         None => it.target.is_none(),
     };
