@@ -147,18 +147,30 @@ impl TaskSpec {
         self
     }
 
-    /// Returns the secret fields of the source and then the target, in a fixed order for each task
-    /// kind.
-    pub fn secrets_mut(&mut self) -> [[Option<&mut SecretRef>; 4]; 2] {
+    /// Returns the secret fields of the source, the target, the schema registry and the masks.
+    pub fn secrets_mut(&mut self) -> [Vec<Option<&mut SecretRef>>; 4] {
         match self {
             Self::PostgresToKafka(task) => {
                 let Tls { ca, cert, key, .. } = &mut task.source.tls;
-                let password = task.source.password.as_mut();
-                let source = [password, ca.as_mut(), cert.as_mut(), key.as_mut()];
-                [source, kafka_secrets(&mut task.target.security)]
+                let source =
+                    vec![task.source.password.as_mut(), ca.as_mut(), cert.as_mut(), key.as_mut()];
+                let registry = task.format.debezium.schema_registry.iter_mut().flat_map(|it| {
+                    [&mut it.password, &mut it.token, &mut it.ca, &mut it.cert, &mut it.key]
+                        .map(Option::as_mut)
+                });
+                let masks = task.objects.iter_mut().flat_map(|rule| &mut rule.masks);
+                let salts = masks.map(|mask| mask.hash.as_mut().map(|it| &mut it.salt));
+                [
+                    source,
+                    kafka_secrets(&mut task.target.security).into(),
+                    registry.collect(),
+                    salts.collect(),
+                ]
             }
             Self::KafkaToKafka(task) => {
-                [kafka_secrets(&mut task.source.security), kafka_secrets(&mut task.target.security)]
+                let [source, target] =
+                    [&mut task.source.security, &mut task.target.security].map(kafka_secrets);
+                [source.into(), target.into(), Vec::new(), Vec::new()]
             }
         }
     }

@@ -12,7 +12,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::spec::{Managed, NamePattern, Operations, Shards, TableName, TablePattern};
+use crate::spec::{
+    DebeziumVersion, Managed, NamePattern, NameRegex, Operations, Shards, TableName, TablePattern,
+};
 use crate::{AlertName, ByteSize, ChannelName, ConnectionName, Lsn, Period, SecretName, TaskName};
 
 /// Schema keyword: `{min, max, orZero}` of a duration or size.
@@ -85,7 +87,8 @@ macro_rules! named {
 
 named!(["string", "integer"]: AlertName, ChannelName, ConnectionName, SecretName, TaskName);
 named!(["string", "integer"]: ByteSize, Lsn, Period);
-named!("string": Managed, NamePattern, Operations, Shards, TableName, TablePattern);
+named!(["string", "number", "integer"]: DebeziumVersion);
+named!("string": Managed, NamePattern, NameRegex, Operations, Shards, TableName, TablePattern);
 
 /// A `where` condition. It is free text, so that it can span lines.
 #[derive(Debug, JsonSchema)]
@@ -125,9 +128,11 @@ syntaxes! {
     Phases,
     /// The value of a librdkafka property.
     Property,
+    /// The URLs of a schema registry.
+    RegistryUrl,
     /// The `slot` section.
     Slot,
-    /// A topic name that may contain `{database}`, `{schema}` and `{table}`.
+    /// A topic name that may contain `{database}`, `{schema}`, `{table}` and `{route}`.
     TableTopic,
     /// Table names and patterns in one list.
     Tables,

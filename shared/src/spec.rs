@@ -4,14 +4,16 @@
 //! [`crate::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
 //! and fields must never be renamed.
 
+mod debezium;
 mod format;
 mod kafka_task;
+mod name_regex;
 mod objects;
 mod postgres_task;
 mod snapshot;
 mod source;
 mod target;
-mod topic_regex;
+mod transform;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,10 @@ use crate::id::{ConnectionName, TaskName};
 use crate::schema::between;
 use crate::unit::{ByteSize, Period};
 
+pub use debezium::{
+    AddedField, DebeziumVersion, Encoding, Flatten, FlattenedDelete, HeartbeatRecords,
+    MessageRecords, NameAdjustment, SchemaRegistry, TransactionRecords,
+};
 pub use format::{
     BinaryMode, DebeziumOptions, DecimalMode, Format, FormatKind, HstoreMode, IntervalMode,
     RecordKey, TimeMode, TimestampUnit,
@@ -29,11 +35,13 @@ pub use kafka_task::{
     BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
     StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of,
 };
+pub use name_regex::{InvalidRegex, NameRegex, fill};
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
 };
 pub use postgres_task::{
-    BadRecord, KeyChange, PartitionPolicy, PostgresTask, SchemaChanges, StartAt,
+    BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,
+    SchemaChanges, StartAt,
 };
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{
@@ -44,7 +52,7 @@ pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SaslPassword,
     SecurityProtocol, TopicChange,
 };
-pub use topic_regex::{InvalidRegex, TopicRegex};
+pub use transform::{HashAlgorithm, Mask, MaskHash, Outbox, OutboxColumn, TopicRewrite};
 
 /// The specification of a CDC or copy task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

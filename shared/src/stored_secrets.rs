@@ -18,7 +18,20 @@ impl TaskSpec {
             }
             Self::KafkaToKafka(task) => of_kafka(&task.source.security),
         };
-        stored(source).chain(stored(of_kafka(&self.target().security)))
+        let cdc = self.as_postgres().into_iter();
+        let registry =
+            cdc.clone().flat_map(|task| &task.format.debezium.schema_registry).flat_map(|it| {
+                [&it.password, &it.token, &it.ca, &it.cert, &it.key].map(Option::as_ref)
+            });
+        let masks = cdc.flat_map(|task| &task.objects).flat_map(|rule| &rule.masks);
+        let salts = masks.map(|mask| mask.hash.as_ref().map(|it| &it.salt));
+        stored(
+            source
+                .into_iter()
+                .chain(of_kafka(&self.target().security))
+                .chain(registry)
+                .chain(salts),
+        )
     }
 }
 
@@ -54,7 +67,9 @@ fn of_kafka(security: &KafkaSecurity) -> SecretFields<'_> {
     [password, ca.as_ref(), cert.as_ref(), key.as_ref()]
 }
 
-fn stored(fields: SecretFields<'_>) -> impl Iterator<Item = &SecretName> {
+fn stored<'d>(
+    fields: impl IntoIterator<Item = Option<&'d SecretRef>>,
+) -> impl Iterator<Item = &'d SecretName> {
     fields.into_iter().flatten().filter_map(|field| match field {
         SecretRef::Stored(name) => Some(name),
         SecretRef::Env(_) | SecretRef::File(_) | SecretRef::Value(_) => None,

@@ -31,6 +31,12 @@ pub fn is_legal(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
 }
 
+/// Replaces each character that Kafka does not allow with `_`.
+#[must_use]
+pub fn sanitize(name: &str) -> String {
+    name.chars().map(|it| if is_legal(it) { it } else { '_' }).collect()
+}
+
 /// Checks that Kafka accepts `name`.
 ///
 /// # Errors

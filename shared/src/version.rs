@@ -7,7 +7,9 @@
 use std::fmt;
 
 use crate::connection::{Connection, Endpoint};
-use crate::spec::{KafkaSecurity, NamePattern, TaskSpec};
+use crate::spec::{
+    CreateTopics, KafkaSecurity, NamePattern, ObjectRule, PartitionedTables, PostgresTask, TaskSpec,
+};
 
 /// The version of release 0.1.0, which reports none.
 pub const OLDEST: u32 = 1;
@@ -76,6 +78,8 @@ impl Feature {
     pub const WARNING_ALERTS: Self = Self { version: 3, name: "alerting on warnings" };
     /// The work orders of cutover and failback that read offset maps and report findings.
     pub const OFFSET_MAPS: Self = Self { version: 3, name: "translating offsets for a cutover" };
+    /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in docs/guides/upgrades.md.
+    pub const MIGRATION: Self = Self { version: 3, name: "the keys that `tidewire import` writes" };
 }
 
 impl fmt::Display for Feature {
@@ -96,14 +100,20 @@ impl TaskSpec {
                     .then_some(Feature::SNAPSHOTS)
                     .max(repairs)
                     .max(announces)
+                    .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
             }
             Self::KafkaToKafka(task) => {
-                let mut patterns =
+                let patterns =
                     task.topics.iter().flat_map(|it| it.topics.iter().chain(&it.exclude));
                 let has_options = !task.new_topics.is_default()
                     || !task.on_bad_record.is_default()
-                    || patterns.any(NamePattern::is_regex);
-                of_kafka(&task.source.security).max(has_options.then_some(Feature::COPY_OPTIONS))
+                    || patterns.clone().any(NamePattern::is_regex);
+                let is_extended = patterns
+                    .clone()
+                    .any(|it| matches!(it, NamePattern::Regex(regex) if regex.is_extended()));
+                of_kafka(&task.source.security)
+                    .max(has_options.then_some(Feature::COPY_OPTIONS))
+                    .max(is_extended.then_some(Feature::MIGRATION))
             }
         };
         let selects_health = self.alerts().iter().any(|rule| !rule.when.health.is_empty());
@@ -124,6 +134,26 @@ impl Connection {
             Endpoint::Kafka(kafka) => of_kafka(&kafka.security),
         }
     }
+}
+
+fn uses_migration_keys(task: &PostgresTask) -> bool {
+    let in_rule = |rule: &ObjectRule| {
+        let columns = &rule.columns;
+        rule.patterns.iter().chain(&rule.exclude).any(|it| it.table.is_regex())
+            || rule.outbox.is_some()
+            || !(rule.masks.is_empty()
+                && rule.topic_rewrites.is_empty()
+                && columns.include_matching.is_empty()
+                && columns.exclude_matching.is_empty())
+    };
+    let in_creation = |it: &CreateTopics| {
+        it.partitions < 0 || it.replication_factor < 0 || !it.configs.is_empty()
+    };
+    task.format.debezium != task.format.debezium.basic()
+        || task.partitioned_tables != PartitionedTables::Auto
+        || !task.already_delivered.is_empty()
+        || task.target.create_topics.as_ref().is_some_and(in_creation)
+        || task.objects.iter().any(in_rule)
 }
 
 fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {

@@ -93,7 +93,14 @@ impl Access {
             TaskSpec::PostgresToKafka(task) => &task.source.hosts,
             TaskSpec::KafkaToKafka(task) => &task.source.brokers,
         };
-        let hosts = source.iter().chain(&spec.target().brokers).cloned().collect();
+        let registry =
+            spec.as_postgres().and_then(|task| task.format.debezium.schema_registry.as_ref());
+        let hosts = source
+            .iter()
+            .chain(&spec.target().brokers)
+            .chain(registry.map(|it| &it.url))
+            .cloned()
+            .collect();
         let secrets = references(spec.secrets_mut().into_iter().flatten());
         Self { object: format!("task {}", spec.name()), verb, hosts, secrets }
     }

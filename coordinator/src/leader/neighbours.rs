@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
 use tidewire_shared::spec::{
-    Managed, NamePattern, ObjectRule, PostgresTask, TablePattern, TopicRule, rule_of,
+    Managed, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRule, fill, rule_of,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
@@ -218,21 +218,20 @@ fn topics(spec: &PostgresTask) -> BTreeSet<String> {
 }
 
 fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
-    if !rule.topic.contains('{') {
-        return vec![rule.topic.clone()];
-    }
-    let filled = |schema: &str, table: &str| {
-        rule.topic
-            .replace("{database}", &sanitize(database))
-            .replace("{schema}", &sanitize(schema))
-            .replace("{table}", &sanitize(table))
-    };
-    let exact = rule.tables.iter().map(|name| filled(&name.schema, &name.table));
-    let patterns = rule
-        .patterns
-        .iter()
-        .map(|TablePattern { schema, table }| filled(&schema.to_string(), &table.to_string()));
-    exact.chain(patterns).collect()
+    let exact =
+        rule.tables.iter().map(|name| rule.topic_of(database, name).replace(Outbox::ROUTE, "*"));
+    let patterns = rule.patterns.iter().map(|TablePattern { schema, table }| {
+        fill(&rule.topic, |variable| match variable {
+            "database" => sanitize(database),
+            "schema" => sanitize(&schema.to_string()),
+            "table" if !table.is_regex() => sanitize(&table.to_string()),
+            _ => "*".to_owned(),
+        })
+    });
+    // Which names a rewrite applies to is known only once they exist.
+    let rewrites =
+        rule.topic_rewrites.iter().filter(|_| rule.routes_rows() || !rule.patterns.is_empty());
+    exact.chain(patterns).chain(rewrites.map(|it| fill(&it.to, |_| "*"))).collect()
 }
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.

@@ -75,6 +75,7 @@ fn encoder(kind: FormatKind) -> Encoder {
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: None,
+        context: Default::default(),
     })
     .expect("encoder")
 }

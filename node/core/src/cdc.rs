@@ -36,4 +36,5 @@ pub mod reconnect;
 pub mod rewind;
 pub mod schema;
 pub mod snapshot;
+pub mod transform;
 pub mod verify;

@@ -117,10 +117,12 @@ impl PostgresBatchWriter {
         }
     }
 
-    fn send(
-        &self,
-        batch: &EncodedBatch,
+    /// `headers` is working space.
+    fn send<'b>(
+        &'b self,
+        batch: &'b EncodedBatch,
         record: &Encoded,
+        headers: &mut Vec<(&'b str, Option<&'b [u8]>)>,
         writer: &mut Writer,
     ) -> Result<(), Fault> {
         let invalid_index =
@@ -129,18 +131,17 @@ impl PostgresBatchWriter {
         let value = batch.buf.get(record.value.clone()).ok_or_else(invalid_index)?;
         let key = record.key.clone().and_then(|range| batch.buf.get(range));
         let partition = u32::try_from(record.partition).map_err(|_| invalid_index())?;
-        let with_identity = batch.identity_headers || record.dead_letter;
-        let texts = with_identity.then(|| record.identity.headers());
-        let incarnation = self.incarnation.as_ref().filter(|_| with_identity);
-        let mut headers = [("", &[][..]); 5];
-        let all = texts.iter().flatten().map(|(name, text)| (*name, text.as_bytes()));
-        let all = all.chain(incarnation.map(|text| ("tw.inc", text.as_bytes())));
-        let mut count = 0;
-        for (entry, header) in headers.iter_mut().zip(all.chain(batch.key_header(record))) {
-            *entry = header;
-            count += 1;
-        }
-        let headers = Headers::Pairs(headers.get(..count).unwrap_or_default());
+        headers.clear();
+        headers.extend(batch.headers(record));
+        let texts =
+            (batch.identity_headers || record.dead_letter).then(|| record.identity.headers());
+        let with_identity: Option<Vec<_>> = texts.as_ref().map(|texts| {
+            let identity = texts.iter().map(|(name, text)| (*name, Some(text.as_bytes())));
+            let incarnation =
+                self.incarnation.as_ref().map(|text| ("tw.inc", Some(text.as_bytes())));
+            identity.chain(incarnation).chain(headers.iter().copied()).collect()
+        });
+        let headers = Headers::Pairs(with_identity.as_ref().unwrap_or(headers));
         let value = (!record.tombstone).then_some(value);
         let record = Record { partition, key, value, headers, ..Record::default() };
         writer.send(&Outgoing { topic, record })
@@ -177,8 +178,7 @@ impl PostgresBatchWriter {
             }
             return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));
         }
-        self.pending.has_snapshot_rows |=
-            batch.records.first().is_some_and(|it| it.identity.xid == 0);
+        self.pending.has_snapshot_rows |= batch.has_snapshot_rows;
         // Attribute the records to the first LSN; the WAL after it produced none.
         let mut records = records;
         for end in [end.taken, end.lsn] {
@@ -191,6 +191,8 @@ impl PostgresBatchWriter {
         }
         if let Some(tables) = &batch.tables {
             self.progress.accept_tables(Arc::clone(tables), records);
+        } else {
+            self.progress.accept_records(records);
         }
         if !self.progress.has_unsealed() {
             return Ok(false);
@@ -259,8 +261,9 @@ impl BatchWriter for PostgresBatchWriter {
             };
             writer.send(&Outgoing { topic, record })?;
         }
+        let mut headers = Vec::new();
         for record in &batch.records {
-            self.send(&batch, record, writer)?;
+            self.send(&batch, record, &mut headers, writer)?;
         }
         if let Some(first_error) = &batch.first_rejection {
             self.pending.first_error.get_or_insert_with(|| first_error.clone());

@@ -16,9 +16,11 @@ mod encode;
 mod produce;
 mod source;
 
-use actix::prelude::ArbiterHandle;
+use std::time::Duration;
+
+use actix::prelude::{ArbiterHandle, Recipient};
 use tidewire_node_core::cdc::decode::Decoder;
-use tidewire_node_core::cdc::encode::{EncodedBatch, Encoder};
+use tidewire_node_core::cdc::encode::EncodedBatch;
 use tidewire_postgres::{Source, StreamReader};
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
@@ -29,13 +31,15 @@ use super::monitor::SourceMonitor;
 use super::snapshot::{MergerLink, Snapshots};
 use super::state::CdcState;
 use crate::runtime::delivery::Delivery;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
 use crate::runtime::pool::Pool;
-use crate::runtime::stage::StageActor;
+use crate::runtime::stage::{Batch, StageActor, forward};
 pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
+pub(super) use encode::Encoding;
 use produce::ProduceStage;
 use source::SourceActor;
 
@@ -50,7 +54,9 @@ pub(crate) struct PostgresParts {
     pub(crate) reader: StreamReader,
     pub(crate) snapshots: Snapshots,
     pub(crate) decoder: Decoder,
-    pub(crate) encoder: Encoder,
+    pub(crate) encoding: Encoding,
+    /// The interval of heartbeat records, if the task writes them.
+    pub(crate) tick: Option<Duration>,
     pub(crate) delivery: Delivery<PostgresBatchWriter>,
     /// Recycles encoded batches from the delivery thread to the encode stage.
     pub(crate) pool: Pool<Box<EncodedBatch>>,
@@ -78,7 +84,10 @@ pub(crate) fn build_postgres(
 
     let produce = StageActor::start("produce", source, &kill, ProduceStage { delivery: sender });
     let encode = EncodeStage {
-        encoder: parts.encoder,
+        encoding: parts.encoding,
+        log: log.clone(),
+        state: parts.state.clone(),
+        kill: kill.clone(),
         input_pool: changes.clone(),
         output_pool: parts.pool,
         next: produce,
@@ -91,6 +100,9 @@ pub(crate) fn build_postgres(
     let link = MergerLink { events: decode.clone(), view };
     actix_rt::spawn(parts.source_monitor.run(link.clone()));
     source.spawn(parts.snapshots.run(link, kill.clone()));
+    if let Some(interval) = parts.tick {
+        source.spawn(tick(interval, decode.clone(), kill.clone()));
+    }
     SourceActor::start(source, &kill, parts.reader, decode);
     let _heartbeat = parts.heartbeat;
     Ok(Pipeline {
@@ -99,4 +111,20 @@ pub(crate) fn build_postgres(
         _heartbeat,
         _monitor_guards: vec![parts.target_monitor_guard],
     })
+}
+
+/// Sends an empty input at each `interval`, so that an idle stream still reaches the encoder.
+async fn tick(interval: Duration, decode: Recipient<Batch<DecodeInput>>, kill: KillSwitch) {
+    let ticks = async {
+        let mut ticks = tokio::time::interval(interval);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        loop {
+            ticks.tick().await;
+            forward(&decode, DecodeInput::Tick).await;
+        }
+    };
+    tokio::select! {
+        () = ticks => {}
+        () = kill.tripped() => {}
+    }
 }

@@ -25,7 +25,7 @@ use tidewire_node_core::cdc::snapshot::TaskTable;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{
-    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId,
+    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, SecretRef, ShardId,
 };
 
 use change::Change;
@@ -39,6 +39,8 @@ pub(crate) struct SourceObjects {
     rules: Vec<ObjectRule>,
     database: String,
     managed: bool,
+    /// Whether patterns select leaf partitions instead of partitioned tables.
+    selects_leaves: bool,
     /// The heartbeat table, which is excluded from pattern matching.
     heartbeat: Option<TableName>,
     tables: TaskTables,
@@ -83,6 +85,7 @@ impl SourceObjects {
             database: source.database.clone(),
             managed: source.publication == Managed::Managed,
             heartbeat: source.heartbeat.target_table(),
+            selects_leaves: spec.selects_leaves(),
             tables,
             deferred: DeferredTables::default(),
             matched: BTreeMap::new(),
@@ -126,7 +129,7 @@ impl SourceObjects {
     /// anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let listed = self.list(sql).await?;
-        self.tables = TaskTables::resolve(&self.rules, &self.database, &listed)?;
+        self.tables = TaskTables::resolve(&with_salts(&self.rules)?, &self.database, &listed)?;
         self.tables.remove(|name| self.deferred.has_name(name));
         let is_matched = |it: &&ListedTable| {
             self.tables.rule(&it.name).is_some() && !self.tables.names_explicitly(&it.name)
@@ -170,6 +173,9 @@ impl SourceObjects {
         let waits =
             |it: &ListedTable| self.deferred.contains(it) && !published.contains_key(&it.oid);
         listed.retain(|table| self.heartbeat.as_ref() != Some(&table.name) && !waits(table));
+        let is_named =
+            |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
+        listed.retain(|table| !(self.selects_leaves && table.is_partitioned) || is_named(table));
         let first = self.publications.first().filter(|_| !self.managed);
         if let Some(Publication { name, .. }) = first
             && let Some(observed) = publication::fetch(sql, name).await?
@@ -604,4 +610,15 @@ async fn missing_oids(sql: &mut Sql, oids: &[u32]) -> Result<Vec<u32>, Fault> {
     let exist = catalog::tables_by_oid(sql, oids).await?;
     let missing = oids.iter().filter(|oid| exist.iter().all(|table| table.oid != **oid));
     Ok(missing.copied().collect())
+}
+
+/// Returns the rules with the values of their salts.
+fn with_salts(rules: &[ObjectRule]) -> Result<Vec<ObjectRule>, Fault> {
+    let mut rules = rules.to_vec();
+    for hash in
+        rules.iter_mut().flat_map(|rule| &mut rule.masks).filter_map(|mask| mask.hash.as_mut())
+    {
+        hash.salt = SecretRef::Value(tidewire_secret::resolve(&hash.salt)?.expose().to_owned());
+    }
+    Ok(rules)
 }

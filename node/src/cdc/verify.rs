@@ -22,7 +22,7 @@ use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::schema::{Relation, TableRule};
 use tidewire_node_core::cdc::verify::{
-    Caveat, Collector, Difference, Fold, Mismatch, Tally, Verdict,
+    Caveat, Collector, Difference, Fold, Mismatch, Tally, TopicRecord, Verdict, format_obstacle,
 };
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
@@ -30,6 +30,7 @@ use tidewire_postgres::snapshot::open_writers;
 use tidewire_postgres::{Source, Sql, Writable, catalog, slot};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
+use tidewire_registry::AvroDecoder;
 use tidewire_shared::fault::for_task;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId};
@@ -161,9 +162,9 @@ impl Run<'_> {
         let mut by_topic = BTreeMap::<_, Vec<_>>::new();
         for (name, rule) in tables.iter() {
             if requested.is_empty() || requested.contains(&name.to_string()) {
-                let topic = &tables.topics()[usize::from(rule.topic)];
+                let topic = tables.topic_of(rule);
                 let table = self.table(name, rule, topic, oids.get(name).copied());
-                by_topic.entry(topic.clone()).or_default().push(table);
+                by_topic.entry(topic.to_owned()).or_default().push(table);
             }
         }
         Ok(by_topic)
@@ -175,16 +176,19 @@ impl Run<'_> {
         let has_namesake = tables.any(|(other, its)| {
             other != name && output_name(other, its) == output_name(name, rule)
         });
-        let obstacle = match oid {
-            None => Some(("the table is not published", later)),
-            Some(oid) if self.order.pending_tables.contains(&oid) => {
-                Some(("the table is waiting, or its snapshot has not finished", later))
-            }
-            // The decoder would also filter out every row of the scan.
-            Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
-            Some(_) if has_namesake && self.repairs => Some(Caveat::SharedTopic.explain()),
-            Some(_) => None,
-        };
+        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
+        let is_exclusive = tables.nth(1).is_none() && !self.has_other_task(topic);
+        let obstacle =
+            format_obstacle(&self.task.format, rule, is_exclusive).or_else(|| match oid {
+                None => Some(("the table is not published", later)),
+                Some(oid) if self.order.pending_tables.contains(&oid) => {
+                    Some(("the table is waiting, or its snapshot has not finished", later))
+                }
+                // The decoder would also filter out every row of the scan.
+                Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
+                Some(_) if has_namesake && self.repairs => Some(Caveat::SharedTopic.explain()),
+                Some(_) => None,
+            });
         let all_operations = rule.operations.update && rule.operations.delete;
         let caveats = [
             (has_namesake || self.has_other_task(topic)).then_some(Caveat::SharedTopic),
@@ -232,12 +236,13 @@ impl Run<'_> {
         accept: &mut dyn FnMut(&Table, Difference) -> Result<(), Fault>,
     ) -> Result<Vec<Tally>, Fault> {
         let all = self.objects.tables();
-        let in_topic = all.iter().filter(|(_, it)| all.topics()[usize::from(it.topic)] == topic);
+        let in_topic = all.iter().filter(|(_, it)| all.topic_of(it) == topic);
         let exclusive = in_topic.count() == 1 && !self.has_other_task(topic);
-        let mut collector = match self.repairs {
+        let collector = match self.repairs {
             true => Collector::for_repair(self.task.format.kind, exclusive),
             false => Collector::new(self.task.format.kind, self.request.show_keys, exclusive),
         };
+        let mut collector = collector.with_options(&self.task.format);
         let mut spill = Spill::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
             if !self.wait_for_writers(table).await? {
@@ -256,9 +261,15 @@ impl Run<'_> {
             return Ok(Vec::new());
         }
         self.wait_for_delivery().await?;
-        let mut entries = Vec::new();
+        let (mut entries, mut avro) = (Vec::new(), AvroDecoder::new(&self.task.format)?);
         let trimmed = window.read(self.verification, |record| {
-            collector.add_record(record, &mut entries);
+            let [key, value] =
+                [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
+            let (key, value) = (key?, value?);
+            collector.add_record(
+                TopicRecord { key: key.as_deref(), value: value.as_deref(), ..record },
+                &mut entries,
+            );
             entries.drain(..).try_for_each(|entry| spill.push(&entry))
         })?;
         for table in tables.iter_mut() {

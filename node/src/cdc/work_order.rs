@@ -10,7 +10,8 @@ use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, Targ
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
 use tidewire_node_core::cdc::precheck::{
-    CdcSuccessor, SourceInput, TargetInput, check_source, check_target, identifier,
+    CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
+    identifier,
 };
 use tidewire_node_core::cdc::publish::has_replica_identity;
 use tidewire_node_core::facts::OtherTask;
@@ -20,6 +21,7 @@ use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
+use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, TaskSpec};
@@ -122,6 +124,7 @@ pub(crate) async fn precheck(
         observed: &target_facts,
     };
     items.extend(check_target(&target));
+    items.extend(check_registry(spec).await);
     items.extend(check_earlier_position(origin, &target).await);
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
 }
@@ -213,7 +216,11 @@ fn omit_irrelevant_tables(
 
 /// Returns the topics that a task writes to, including those for dead letters and schema changes.
 fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<String> {
-    let topics = tables.iter().map(|table| table.topic.as_str()).chain(spec.auxiliary_topics());
+    let topics = tables
+        .iter()
+        .filter(|table| table.has_topic())
+        .map(|table| table.topic.as_str())
+        .chain(spec.auxiliary_topics());
     topics.map(str::to_owned).collect()
 }
 
@@ -349,6 +356,12 @@ async fn check_earlier_position(
     let task = CdcSuccessor { spec, source: input.source?, target: input.observed };
     let item = search(origin, &task, &spec.target, spec.limits.record_bytes).await;
     Some(item.unwrap_or_else(|fault| unreadable(&fault)))
+}
+
+/// Returns no item if the task has no schema registry.
+async fn check_registry(spec: &PostgresTask) -> Option<CheckItem> {
+    let settings = spec.format.debezium.schema_registry.clone()?;
+    Some(check_schema_registry(&blocking(move || Registry::new(&settings)?.check()).await))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use tidewire_node_core::cdc::encode::reader::{RecordReader, Row};
 use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::{self as pb, record::Value};
+use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{NamePattern, TopicRule};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
@@ -68,6 +69,12 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     if let Some(task) = spec.as_postgres() {
         let reader = reader_for(task.format.kind);
         page.records.iter_mut().for_each(|record| decode_binary(reader, record));
+        let mut avro = AvroDecoder::new(&task.format)?;
+        if let Err(fault) =
+            page.records.iter_mut().try_for_each(|record| decode_avro(&mut avro, record))
+        {
+            page.warnings.push(format!("Avro records are not decoded: {fault}"));
+        }
     }
     Ok(page)
 }
@@ -109,4 +116,16 @@ fn decode_binary(reader: &dyn RecordReader, record: &mut pb::Record) {
         after: columns(change.after),
         statement: change.statement,
     }));
+}
+
+/// Replaces an Avro key or value with its JSON.
+fn decode_avro(avro: &mut AvroDecoder, record: &mut pb::Record) -> Result<(), Fault> {
+    let value = record
+        .value
+        .as_mut()
+        .and_then(|value| if let Value::Raw(bytes) = value { Some(bytes) } else { None });
+    for bytes in record.key.iter_mut().chain(value) {
+        *bytes = avro.decode(bytes)?.into_owned();
+    }
+    Ok(())
 }

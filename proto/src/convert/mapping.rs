@@ -294,6 +294,16 @@ impl<W, T: Mapped<W>> Mapped<Option<W>> for Option<T> {
     }
 }
 
+impl<W, T: Mapped<W>> Mapped<W> for Box<T> {
+    fn encode(self) -> W {
+        T::encode(*self)
+    }
+
+    fn decode(wire: W, decoder: &mut Decoder) -> Option<Self> {
+        T::decode(wire, decoder).map(Self::new)
+    }
+}
+
 /// An empty string means `None`.
 impl<T: Mapped<String>> Mapped<String> for Option<T> {
     fn encode(self) -> String {

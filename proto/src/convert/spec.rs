@@ -8,14 +8,17 @@ use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::{
-    AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression, CreateTopics,
-    DebeziumOptions, DecimalMode, Delivery, ExistingData, Flavor, Format, FormatKind, Heartbeat,
-    HeartbeatMode, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget,
-    KafkaTask, KeyChange, Limits, Managed, NamePattern, NewTopics, ObjectRule, OnDrift, Operations,
-    PartitionPolicy, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslMechanism,
-    SaslPassword, SchemaChanges, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker,
-    SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
-    TimestampUnit, Tls, TlsMode, TopicChange, TopicRegex, TopicRule, WalBudget,
+    AddedField, AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression,
+    CreateTopics, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered, Delivery, Encoding,
+    ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind, HashAlgorithm, Heartbeat,
+    HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource,
+    KafkaStart, KafkaTarget, KafkaTask, KeyChange, Limits, Managed, Mask, MaskHash, MessageRecords,
+    NameAdjustment, NamePattern, NameRegex, NewTopics, ObjectRule, OnDrift, Operations, Outbox,
+    OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource, PostgresTask, RecordKey,
+    Rename, Retry, Sasl, SaslMechanism, SaslPassword, SchemaChanges, SchemaRegistry,
+    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
+    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
+    TlsMode, TopicChange, TopicRewrite, TopicRule, TransactionRecords, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -46,7 +49,7 @@ map_value!(SecretRef => pb::SecretRef,
 );
 message_conversions!(SecretRef => pb::SecretRef);
 
-map_value!(TopicRegex => String, |regex| regex.into(), |text, decoder| decoder.check(text.try_into()));
+map_value!(NameRegex => String, |regex| regex.into(), |text, decoder| decoder.check(text.try_into()));
 map_oneof!(NamePattern => pb::name_pattern::Form,
     [Exact as Exact = "exact", Glob as Glob = "glob", Regex as Regex = "regex"]
 );
@@ -96,9 +99,26 @@ map_message!(KafkaTarget => pb::KafkaTarget {
 });
 map_enum!(Compression => pb::Compression, [None, Gzip, Snappy, Lz4, Zstd, Keep]);
 map_enum!(TopicChange => pb::TopicChange, [Stop, AcceptGrowth, Accept]);
-map_message!(CreateTopics => pb::CreateTopics {
-    partitions = Self::default().partitions,
-    replication_factor = Self::default().replication_factor,
+map_value!(CreateTopics => pb::CreateTopics,
+|topics| pb::CreateTopics {
+    partitions: topics.partitions.try_into().unwrap_or(0),
+    replication_factor: topics.replication_factor.try_into().unwrap_or(0),
+    default_partitions: topics.partitions < 0,
+    default_replication_factor: topics.replication_factor < 0,
+    configs: topics.configs.encode(),
+},
+|wire, decoder| {
+    let count = |count: u32, is_left_to_brokers, default| match count {
+        _ if is_left_to_brokers => Self::BROKER_DEFAULT,
+        0 => default,
+        count => count.try_into().unwrap_or(i32::MAX),
+    };
+    let Self { partitions, replication_factor: replicas, .. } = Self::default();
+    Some(Self {
+        partitions: count(wire.partitions, wire.default_partitions, partitions),
+        replication_factor: count(wire.replication_factor, wire.default_replication_factor, replicas),
+        configs: decoder.field("configs", wire.configs)?,
+    })
 });
 map_message!(KafkaSecurity => pb::KafkaSecurity {
     protocol, sasl, ca, cert, key, skip_hostname_verification,
@@ -117,8 +137,10 @@ map_message!(PostgresTask => pb::PostgresTask {
     name, display_name, source, target, objects, format, partition, key_change, delivery, atomic,
     start as start_lsn = StartAt::Now,
     on_bad_record as dead_letter_topic = BadRecord::Stop,
-    snapshot, schema_changes, retry, limits, alerts,
+    snapshot, schema_changes, retry, limits, alerts, already_delivered, partitioned_tables,
 });
+map_message!(Delivered => pb::Delivered { topic, partition, before, xid, lsn, count });
+map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
 map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift });
 map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
 map_message!(SchemaChanges => pb::SchemaChanges { topic });
@@ -176,11 +198,29 @@ map_message!(ObjectRule => pb::ObjectRule {
     topic = Self::DEFAULT_TOPIC.to_owned(),
     rename, include_columns, exclude_columns, filter,
     operations = Operations::default(),
-    partition_by,
+    partition_by, include_columns_matching, exclude_columns_matching, topic_rewrites, masks, outbox,
 } shape {
-    tables, patterns, exclude, topic, rename, filter, operations, partition_by,
-    columns: ColumnChoice { include: include_columns, exclude: exclude_columns },
+    tables, patterns, exclude, topic, rename, filter, operations, partition_by, topic_rewrites, masks,
+    outbox,
+    columns: ColumnChoice {
+        include: include_columns,
+        exclude: exclude_columns,
+        include_matching: include_columns_matching,
+        exclude_matching: exclude_columns_matching,
+    },
 });
+map_message!(TopicRewrite => pb::TopicRewrite { from, to });
+map_message!(Mask => pb::Mask { columns, matching, replace, hash, truncate });
+map_message!(MaskHash => pb::MaskHash { algorithm, salt, java_serialization });
+map_enum!(HashAlgorithm => pb::HashAlgorithm, [Md5, Sha1, Sha256, Sha384, Sha512]);
+map_message!(Outbox => pb::Outbox {
+    id = Self::default().id,
+    key = Self::default().key,
+    payload = Self::default().payload,
+    route = Self::default().route,
+    expand_payload, tombstone_if_empty, headers, fields,
+});
+map_message!(OutboxColumn => pb::OutboxColumn { name, column });
 map_message!(TableName => pb::TableName { schema = Self::DEFAULT_SCHEMA.to_owned(), table });
 map_message!(TablePattern => pb::TablePattern { schema, table });
 map_message!(Rename => pb::Rename { database, schema, table, columns });
@@ -194,7 +234,22 @@ map_enum!(RecordKey => pb::RecordKey, [Json, None]);
 map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
 map_message!(DebeziumOptions => pb::DebeziumOptions {
     decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas, topic_prefix,
+    debezium_version, key_encoding, value_encoding, schema_registry, null_as_default, schema_names,
+    field_names, flatten, heartbeats, transactions, messages,
 } prepare reject_ambiguous_flags);
+map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
+map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);
+map_message!(SchemaRegistry => pb::SchemaRegistry {
+    url, register = true, user, password, token, ca, cert, key,
+});
+map_value!(bool => Option<bool>, |value| Some(value), |wire, _| wire);
+map_enum!(NameAdjustment => pb::NameAdjustment, [Auto, None, Avro, AvroUnicode]);
+map_message!(Flatten => pb::Flatten { deletes, fields, headers });
+map_enum!(FlattenedDelete => pb::FlattenedDelete, [Tombstone, Rewrite, NullRow, Drop]);
+map_message!(AddedField => pb::AddedField { name, from });
+map_message!(HeartbeatRecords => pb::HeartbeatRecords { topic, interval as interval_ms });
+map_message!(TransactionRecords => pb::TransactionRecords { topic });
+map_message!(MessageRecords => pb::MessageRecords { topic, include, exclude });
 map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode => String,
     |mode| mode.as_str().to_owned(),
     |text, decoder| Some(keyword(&text, Self::WORDS, decoder))

@@ -5,6 +5,7 @@ mod address;
 mod alert;
 mod cdc;
 mod copy;
+mod debezium;
 mod kafka;
 mod objects;
 mod postgres;
@@ -51,6 +52,7 @@ pub(crate) fn register(types: &mut Registry) {
     alert::register(types);
     cdc::register(types);
     copy::register(types);
+    debezium::register(types);
     kafka::register(types);
     objects::register(types);
     postgres::register(types);

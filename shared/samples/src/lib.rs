@@ -35,6 +35,8 @@ pub fn postgres_task() -> PostgresTask {
         delivery: Default::default(),
         atomic: false,
         start: Default::default(),
+        already_delivered: Vec::new(),
+        partitioned_tables: Default::default(),
         snapshot: Default::default(),
         schema_changes: None,
         on_bad_record: Default::default(),

@@ -3,6 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{
+    DebeziumVersion, Encoding, Flatten, HeartbeatRecords, MessageRecords, NameAdjustment,
+    SchemaRegistry, TransactionRecords,
+};
 use crate::schema::{Headers, only_with};
 
 /// The record format of a CDC task (docs/formats/README.md).
@@ -63,7 +67,7 @@ pub enum TimestampUnit {
     Seconds,
 }
 
-/// Options of `debezium_json`. Each takes the values of the corresponding connector property.
+/// Options of `debezium_json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DebeziumOptions {
@@ -85,6 +89,85 @@ pub struct DebeziumOptions {
     pub schemas: bool,
     /// Debezium's `topic.prefix`; the task's name when absent.
     pub topic_prefix: Option<String>,
+    /// The release of Debezium whose records are reproduced exactly, such as `3.7` or `2.7.4.Final`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub debezium_version: Option<DebeziumVersion>,
+    /// Encoding of keys. By default it is JSON, with a schema if `schemas` is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_encoding: Option<Encoding>,
+    /// Encoding of values. By default it is JSON, with a schema if `schemas` is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_encoding: Option<Encoding>,
+    /// The registry for the `avro` encoding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_registry: Option<Box<SchemaRegistry>>,
+    /// Whether NULL is written as the column's default. By default it is, with `debeziumVersion`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub null_as_default: Option<bool>,
+    /// How schema names are made valid for Avro.
+    #[serde(skip_serializing_if = "NameAdjustment::is_auto")]
+    #[schemars(!skip_serializing_if)]
+    pub schema_names: NameAdjustment,
+    /// How column names are made valid for Avro.
+    #[serde(skip_serializing_if = "NameAdjustment::is_auto")]
+    #[schemars(!skip_serializing_if)]
+    pub field_names: NameAdjustment,
+    /// Writes each row without the envelope.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flatten: Option<Box<Flatten>>,
+    /// Writes a record at an interval, which shows consumers that the task runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heartbeats: Option<Box<HeartbeatRecords>>,
+    /// Writes a record at the start and the end of each transaction, and numbers its changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<Box<TransactionRecords>>,
+    /// Delivers the messages of `pg_logical_emit_message`. Requires PostgreSQL 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub messages: Option<Box<MessageRecords>>,
+}
+
+impl DebeziumOptions {
+    /// The encodings of keys and of values.
+    #[must_use]
+    pub fn encodings(&self) -> [Encoding; 2] {
+        let default = if self.schemas { Encoding::JsonWithSchema } else { Encoding::Json };
+        [self.key_encoding, self.value_encoding].map(|it| it.unwrap_or(default))
+    }
+
+    /// Whether records reproduce a release of Debezium from `major.minor` on.
+    #[must_use]
+    pub fn is_at_least(&self, major: u16, minor: u16) -> bool {
+        self.debezium_version.is_some_and(|it| (it.major, it.minor) >= (major, minor))
+    }
+
+    /// Returns the options that release 0.2.0 has.
+    #[must_use]
+    pub fn basic(&self) -> Self {
+        let Self {
+            decimal,
+            time,
+            interval,
+            binary,
+            hstore,
+            unknown_types,
+            tombstones,
+            schemas,
+            ..
+        } = *self;
+        let topic_prefix = self.topic_prefix.clone();
+        Self {
+            decimal,
+            time,
+            interval,
+            binary,
+            hstore,
+            unknown_types,
+            tombstones,
+            schemas,
+            topic_prefix,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for DebeziumOptions {
@@ -99,6 +182,17 @@ impl Default for DebeziumOptions {
             tombstones: true,
             schemas: false,
             topic_prefix: None,
+            debezium_version: None,
+            key_encoding: None,
+            value_encoding: None,
+            schema_registry: None,
+            null_as_default: None,
+            schema_names: NameAdjustment::Auto,
+            field_names: NameAdjustment::Auto,
+            flatten: None,
+            heartbeats: None,
+            transactions: None,
+            messages: None,
         }
     }
 }

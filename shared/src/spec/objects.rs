@@ -6,15 +6,17 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{InvalidRegex, TopicRegex, TopicRule};
+use super::{InvalidRegex, Mask, NameRegex, Outbox, TopicRewrite, TopicRule, fill};
 use crate::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
+use crate::topic_name;
 
 /// A set of tables and their replication settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ObjectRule {
     /// Tables to replicate, as `schema.table`. In a document, an entry with `*` or `?` is a
-    /// pattern, which also selects tables created later.
+    /// pattern, which also selects tables created later. So is a regular expression for
+    /// `SCHEMA.TABLE` between slashes.
     #[schemars(with = "Tables", transform = non_empty())]
     pub tables: Vec<TableName>,
     /// The entries of the `tables` key that are patterns.
@@ -46,6 +48,15 @@ pub struct ObjectRule {
     #[serde(default)]
     #[schemars(with = "Vec<Column>", transform = distinct())]
     pub partition_by: Vec<String>,
+    /// Renames applied to the topic, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub topic_rewrites: Vec<TopicRewrite>,
+    /// Masks for column values. The first that selects a column applies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub masks: Vec<Mask>,
+    /// Delivers each new row as an event, to a topic that may contain `{route}`. Requires `debezium_json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outbox: Option<Box<Outbox>>,
 }
 
 impl ObjectRule {
@@ -54,6 +65,40 @@ impl ObjectRule {
 
     fn default_topic() -> String {
         Self::DEFAULT_TOPIC.to_owned()
+    }
+
+    /// Whether each row chooses its topic, so that the tables have none of their own.
+    #[must_use]
+    pub fn routes_rows(&self) -> bool {
+        self.topic.contains(Outbox::ROUTE)
+    }
+
+    /// Returns the topic of a table. Substituted characters that Kafka does not allow become `_`. If the
+    /// rule [routes rows](Self::routes_rows), the result still has `{route}` and is not rewritten.
+    #[must_use]
+    pub fn topic_of(&self, database: &str, table: &TableName) -> String {
+        let topic = fill(&self.topic, |variable| match variable {
+            "database" => topic_name::sanitize(database),
+            "schema" => topic_name::sanitize(&table.schema),
+            "table" => topic_name::sanitize(&table.table),
+            other => format!("{{{other}}}"),
+        });
+        if self.routes_rows() {
+            topic
+        } else {
+            TopicRewrite::apply_all(&self.topic_rewrites, topic)
+        }
+    }
+
+    /// Returns the index of a table's rule: one that names it, otherwise the first with a matching pattern.
+    #[must_use]
+    pub fn index_of(rules: &[Self], name: &TableName) -> Option<usize> {
+        let selects = |rule: &Self| {
+            rule.patterns.iter().any(|pattern| pattern.matches(name))
+                && !rule.exclude.iter().any(|pattern| pattern.matches(name))
+        };
+        let named = rules.iter().position(|rule| rule.tables.contains(name));
+        named.or_else(|| rules.iter().position(selects))
     }
 }
 
@@ -70,6 +115,11 @@ pub struct TableName {
 impl TableName {
     /// The schema of a table name that has none.
     pub const DEFAULT_SCHEMA: &str = "public";
+
+    /// Whether one of `expressions` matches `SCHEMA.TABLE.COLUMN`.
+    pub(super) fn has_match(&self, column: &str, expressions: &[NameRegex]) -> bool {
+        expressions.iter().any(|it| it.matches(&format!("{self}.{column}")))
+    }
 }
 
 impl fmt::Display for TableName {
@@ -84,15 +134,24 @@ impl fmt::Display for TableName {
 pub struct TablePattern {
     /// Schema pattern.
     pub schema: NamePattern,
-    /// Table name pattern.
+    /// Table name pattern. A regular expression must match `SCHEMA.TABLE`, and leaves `schema` as `*`.
     pub table: NamePattern,
 }
 
 impl TablePattern {
-    /// Whether both parts of `name` match.
+    /// Returns the pattern for the tables whose `SCHEMA.TABLE` matches `regex`.
+    #[must_use]
+    pub fn regex(regex: NameRegex) -> Self {
+        Self { schema: NamePattern::Glob("*".to_owned()), table: NamePattern::Regex(regex) }
+    }
+
+    /// Whether `name` matches.
     #[must_use]
     pub fn matches(&self, name: &TableName) -> bool {
-        self.schema.matches(&name.schema) && self.table.matches(&name.table)
+        match &self.table {
+            NamePattern::Regex(regex) => regex.matches(&name.to_string()),
+            table => self.schema.matches(&name.schema) && table.matches(&name.table),
+        }
     }
 }
 
@@ -104,13 +163,16 @@ pub enum NamePattern {
     Exact(String),
     /// `*` matches any number of characters, and `?` matches one.
     Glob(String),
-    /// Only for topics. It is written between slashes, which a topic name cannot contain.
-    Regex(TopicRegex),
+    /// For topics and tables. It is written between slashes.
+    Regex(NameRegex),
 }
 
 impl fmt::Display for TablePattern {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}.{}", self.schema, self.table)
+        match self.table.is_regex() {
+            true => self.table.fmt(out),
+            false => write!(out, "{}.{}", self.schema, self.table),
+        }
     }
 }
 
@@ -228,7 +290,7 @@ pub struct Rename {
     pub columns: BTreeMap<String, String>,
 }
 
-/// The columns to replicate. At most one of the lists is non-empty.
+/// The columns to replicate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ColumnChoice {
@@ -238,6 +300,25 @@ pub struct ColumnChoice {
     /// Columns to exclude. Cannot be combined with `include`.
     #[schemars(with = "Vec<Column>", transform = distinct())]
     pub exclude: Vec<String>,
+    /// Regular expressions for `SCHEMA.TABLE.COLUMN` to include. Cannot be combined with `include`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub include_matching: Vec<NameRegex>,
+    /// Regular expressions for `SCHEMA.TABLE.COLUMN` to exclude.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exclude_matching: Vec<NameRegex>,
+}
+
+impl ColumnChoice {
+    /// Whether a column of `table` is replicated.
+    #[must_use]
+    pub fn selects(&self, table: &TableName, column: &str) -> bool {
+        let is_listed = |names: &[String], expressions| {
+            names.iter().any(|name| name == column) || table.has_match(column, expressions)
+        };
+        let includes_all = self.include.is_empty() && self.include_matching.is_empty();
+        (includes_all || is_listed(&self.include, &self.include_matching))
+            && !is_listed(&self.exclude, &self.exclude_matching)
+    }
 }
 
 /// The operations to replicate.

@@ -7,7 +7,7 @@ use super::{Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, R
 use crate::alert::AlertRule;
 use crate::id::TaskName;
 use crate::lsn::Lsn;
-use crate::schema::{Topic, non_empty};
+use crate::schema::{Topic, needs, non_empty};
 
 /// A task that replicates changes from one PostgreSQL database into Kafka.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,6 +45,13 @@ pub struct PostgresTask {
     /// Initial position.
     #[serde(default)]
     pub start: StartAt,
+    /// Changes after the initial position that another tool has delivered. `tidewire import` finds them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub already_delivered: Vec<Delivered>,
+    /// Under which name patterns select the rows of a partitioned table.
+    #[serde(default, skip_serializing_if = "PartitionedTables::is_auto")]
+    #[schemars(!skip_serializing_if)]
+    pub partitioned_tables: PartitionedTables,
     /// Delivery of the rows that tables already have.
     #[serde(default, skip_serializing_if = "Snapshot::is_default")]
     #[schemars(!skip_serializing_if)]
@@ -74,8 +81,65 @@ impl PostgresTask {
             BadRecord::Stop => None,
             BadRecord::DeadLetter(topic) => Some(topic.as_str()),
         };
-        dead_letters.into_iter().chain(self.schema_changes.iter().map(|it| it.topic.as_str()))
+        let options = &self.format.debezium;
+        let others = [
+            self.schema_changes.as_ref().map(|it| &it.topic),
+            options.heartbeats.as_ref().map(|it| &it.topic),
+            options.transactions.as_ref().map(|it| &it.topic),
+            options.messages.as_ref().map(|it| &it.topic),
+        ];
+        dead_letters.into_iter().chain(others.into_iter().flatten().map(String::as_str))
     }
+
+    /// Whether patterns select leaf partitions instead of partitioned tables.
+    #[must_use]
+    pub fn selects_leaves(&self) -> bool {
+        match self.partitioned_tables {
+            PartitionedTables::Auto => self.format.debezium.debezium_version.is_some(),
+            choice => choice == PartitionedTables::Leaves,
+        }
+    }
+}
+
+/// Under which name patterns select the rows of a partitioned table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PartitionedTables {
+    /// `leaves` with `format.debeziumVersion`, and otherwise `root`.
+    #[default]
+    Auto,
+    /// The name of the partitioned table.
+    Root,
+    /// The name of each leaf partition, which gets its own topic.
+    Leaves,
+}
+
+impl PartitionedTables {
+    fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+}
+
+/// How far another tool has delivered the source's changes. The first rewind discards this.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Delivered {
+    /// The topic of the partition that this applies to. By default, it applies to all partitions.
+    #[schemars(with = "Option<Topic>", transform = needs("partition"))]
+    pub topic: Option<String>,
+    /// The partition number.
+    #[schemars(transform = needs("topic"))]
+    pub partition: Option<u32>,
+    /// All transactions that committed before this LSN are delivered.
+    pub before: Option<Lsn>,
+    /// The ID of a later transaction that is delivered in part.
+    #[schemars(transform = needs("lsn"))]
+    pub xid: Option<u32>,
+    /// The changes of that transaction before this LSN are delivered.
+    #[schemars(transform = needs("xid"))]
+    pub lsn: Option<Lsn>,
+    /// How many are delivered at that LSN: records of the partition, or else changes.
+    pub count: u64,
 }
 
 /// Where a task announces schema changes (docs/guides/schema-changes.md).

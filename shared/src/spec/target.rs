@@ -235,20 +235,29 @@ impl Compression {
 }
 
 /// Settings for creating missing topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct CreateTopics {
-    /// Partitions of a new topic.
-    #[schemars(range(min = 1, max = 10_000))]
-    pub partitions: u32,
-    /// Replicas of each partition.
-    #[schemars(range(min = 1, max = 100))]
-    pub replication_factor: u16,
+    /// Partitions of a new topic, or -1 for the brokers' default.
+    #[schemars(range(min = -1, max = 10_000))]
+    pub partitions: i32,
+    /// Replicas of each partition, or -1 for the brokers' default.
+    #[schemars(range(min = -1, max = 100))]
+    pub replication_factor: i32,
+    /// Topic configurations, such as `cleanup.policy`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, Property>")]
+    pub configs: BTreeMap<String, String>,
+}
+
+impl CreateTopics {
+    /// The count that leaves the choice to the brokers.
+    pub const BROKER_DEFAULT: i32 = -1;
 }
 
 impl Default for CreateTopics {
     fn default() -> Self {
-        Self { partitions: 4, replication_factor: 3 }
+        Self { partitions: 4, replication_factor: 3, configs: BTreeMap::new() }
     }
 }
 

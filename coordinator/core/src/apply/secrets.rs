@@ -61,14 +61,16 @@ pub(super) fn restore_task_secrets(
 }
 
 /// Rejection reasons for a changed source and a changed target.
-const ENDPOINT_CHANGED: [&str; 2] = [
+const ENDPOINT_CHANGED: [&str; 4] = [
     "the stored value cannot be reused because the source's servers, account or encryption \
      changed",
     "the stored value cannot be reused because target.brokers or security changed",
+    "the stored value cannot be reused because format.schemaRegistry changed",
+    "the stored salt cannot be reused because the masks changed",
 ];
 
 /// Returns whether the source and the target connection settings are unchanged, ignoring secrets.
-fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 2] {
+fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
     let (a, b) = (requested.clone().redacted(), current.clone().redacted());
     let source = match (&a, &b) {
         (TaskSpec::PostgresToKafka(a), TaskSpec::PostgresToKafka(b)) => {
@@ -81,8 +83,18 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 2] {
         (TaskSpec::PostgresToKafka(_), TaskSpec::KafkaToKafka(_))
         | (TaskSpec::KafkaToKafka(_), TaskSpec::PostgresToKafka(_)) => false,
     };
+    let [registry, other_registry] =
+        [&a, &b].map(|it| it.as_postgres().map(|task| &task.format.debezium.schema_registry));
+    let [masks, other_masks] = [&a, &b].map(|it| {
+        it.as_postgres().into_iter().flat_map(|task| &task.objects).flat_map(|rule| &rule.masks)
+    });
     let (a, b) = (a.target(), b.target());
-    [source, (&a.brokers, &a.security) == (&b.brokers, &b.security)]
+    [
+        source,
+        (&a.brokers, &a.security) == (&b.brokers, &b.security),
+        registry == other_registry,
+        masks.eq(other_masks),
+    ]
 }
 
 /// Restores redacted secrets from `current`. Fails if there is a `new_address`, because anyone

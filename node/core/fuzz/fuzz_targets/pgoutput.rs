@@ -16,6 +16,7 @@ use tidewire_shared::spec::{
 
 fn encoder(kind: FormatKind) -> Encoder {
     Encoder::new(EncodeConfig {
+        context: Default::default(),
         format: Format {
             kind,
             key: RecordKey::Json,

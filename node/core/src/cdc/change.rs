@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io::{Cursor, Write};
+use std::sync::Arc;
 
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::Operations;
@@ -58,12 +59,37 @@ pub struct Change {
     /// The 1-based position of the row message in its transaction. Messages of filtered tables are
     /// counted too, so the number is stable when the transaction is decoded again.
     pub sequence: u64,
+    /// The LSN of its WAL record, which the rows of a `COPY` can share.
+    pub lsn: Lsn,
+    /// For a snapshot row, its place among the others.
+    pub place: SnapshotPlace,
+    /// Whether it was delivered before a restart, and is decoded again only to be counted.
+    pub is_replayed: bool,
     /// The index in the batch's columns at which the old image begins.
     pub(crate) old: u32,
     /// The index in the batch's columns at which the new image begins.
     pub(crate) new: u32,
     /// Set if the change cannot be encoded.
     pub(crate) defect: Option<RowDefect>,
+}
+
+/// The place of a row in a snapshot. The names are the values of Debezium's `source.snapshot`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum SnapshotPlace {
+    /// A row of a requested snapshot or of a repair.
+    Incremental,
+    /// The first row of the initial snapshot.
+    First,
+    /// The first row of a further table.
+    FirstInDataCollection,
+    /// A row between the first and the last of its table.
+    #[strum(serialize = "true")]
+    Within,
+    /// The last row of a table that others follow.
+    LastInDataCollection,
+    /// The last row of the initial snapshot.
+    Last,
 }
 
 /// Why a decoded change cannot be encoded as a record.
@@ -117,8 +143,10 @@ pub enum Value<'a> {
 }
 
 /// A source transaction with changes in a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
+    /// Whether it is a real transaction.
+    pub kind: TransactionKind,
     /// `Begin.final_lsn`: the start of the commit record. It is part of each change's [`Identity`].
     pub final_lsn: Lsn,
     /// Commit time, microseconds since 1970-01-01 UTC.
@@ -127,19 +155,64 @@ pub struct Transaction {
     pub xid: u32,
     /// The number of row messages; 0 if unknown.
     pub size: u64,
+    /// The LSN of its Begin message.
+    pub begin_lsn: Lsn,
+    /// The end of its commit record, if its batch reaches that.
+    pub end_lsn: Option<Lsn>,
+    /// The end of the commit before it in the stream, if there was one.
+    pub previous_commit: Option<Lsn>,
+    /// Its replication origin, if another server wrote it first.
+    pub origin: Option<Arc<Origin>>,
+}
+
+/// What a [`Transaction`] stands for. Only a real one has an ID other than 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionKind {
+    /// A committed transaction.
+    Committed,
+    /// The read of snapshot rows.
+    Snapshot {
+        /// The first transaction ID that the read did not see.
+        xid: u32,
+    },
+    /// A logical decoding message outside any transaction.
+    Message,
+}
+
+/// The replication origin of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The origin's name.
+    pub name: String,
+    /// The commit LSN on the origin's server.
+    pub lsn: Lsn,
 }
 
 impl Transaction {
-    /// Stands for the read of snapshot rows. No real transaction has the ID 0.
-    pub(crate) fn snapshot(final_lsn: Lsn, read_at_us: i64) -> Self {
-        Self { final_lsn, commit_time_us: read_at_us, xid: 0, size: 0 }
+    pub(crate) fn new(
+        kind: TransactionKind,
+        final_lsn: Lsn,
+        commit_time_us: i64,
+        previous_commit: Option<Lsn>,
+    ) -> Self {
+        Self {
+            kind,
+            final_lsn,
+            commit_time_us,
+            xid: 0,
+            size: 0,
+            begin_lsn: final_lsn,
+            end_lsn: None,
+            previous_commit,
+            origin: None,
+        }
     }
 
     /// Whether its changes are the rows of a snapshot.
     #[must_use]
     #[inline]
     pub fn is_snapshot(&self) -> bool {
-        self.xid == 0
+        matches!(self.kind, TransactionKind::Snapshot { .. })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::spec::{ObjectRule, Outbox, TableName};
 use tidewire_shared::{Fault, FaultKind, topic_name};
 
 /// A catalog table that patterns can match.
@@ -14,6 +14,8 @@ pub struct ListedTable {
     pub oid: u32,
     /// OIDs of all partitioned tables above this one.
     pub ancestors: Vec<u32>,
+    /// Whether it is a partitioned table.
+    pub is_partitioned: bool,
 }
 
 /// A table that the task currently replicates.
@@ -23,26 +25,22 @@ pub struct ResolvedTable {
     pub name: TableName,
     /// Index of the rule that selects the table.
     pub rule: usize,
-    /// Target topic.
+    /// Target topic, or its template if each row chooses its own.
     pub topic: String,
+}
+
+impl ResolvedTable {
+    /// Whether [`Self::topic`] is the name of a topic.
+    #[must_use]
+    pub fn has_topic(&self) -> bool {
+        !self.topic.contains(Outbox::ROUTE)
+    }
 }
 
 /// Whether any rule has a pattern, so that the table set depends on the catalog.
 #[must_use]
 pub fn has_patterns(rules: &[ObjectRule]) -> bool {
     rules.iter().any(|rule| !rule.patterns.is_empty())
-}
-
-/// Returns the index of a table's rule: one that names it exactly, otherwise the first with a
-/// matching pattern.
-#[must_use]
-pub fn rule_of(rules: &[ObjectRule], name: &TableName) -> Option<usize> {
-    let selects = |rule: &ObjectRule| {
-        rule.patterns.iter().any(|pattern| pattern.matches(name))
-            && !rule.exclude.iter().any(|pattern| pattern.matches(name))
-    };
-    let named = rules.iter().position(|rule| rule.tables.contains(name));
-    named.or_else(|| rules.iter().position(selects))
 }
 
 /// Returns the task's tables, sorted by name: all explicitly named tables, even if they do not
@@ -53,7 +51,7 @@ pub fn resolve(rules: &[ObjectRule], database: &str, listed: &[ListedTable]) -> 
     let named = rules.iter().flat_map(|rule| &rule.tables);
     let mut names: BTreeSet<&TableName> = named.collect();
     let matched: Vec<_> =
-        listed.iter().filter(|table| rule_of(rules, &table.name).is_some()).collect();
+        listed.iter().filter(|table| ObjectRule::index_of(rules, &table.name).is_some()).collect();
     let roots: BTreeSet<u32> = matched.iter().map(|table| table.oid).collect();
     for table in matched {
         if table.ancestors.iter().any(|ancestor| roots.contains(ancestor)) {
@@ -63,79 +61,35 @@ pub fn resolve(rules: &[ObjectRule], database: &str, listed: &[ListedTable]) -> 
         }
     }
     let resolved = names.into_iter().filter_map(|name| {
-        let rule = rule_of(rules, name)?;
-        let topic = topic_of(&rules.get(rule)?.topic, database, name);
+        let rule = ObjectRule::index_of(rules, name)?;
+        let topic = rules.get(rule)?.topic_of(database, name);
         Some(ResolvedTable { name: name.clone(), rule, topic })
     });
     resolved.collect()
 }
 
-/// Expands `{database}`, `{schema}` and `{table}` in a topic template. Substituted characters that
-/// Kafka does not allow become `_`.
-#[must_use]
-pub fn topic_of(template: &str, database: &str, table: &TableName) -> String {
-    let legal = |c: char| if topic_name::is_legal(c) { c } else { '_' };
-    pieces(template)
-        .into_iter()
-        .map(|piece| match piece {
-            Piece::Plain(text) => text.to_owned(),
-            Piece::Database => database.chars().map(legal).collect(),
-            Piece::Schema => table.schema.chars().map(legal).collect(),
-            Piece::Table => table.table.chars().map(legal).collect(),
-        })
-        .collect()
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Piece<'a> {
-    Plain(&'a str),
-    Database,
-    Schema,
-    Table,
-}
-
-/// Splits a template in one pass, so that a name containing a template variable is not expanded
-/// again.
-fn pieces(template: &str) -> Vec<Piece<'_>> {
-    const PLACEHOLDERS: [(&str, Piece<'static>); 3] =
-        [("{database}", Piece::Database), ("{schema}", Piece::Schema), ("{table}", Piece::Table)];
-    let mut pieces = Vec::new();
-    let mut rest = template;
-    while !rest.is_empty() {
-        let first = PLACEHOLDERS
-            .iter()
-            .filter_map(|(text, piece)| Some((rest.split_once(text)?, *piece)))
-            .min_by_key(|((before, _), _)| before.len());
-        let Some(((before, after), piece)) = first else {
-            pieces.push(Piece::Plain(rest));
-            break;
-        };
-        if !before.is_empty() {
-            pieces.push(Piece::Plain(before));
-        }
-        pieces.push(piece);
-        rest = after;
-    }
-    pieces
-}
-
 /// Returns topics that several tables share by accident. Sharing is intentional, and not reported,
-/// if the tables use the same literal topic, or the same template with the same values.
+/// if the tables use the same literal topic, the same template with the same values, or a rewrite.
 #[must_use]
 pub fn collisions(
     rules: &[ObjectRule],
     resolved: &[ResolvedTable],
 ) -> Vec<(String, Vec<TableName>)> {
     let mut by_topic: BTreeMap<&str, Vec<&ResolvedTable>> = BTreeMap::new();
-    for table in resolved {
+    let is_rewritten = |table: &ResolvedTable| {
+        rules.get(table.rule).is_some_and(|rule| !rule.topic_rewrites.is_empty())
+    };
+    for table in resolved.iter().filter(|table| table.has_topic() && !is_rewritten(table)) {
         by_topic.entry(&table.topic).or_default().push(table);
     }
     let template_inputs = |table: &ResolvedTable| {
         let template = rules.get(table.rule).map_or("", |rule| rule.topic.as_str());
-        let pieces = pieces(template);
-        let used = |piece, name: &String| pieces.contains(&piece).then(|| name.clone());
-        let schema = used(Piece::Schema, &table.name.schema);
-        (schema, used(Piece::Table, &table.name.table), template.to_owned())
+        let used = |variable, name: &String| template.contains(variable).then(|| name.clone());
+        (
+            used("{schema}", &table.name.schema),
+            used("{table}", &table.name.table),
+            template.to_owned(),
+        )
     };
     let collides = |tables: &[&ResolvedTable]| {
         let distinct: BTreeSet<_> = tables.iter().map(|table| template_inputs(table)).collect();
@@ -155,7 +109,7 @@ pub fn collisions(
 /// # Errors
 /// `Configuration`, naming the table and the topic.
 pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
-    topic_name::check_target(&table.topic).map_err(|reason| {
+    topic_name::check_target(&table.topic.replace(Outbox::ROUTE, "x")).map_err(|reason| {
         let message = format!("maps to topic `{}`, which is {reason}", table.topic);
         Fault::new(FaultKind::Configuration, format!("table {}", table.name), message)
             .remedy("add a separate rule for this table with a different topic")
@@ -194,6 +148,7 @@ mod tests {
             name: name("public", table),
             oid: *oid,
             ancestors: ancestors.to_vec(),
+            is_partitioned: false,
         };
         tables.iter().map(table).collect()
     }
@@ -235,6 +190,9 @@ mod tests {
 
     #[test]
     fn templates_give_each_table_its_topic() {
+        let topic_of = |topic: &str, database, table: &TableName| {
+            ObjectRule { topic: topic.into(), ..ObjectRule::default() }.topic_of(database, table)
+        };
         let odd = name("a b", "{schema}");
         assert_eq!(
             topic_of("{database}.{schema}.{table}", "my shop", &odd),

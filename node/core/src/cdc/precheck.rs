@@ -25,7 +25,7 @@ pub use synchronous_standby::synchronous_standby_warning;
 pub use tables::{
     match_root_identity_sql, missing_privileges, replica_identity_remedy, select_grant,
 };
-pub use target::{TargetInput, check_target};
+pub use target::{TargetInput, check_schema_registry, check_target};
 
 /// Appends the step that follows a rewind. Either a new start or a failed task may have led here.
 fn then_restart(rewind: &str) -> String {

@@ -234,6 +234,11 @@ impl Progress {
         }
     }
 
+    /// Records `records` records that do not advance the stream, such as heartbeats.
+    pub fn accept_records(&mut self, records: u64) {
+        self.accepted.0.next_ordinal = self.accepted.0.next_ordinal.saturating_add(records);
+    }
+
     fn accept_source_state(&mut self) {
         let position = &mut self.accepted.0;
         position.publications = Arc::clone(&self.publications);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use self::keys::Keys;
 use self::types::Types;
-use tidewire_shared::spec::{ColumnChoice, ObjectRule, Operations, Rename, TableName};
+use tidewire_shared::spec::{ColumnChoice, Mask, ObjectRule, Operations, Rename, TableName};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::decode::Selection;
@@ -21,6 +21,7 @@ use super::decode::pgoutput::RelationMessage;
 use super::facts::{TableFacts, UniqueKey};
 use super::filter::Condition;
 use super::objects::{self, ListedTable, ResolvedTable};
+use super::transform::{self, ColumnMask, OutboxRoute};
 use crate::cdc::precheck::qualified;
 
 /// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
@@ -40,6 +41,8 @@ pub struct Relation {
     pub out_database: Option<String>,
     /// Index of its topic in [`TaskTables::topics`].
     pub topic: u16,
+    /// What its rows are.
+    pub purpose: Purpose,
     /// `pg_class.relreplident`.
     pub identity: char,
     /// The columns, in row image order.
@@ -54,6 +57,17 @@ pub struct Relation {
     /// The unique keys covered by `columns`: the primary key first, then by name. They use output
     /// column names.
     pub unique_keys: Vec<UniqueKey>,
+}
+
+/// What the rows of a [`Relation`] are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The rows of a table.
+    Table,
+    /// Events in an outbox table.
+    Outbox(Arc<OutboxRoute>),
+    /// Logical decoding messages.
+    Messages,
 }
 
 /// One column of a [`Relation`].
@@ -98,6 +112,10 @@ pub struct ColumnDetail {
     pub labels: Vec<String>,
     /// DEFAULT, as PostgreSQL prints it.
     pub default: Option<String>,
+    /// Whether the declared type is a domain.
+    pub is_domain: bool,
+    /// The mask that has been applied to its values.
+    pub mask: Option<Arc<ColumnMask>>,
 }
 
 impl Default for ColumnDetail {
@@ -112,6 +130,8 @@ impl Default for ColumnDetail {
             inner_arrays: 0,
             labels: Vec::new(),
             default: None,
+            is_domain: false,
+            mask: None,
         }
     }
 }
@@ -119,7 +139,9 @@ impl Default for ColumnDetail {
 /// The replication settings of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableRule {
-    /// Index of its topic in [`TaskTables::topics`].
+    /// The table.
+    pub table: TableName,
+    /// Index of its topic in [`TaskTables::topics`], or [`Self::NO_TOPIC`].
     pub topic: u16,
     /// The partitioning columns. If empty, the key is used.
     pub partition_by: Vec<String>,
@@ -131,10 +153,22 @@ pub struct TableRule {
     pub columns: ColumnChoice,
     /// The row filter, if any.
     pub filter: Option<Condition>,
+    /// The masks. The first that selects a column applies.
+    pub masks: Vec<Mask>,
+    /// What its rows are.
+    pub purpose: Purpose,
 }
 
 impl TableRule {
-    fn new(rule: &ObjectRule, topic: u16, table: &TableName) -> Result<Self, Fault> {
+    /// Stands for the topic of a table whose rows choose their own.
+    pub const NO_TOPIC: u16 = u16::MAX;
+
+    fn new(
+        rule: &ObjectRule,
+        topic: u16,
+        database: &str,
+        table: &TableName,
+    ) -> Result<Self, Fault> {
         let condition = Some(rule.filter.as_str()).filter(|text| !text.is_empty());
         let filter = condition.map(Condition::parse).transpose().map_err(|message| {
             Fault::new(
@@ -144,7 +178,15 @@ impl TableRule {
             )
             .remedy("rewrite the condition in the supported syntax, or remove `where`")
         })?;
+        let outbox = rule.outbox.as_deref().map(|columns| OutboxRoute {
+            columns: columns.clone(),
+            template: rule.routes_rows().then(|| rule.topic_of(database, table)),
+            rewrites: rule.topic_rewrites.clone(),
+        });
         Ok(Self {
+            table: table.clone(),
+            masks: rule.masks.clone(),
+            purpose: outbox.map_or(Purpose::Table, |it| Purpose::Outbox(Arc::new(it))),
             topic,
             partition_by: rule.partition_by.clone(),
             operations: rule.operations,
@@ -162,9 +204,13 @@ impl TableRule {
     /// Whether `column` is replicated.
     #[must_use]
     pub fn includes_column(&self, column: &str) -> bool {
-        let listed_in = |names: &[String]| names.iter().any(|name| name == column);
-        let ColumnChoice { include, exclude } = &self.columns;
-        (include.is_empty() || listed_in(include)) && !listed_in(exclude)
+        self.columns.selects(&self.table, column)
+    }
+
+    /// Returns the mask that selects `column`.
+    #[must_use]
+    pub fn mask(&self, column: &str) -> Option<&Mask> {
+        self.masks.iter().find(|mask| mask.selects(&self.table, column))
     }
 
     /// Whether `column` is replicated or decides which rows are.
@@ -211,7 +257,7 @@ impl TaskTables {
     ///
     /// # Errors
     /// `Configuration` if a table is named twice, a topic name or condition is invalid, or there
-    /// are more than 65,536 topics.
+    /// are more than 65,535 topics.
     pub fn resolve(
         rules: &[ObjectRule],
         database: &str,
@@ -233,8 +279,11 @@ impl TaskTables {
         for table in objects::resolve(rules, database, listed) {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
-            let topic = result.topic_index(&table.topic)?;
-            let rule = TableRule::new(rule, topic, &table.name)?;
+            let topic = match table.has_topic() {
+                true => result.topic_index(&table.topic)?,
+                false => TableRule::NO_TOPIC,
+            };
+            let rule = TableRule::new(rule, topic, database, &table.name)?;
             result.tables.insert(table.name, Arc::new(rule));
         }
         Ok(result)
@@ -246,11 +295,11 @@ impl TaskTables {
         if existing.is_none() {
             self.topics.push(topic.to_owned());
         }
-        u16::try_from(index).map_err(|_| {
+        u16::try_from(index).ok().filter(|index| *index != TableRule::NO_TOPIC).ok_or_else(|| {
             Fault::new(
                 FaultKind::Configuration,
                 format!("topic {topic}"),
-                "exceeds the limit of 65,536 topics per task",
+                "exceeds the limit of 65,535 topics per task",
             )
             .remedy("split the tables across several tasks")
         })
@@ -260,7 +309,7 @@ impl TaskTables {
     /// dropped tables that map to it.
     ///
     /// # Errors
-    /// `Configuration` if there are more than 65,536 topics.
+    /// `Configuration` if there are more than 65,535 topics.
     pub fn add_topic(&mut self, topic: &str) -> Result<(), Fault> {
         self.topic_index(topic).map(drop)
     }
@@ -274,14 +323,21 @@ impl TaskTables {
             .map(|it| if missing.contains(it) { None } else { next.next() })
             .collect();
         self.tables.retain(|_, rule| {
-            let index = indexes[usize::from(rule.topic)];
+            let index =
+                indexes.get(usize::from(rule.topic)).copied().unwrap_or(Some(TableRule::NO_TOPIC));
             index.inspect(|index| Arc::make_mut(rule).topic = *index).is_some()
         });
         self.topics.retain(|topic| !missing.contains(topic));
         self.missing_topics = missing;
     }
 
-    /// Returns the topic of a resolved table.
+    /// The topics that do not exist.
+    #[must_use]
+    pub fn missing_topics(&self) -> &BTreeSet<String> {
+        &self.missing_topics
+    }
+
+    /// Returns the topic of a resolved table, which is empty if its rows choose their own.
     #[must_use]
     pub fn topic_of(&self, rule: &TableRule) -> &str {
         self.topics.get(usize::from(rule.topic)).map_or("", String::as_str)
@@ -319,7 +375,7 @@ impl TaskTables {
     pub fn collisions(&self) -> Vec<(String, Vec<TableName>)> {
         let resolved = self.tables.iter().filter_map(|(name, rule)| {
             let topic = self.topics.get(usize::from(rule.topic))?.clone();
-            let rule = objects::rule_of(&self.rules, name)?;
+            let rule = ObjectRule::index_of(&self.rules, name)?;
             Some(ResolvedTable { name: name.clone(), rule, topic })
         });
         objects::collisions(&self.rules, &resolved.collect::<Vec<_>>())
@@ -340,12 +396,22 @@ impl TaskTables {
         if let Some(rule) = self.tables.get(table) {
             return Ok(TableMatch::Included(Arc::clone(rule)));
         }
-        let found = objects::rule_of(&self.rules, table).and_then(|index| self.rules.get(index));
+        let found =
+            ObjectRule::index_of(&self.rules, table).and_then(|index| self.rules.get(index));
         let Some(rule) = found else { return Ok(TableMatch::Excluded) };
-        let topic = objects::topic_of(&rule.topic, &self.database, table);
-        let existing = self.topics.iter().position(|name| *name == topic);
-        match existing.and_then(|index| u16::try_from(index).ok()) {
-            Some(index) => Ok(TableMatch::Included(Arc::new(TableRule::new(rule, index, table)?))),
+        let topic = rule.topic_of(&self.database, table);
+        let existing = self
+            .topics
+            .iter()
+            .position(|name| *name == topic)
+            .and_then(|index| u16::try_from(index).ok());
+        match existing.or_else(|| rule.routes_rows().then_some(TableRule::NO_TOPIC)) {
+            Some(index) => Ok(TableMatch::Included(Arc::new(TableRule::new(
+                rule,
+                index,
+                &self.database,
+                table,
+            )?))),
             None if self.missing_topics.contains(&topic) => Ok(TableMatch::MissingTopic(topic)),
             None => Ok(TableMatch::NewTopic(topic)),
         }
@@ -387,7 +453,7 @@ impl Relation {
         let sent = message.columns.iter();
         let sent: Vec<_> =
             sent.map(|it| types.column(it, rule.out_column(it.name), facts)).collect();
-        let columns: Vec<_> =
+        let mut columns: Vec<_> =
             sent.iter().filter(|column| rule.includes_column(&column.name)).cloned().collect();
         check_unique_names(&columns)?;
         let index_of = |name: &String| columns.iter().position(|c| c.name == *name);
@@ -410,7 +476,24 @@ impl Relation {
         for column in unique_keys.iter_mut().flat_map(|key| &mut key.columns) {
             *column = rule.out_column(column);
         }
+        if let Purpose::Outbox(route) = &rule.purpose {
+            let is_needed =
+                |name: &&String| route.template.is_some() || **name != route.columns.route;
+            if let Some(name) =
+                route.columns.columns().filter(is_needed).find(|name| index_of(name).is_none())
+            {
+                return Err(format!("the outbox column {name} is missing or excluded"));
+            }
+        }
+        for (index, column) in columns.iter_mut().enumerate() {
+            let Some(mask) = rule.mask(&column.name) else { continue };
+            let locates_rows = key.contains(&index)
+                || partition_columns.contains(&index)
+                || (column.in_identity && message.identity != 'f');
+            column.detail.mask = transform::bind_mask(mask, column, locates_rows)?;
+        }
         let relation = Self {
+            purpose: rule.purpose.clone(),
             oid: message.oid,
             out_name: TableName {
                 schema: rule.rename.schema.as_deref().unwrap_or(message.schema).to_owned(),

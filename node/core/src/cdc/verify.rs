@@ -14,4 +14,4 @@ mod report;
 
 pub use collect::{BUCKETS, Collector, Entry, TopicRecord};
 pub use fold::{Difference, Fold};
-pub use report::{Caveat, Mismatch, Tally, Verdict};
+pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};

@@ -127,7 +127,7 @@ fn golden_record(out: &EncodedBatch, record: &Record) -> Value {
         let value: Value = serde_json::from_slice(out.value(record)).expect("JSON");
         json!({"op": value["op"], "before": value["before"], "after": value["after"]})
     });
-    let header = out.key_header(record).map(|(name, key)| (name, text(key)));
+    let header = out.headers(record).next().map(|(name, key)| (name, key.map(text)));
     json!({"key": out.key(record).map(text), "value": value, "header": header})
 }
 
@@ -153,6 +153,7 @@ fn tidewire_records(golden: &Value) -> BTreeMap<String, Vec<Value>> {
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: None,
+        context: Default::default(),
     })
     .expect("encoder");
     let stream = stream(&golden["messages"]);

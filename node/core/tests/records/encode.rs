@@ -63,6 +63,7 @@ pub(crate) fn config(kind: FormatKind) -> EncodeConfig {
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: None,
+        context: Default::default(),
     }
 }
 

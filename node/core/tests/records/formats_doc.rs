@@ -76,6 +76,7 @@ fn encoded_with(format: Format, record_bytes: u64, task: Option<&str>) -> Encode
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: task.map(|task| DeadLetterTopic { topic: 1, task: task.to_owned() }),
+        context: Default::default(),
     };
     let mut out = EncodedBatch::new();
     let mut encoder = Encoder::new(config).expect("encoder");
@@ -110,8 +111,8 @@ fn json_lines(out: &EncodedBatch) -> String {
         let record = &out.records[index];
         let value = String::from_utf8(out.value(record).to_vec()).expect("UTF-8");
         let value = if record.tombstone { "tombstone".to_owned() } else { value };
-        let header = out.key_header(record).map_or_else(String::new, |(name, key)| {
-            format!("header {name} {}\n", String::from_utf8_lossy(key))
+        let header = out.headers(record).next().map_or_else(String::new, |(name, key)| {
+            format!("header {name} {}\n", String::from_utf8_lossy(key.unwrap()))
         });
         format!("key {}\n{header}{value}\n", key_of(out, index))
     };

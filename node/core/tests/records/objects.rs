@@ -51,6 +51,7 @@ fn records(format: Format, rule: ObjectRule, stream: &Stream) -> Vec<(String, Va
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: None,
+        context: Default::default(),
     })
     .expect("encoder");
     let mut out = EncodedBatch::default();
@@ -186,7 +187,8 @@ fn rejects_duplicate_output_column_names() {
 fn columns_setting_selects_output_columns() {
     let choose = |include: &[&str], exclude: &[&str]| {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        let columns = ColumnChoice { include: owned(include), exclude: owned(exclude) };
+        let columns =
+            ColumnChoice { include: owned(include), exclude: owned(exclude), ..Default::default() };
         let records = canal(ObjectRule { columns, ..plain() }, &all_operations());
         records.iter().take(3).map(|(_, _, value)| value["data"][0].clone()).collect::<Vec<_>>()
     };
@@ -459,8 +461,18 @@ fn partition_without_own_rows_needs_no_topic() {
         ..ObjectRule::default()
     };
     let listed = [
-        ListedTable { name: name("public", "orders"), oid: OID, ancestors: Vec::new() },
-        ListedTable { name: name("public", "orders_1"), oid: 99, ancestors: vec![OID] },
+        ListedTable {
+            name: name("public", "orders"),
+            oid: OID,
+            ancestors: Vec::new(),
+            is_partitioned: false,
+        },
+        ListedTable {
+            name: name("public", "orders_1"),
+            oid: 99,
+            ancestors: vec![OID],
+            is_partitioned: false,
+        },
     ];
     let tables = TaskTables::resolve(&[rule], "shop", &listed).expect("rules");
     assert_eq!(tables.topics(), ["public.orders"]);

@@ -166,7 +166,7 @@ fn decoder(scenario: &Scenario, options: Options) -> Decoder {
 
 fn collect_changes(batch: &ChangeBatch, all: &mut Vec<Expected>) {
     for change in batch.changes() {
-        let transaction = batch.transactions()[change.transaction as usize];
+        let transaction = &batch.transactions()[change.transaction as usize];
         let (old, new) = images(batch, change);
         let position = (transaction.final_lsn.0, change.sequence);
         all.push((position.0, position.1, change.operation, change.old_row, old, new));
@@ -252,6 +252,7 @@ fn encoder(kind: FormatKind) -> Encoder {
         next_ordinal: 1,
         snapshot_marker: Default::default(),
         dead_letters: None,
+        context: Default::default(),
     })
     .expect("encoder")
 }

@@ -18,7 +18,7 @@ use crate::fault::KafkaError;
 pub struct NewTopic {
     /// The topic name.
     pub name: String,
-    /// Number of partitions.
+    /// The partition count, or 0 for the brokers' default.
     pub partitions: u32,
     /// The replication factor. `None` uses the broker default (Kafka 2.4 or later).
     pub replicas: Option<u32>,
@@ -174,7 +174,9 @@ fn outcome(topic: *const sys::rd_kafka_topic_result_t) -> (String, Result<(), Ka
 
 fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaError> {
     let name = c_string(&plan.name)?;
-    let partitions = i32::try_from(plan.partitions).map_err(|_| too_many("partitions"))?;
+    let partitions = Some(plan.partitions).filter(|count| *count > 0);
+    let partitions =
+        partitions.map_or(Ok(-1), i32::try_from).map_err(|_| too_many("partitions"))?;
     let replicas = plan.replicas.map_or(Ok(-1), i32::try_from).map_err(|_| too_many("replicas"))?;
     // SAFETY: the name is copied; no error text is written to a null buffer.
     let native = unsafe {

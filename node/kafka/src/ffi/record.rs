@@ -35,8 +35,8 @@ pub enum Headers<'a> {
     /// No headers.
     #[default]
     None,
-    /// Names and values.
-    Pairs(&'a [(&'a str, &'a [u8])]),
+    /// Names and values, which may be null.
+    Pairs(&'a [(&'a str, Option<&'a [u8]>)]),
     /// The unmodified headers of a consumed record, including repeated names and null values.
     Of(HeaderList<'a>),
 }

@@ -227,7 +227,7 @@ impl Headers {
         }
     }
 
-    fn of_pairs(headers: &[(&str, &[u8])]) -> Result<Self, CallError> {
+    fn of_pairs(headers: &[(&str, Option<&[u8]>)]) -> Result<Self, CallError> {
         // SAFETY: the call takes no pointers.
         let native = unsafe { sys::rd_kafka_headers_new(headers.len()) };
         let list =
@@ -235,14 +235,14 @@ impl Headers {
         for (name, value) in headers {
             let too_large = |_| invalid("record header is too large");
             let name_size = isize::try_from(name.len()).map_err(too_large)?;
-            let value_size = isize::try_from(value.len()).map_err(too_large)?;
+            let value_size = isize::try_from(value.map_or(0, <[u8]>::len)).map_err(too_large)?;
             // SAFETY: the list is live; the name and value are copied using their actual lengths.
             let code = unsafe {
                 sys::rd_kafka_header_add(
                     list.0.as_ptr(),
                     name.as_ptr().cast(),
                     name_size,
-                    value.as_ptr().cast(),
+                    value.map_or(std::ptr::null(), <[u8]>::as_ptr).cast(),
                     value_size,
                 )
             };

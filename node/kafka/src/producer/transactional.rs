@@ -185,7 +185,7 @@ impl TransactionalProducer {
         partition: u32,
         key: Option<&[u8]>,
         value: &[u8],
-        headers: &[(&str, &[u8])],
+        headers: &[(&str, Option<&[u8]>)],
     ) -> Result<Sent, Fault> {
         self.enqueue(topic, &record(partition, key, Some(value), headers), false)
     }
@@ -493,7 +493,7 @@ fn record<'a>(
     partition: u32,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
-    headers: &'a [(&'a str, &'a [u8])],
+    headers: &'a [(&'a str, Option<&'a [u8]>)],
 ) -> Record<'a> {
     Record { partition, key, value, headers: Headers::Pairs(headers), ..Record::default() }
 }

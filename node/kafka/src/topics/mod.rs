@@ -229,7 +229,7 @@ impl Topics {
         &self,
         names: &[&str],
         wanted: &[&str],
-        options: CreateTopics,
+        options: &CreateTopics,
         limits: &Limits,
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
@@ -249,9 +249,9 @@ impl Topics {
             .iter()
             .map(|name| NewTopic {
                 name: (*name).to_owned(),
-                partitions: options.partitions,
-                replicas: Some(u32::from(options.replication_factor)),
-                configs: Config::from_iter(raised.then(largest)),
+                partitions: options.partitions.try_into().unwrap_or(0),
+                replicas: options.replication_factor.try_into().ok(),
+                configs: raised.then(largest).into_iter().chain(options.configs.clone()).collect(),
             })
             .collect();
         self.create_all(&plans, timeout)?;

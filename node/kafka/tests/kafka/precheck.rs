@@ -81,9 +81,9 @@ fn created_topic_accepts_maximum_record_size() {
     spec.limits.record_bytes.0 = 32 << 20;
     let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
     let topics = tidewire_kafka::topics::Topics::new(&settings).expect("client");
-    let options = CreateTopics { partitions: 1, replication_factor: 1 };
+    let options = CreateTopics { partitions: 1, replication_factor: 1, ..Default::default() };
     topics
-        .describe_or_create(&[&topic], &[&topic], options, &spec.limits, REQUEST_TIMEOUT)
+        .describe_or_create(&[&topic], &[&topic], &options, &spec.limits, REQUEST_TIMEOUT)
         .expect("created");
     assert_eq!(non_passing(&spec), []);
 }
@@ -100,10 +100,12 @@ fn topic_problems_are_reported_until_repaired() {
     let create = format!("kafka-topics.sh --bootstrap-server {bootstrap} --create --topic {topic}");
     assert_eq!(item.remedy, create);
 
-    spec.target.create_topics = Some(CreateTopics { partitions: 3, replication_factor: 3 });
+    spec.target.create_topics =
+        Some(CreateTopics { partitions: 3, replication_factor: 3, ..Default::default() });
     let item = only_finding(&spec, "topics_exist");
     assert_eq!(item.remedy, "set target.createTopics.replicationFactor: 1");
-    spec.target.create_topics = Some(CreateTopics { partitions: 3, replication_factor: 1 });
+    spec.target.create_topics =
+        Some(CreateTopics { partitions: 3, replication_factor: 1, ..Default::default() });
     assert_eq!(non_passing(&spec), [], "the task creates the topic at startup");
     kafka.create_topic(&topic, 2, &[]).expect("topic");
     let item = only_finding(&spec, "topic_partitions");

@@ -21,7 +21,7 @@ fn commit_publishes_all_record_fields() {
     let mut producer = producer(&settings(kafka), &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
-    let headers: [(&str, &[u8]); 2] = [("tw.lsn", b"1"), ("tw.seq", b"")];
+    let headers: [(&str, Option<&[u8]>); 2] = [("tw.lsn", Some(b"1")), ("tw.seq", Some(b""))];
     assert_eq!(producer.send(&handle, 2, Some(b"k"), b"v", &headers), Ok(Sent::Queued));
     assert_eq!(producer.send(&handle, 2, None, b"w", &[]), Ok(Sent::Queued));
     assert_eq!(producer.send_marked(&handle, 1, Some(b""), b"x"), Ok(Sent::Queued));

@@ -15,14 +15,19 @@ pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
     let ancestors = partitions::ancestors(sql.version_num(), "c.oid");
     let statement = format!(
         "SELECT c.oid, n.nspname::text, c.relname::text, \
-           CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END \
+           CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END, c.relkind = 'p' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND c.oid >= 16384 \
            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
            AND c.relname <> 'dts_postgres_heartbeat'"
     );
     let table = |row: &Row| {
-        Ok(ListedTable { oid: row.value(0)?, name: row.table_name(1)?, ancestors: row.value(3)? })
+        Ok(ListedTable {
+            oid: row.value(0)?,
+            name: row.table_name(1)?,
+            ancestors: row.value(3)?,
+            is_partitioned: row.value(4)?,
+        })
     };
     sql.all(&statement, &[]).await?.iter().map(table).collect()
 }

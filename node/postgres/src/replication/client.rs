@@ -34,6 +34,7 @@ pub struct ReplicationClient {
     wal_level: String,
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,
+    wants_messages: bool,
 }
 
 impl Session for ReplicationClient {
@@ -61,6 +62,7 @@ impl ReplicationClient {
             version_num: number(&version, &host)?,
             wal_level,
             sender_timeout_ms: number(&timeout, &host)?,
+            wants_messages: false,
         })
     }
 
@@ -154,6 +156,11 @@ impl ReplicationClient {
         self.wire.disable_conversion(Some(charset)).await
     }
 
+    /// Makes the stream include logical decoding messages (14+).
+    pub fn request_messages(&mut self) {
+        self.wants_messages = true;
+    }
+
     /// Streams transactions committed after `start` from `slot`, using pgoutput protocol 1.
     ///
     /// The server starts at the later of `start` and the slot's `confirmed_flush`, and silently
@@ -171,9 +178,10 @@ impl ReplicationClient {
         let quoted = quote::slot(slot)?;
         let object = format!("slot {slot}");
         let publications = quote::publication_names(publications)?;
+        let messages = if self.wants_messages { ", messages 'true'" } else { "" };
         let command = format!(
             "START_REPLICATION SLOT {quoted} LOGICAL {start} \
-             (proto_version '1', publication_names {publications})"
+             (proto_version '1', publication_names {publications}{messages})"
         );
         let host = self.wire.host.clone();
         let response = async {

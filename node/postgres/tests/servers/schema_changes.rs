@@ -52,6 +52,7 @@ impl Decoded {
             next_ordinal: 1,
             snapshot_marker: Default::default(),
             dead_letters: None,
+            context: Default::default(),
         })?;
         let mut out = EncodedBatch::new();
         encoder.encode(&self.batch, 0, &mut out)?;

@@ -19,10 +19,11 @@ use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::task_log::ShardLog;
 
-/// The two inputs of the decode stage.
+/// The inputs of the decode stage.
 pub(crate) enum DecodeInput {
     Stream(RawBatch),
     Snapshot(ReaderEvent),
+    Tick,
 }
 
 pub(super) struct DecodeStage {
@@ -109,6 +110,7 @@ impl Stage for DecodeStage {
     async fn run(&mut self, input: DecodeInput) -> Result<(), Fault> {
         let mut bytes = match input {
             DecodeInput::Stream(raw) => raw.bytes,
+            DecodeInput::Tick => Bytes::new(),
             DecodeInput::Snapshot(event) => {
                 self.decoder.merger().handle(event);
                 Bytes::new()

@@ -1,20 +1,39 @@
 //! The encode stage, which turns changes into Kafka records.
+//!
+//! The encoder performs no I/O. This stage asks the schema registry for it, and restarts the pipeline when an
+//! outbox row names a new topic.
 
 use actix::prelude::Recipient;
 use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::encode::{EncodedBatch, Encoder};
+use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Encoder, Need, SchemaRequest};
+use tidewire_registry::Registry;
 use tidewire_shared::Fault;
 
+use crate::cdc::state::CdcState;
 use crate::clock::now_us;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
+use crate::runtime::target::blocking;
+use crate::task_log::ShardLog;
+
+/// An encoder with what answers its requests.
+pub(crate) struct Encoding {
+    pub(crate) encoder: Encoder,
+    pub(crate) registry: Option<Registry>,
+    /// The task's topics, by index.
+    pub(crate) topics: Vec<String>,
+}
 
 pub(super) struct EncodeStage {
-    pub(super) encoder: Encoder,
+    pub(super) encoding: Encoding,
     /// Returns cleared change batches to the decode stage.
     pub(super) input_pool: Pool<Box<ChangeBatch>>,
     pub(super) output_pool: Pool<Box<EncodedBatch>>,
     pub(super) next: Recipient<Batch<Box<EncodedBatch>>>,
+    pub(super) log: ShardLog,
+    pub(super) state: CdcState,
+    pub(super) kill: KillSwitch,
 }
 
 impl Stage for EncodeStage {
@@ -22,10 +41,53 @@ impl Stage for EncodeStage {
 
     async fn run(&mut self, mut changes: Box<ChangeBatch>) -> Result<(), Fault> {
         let mut encoded = self.output_pool.take();
-        self.encoder.encode(&changes, now_us(), &mut encoded)?;
+        while let Err(error) = self.encoding.encoder.encode(&changes, now_us(), &mut encoded) {
+            match error.need.as_deref() {
+                Some(Need::Schema(request)) => self.provide_schema(request, &error).await?,
+                Some(Need::Topic(topic))
+                    if self.state.lock().streamed_topics.insert(topic.clone()) =>
+                {
+                    // Only startup resolves topics. The kill switch cancels this stage.
+                    self.kill.rebuild();
+                    return std::future::pending().await;
+                }
+                _ => return Err(error.into()),
+            }
+        }
+        self.encoding
+            .encoder
+            .take_warnings()
+            .into_iter()
+            .for_each(|warning| self.log.notice(warning));
         changes.clear();
         self.input_pool.put(changes);
         forward(&self.next, encoded).await;
+        Ok(())
+    }
+}
+
+impl EncodeStage {
+    /// `change` is the first that needs the schema.
+    async fn provide_schema(
+        &mut self,
+        request: &SchemaRequest,
+        change: &EncodeError,
+    ) -> Result<(), Fault> {
+        let Encoding { encoder, registry, topics } = &mut self.encoding;
+        let (topic, is_key) =
+            (topics.get(usize::from(request.subject.topic)), request.subject.is_key);
+        let (registry, topic) = registry.clone().zip(topic).ok_or_else(|| change.clone())?;
+        let (subject, schema) = (
+            format!("{topic}-{}", if is_key { "key" } else { "value" }),
+            request.schema.to_string(),
+        );
+        let schema = blocking(move || registry.id(&subject, &schema))
+            .await
+            .map_err(|fault| change.explain(fault))?;
+        if is_key && schema.is_new_version {
+            self.log.notice(format!("the keys of topic {topic} have a new schema, whose ID is part of the key: rows can move to other partitions, and compaction keeps their earlier keys"));
+        }
+        encoder.provide_schema(request, schema.id);
         Ok(())
     }
 }

@@ -1,11 +1,10 @@
 //! Finds the tables of a running task that need a warning in its log.
 
 use tidewire_node_core::cdc::facts::{ChildTable, MismatchedPartition, TableFacts};
-use tidewire_node_core::cdc::objects;
 use tidewire_node_core::cdc::precheck::replica_identity_remedy;
 use tidewire_postgres::{Sql, catalog, inheritance, precheck};
 use tidewire_shared::Fault;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{ObjectRule, TableName};
 
 use super::SourceObjects;
 
@@ -59,7 +58,7 @@ impl SourceObjects {
         let mut children = inheritance::uncaptured_children(sql, &names).await?;
         // A new child that matches a pattern is about to be published.
         let joins =
-            |name: &TableName| self.managed && objects::rule_of(&self.rules, name).is_some();
+            |name: &TableName| self.managed && ObjectRule::index_of(&self.rules, name).is_some();
         children.retain(|child| !(child.logged && joins(&child.name)));
         Ok(children)
     }

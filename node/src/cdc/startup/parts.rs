@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, Encoder};
+use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodeContext, Encoder};
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::{Roster, StatusBoard};
 use tidewire_node_core::delivery::takeover::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
+use tidewire_registry::Registry;
 use tidewire_shared::spec::{BadRecord, Delivery, HeartbeatMode, Limits, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
@@ -22,7 +23,7 @@ use super::source::OpenStream;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresBatchWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::pipeline::PostgresParts;
+use crate::cdc::pipeline::{Encoding, PostgresParts};
 use crate::cdc::snapshot::{Snapshots, TableStatus};
 use crate::cdc::state::{CdcState, Neighbours};
 use crate::lease::Lease;
@@ -76,7 +77,8 @@ impl PipelineBuilder<'_> {
             decoder: self.decoder(&stream, &encoder, table_positions),
             snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: stream.reader,
-            encoder,
+            encoding: self.encoding(encoder)?,
+            tick: task.format.debezium.heartbeats.as_ref().map(|it| it.interval.duration()),
             source_monitor: SourceMonitor {
                 source: stream.source.clone(),
                 slot: stream.slot,
@@ -193,7 +195,20 @@ impl PipelineBuilder<'_> {
         options.charset.clone_from(&stream.charset);
         options.catalog_lsn = stream.catalog_lsn;
         options.announces_schemas = self.task.schema_changes.is_some();
-        options.resume = self.start.claim.position.inside;
+        let position = &self.start.claim.position;
+        options.resume = position.inside;
+        options.counts_changes = encoder.counts_changes();
+        let delivered = position.inside.map_or(position.delivered, |_| position.lsn);
+        let inherited = self
+            .task
+            .already_delivered
+            .iter()
+            .find(|it| it.topic.is_none())
+            .and_then(|it| it.before);
+        options.previous_commit = Some(delivered).filter(|it| *it > Lsn::ZERO).or(inherited);
+        let messages = self.task.format.debezium.messages.as_deref();
+        options.messages = messages
+            .and_then(|it| Some((it.clone(), self.topic_index(&it.topic)?.try_into().ok()?)));
         let size = |max: usize, requested: Option<u64>| {
             requested
                 .and_then(|requested| usize::try_from(requested).ok())
@@ -235,7 +250,24 @@ impl PipelineBuilder<'_> {
             record_bytes: task.limits.record_bytes.0,
             next_ordinal: self.start.claim.position.next_ordinal,
             dead_letters: self.dead_letters(),
+            context: EncodeContext {
+                tables: self.tables.clone(),
+                // After a rewind, the user expects changes again, and LSNs may repeat.
+                already_delivered: if self.start.claim.position.incarnation == 0 {
+                    task.already_delivered.clone()
+                } else {
+                    Vec::new()
+                },
+                run_id: uuid::Uuid::new_v4().to_string(),
+                is_for_comparison: false,
+            },
         })
+    }
+
+    fn encoding(&self, encoder: Encoder) -> Result<Encoding, Fault> {
+        let registry =
+            self.task.format.debezium.schema_registry.as_deref().map(Registry::new).transpose()?;
+        Ok(Encoding { encoder, registry, topics: self.tables.topics().to_vec() })
     }
 
     /// Spawns the heartbeat task. Returns its handle and a notifier that requests an immediate

@@ -38,6 +38,7 @@ const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct SourceSide {
     spec: PostgresSource,
     start: StartAt,
+    wants_messages: bool,
     snapshot_mode: SnapshotMode,
     snapshot_requests: Vec<SnapshotRequest>,
     repair_requests: Vec<SnapshotRequest>,
@@ -112,6 +113,7 @@ impl SourceSide {
             heartbeat: spec.heartbeat.target_table(),
             spec,
             start: task.start,
+            wants_messages: task.format.debezium.messages.is_some(),
             snapshot_mode: task.snapshot.mode,
             snapshot_requests: assignment.snapshot_requests.clone(),
             owner,
@@ -349,6 +351,9 @@ impl SourceSide {
             client.disable_conversion(charset.clone()).await?;
         }
         let server = self.server.ok_or_else(step_out_of_order)?;
+        if self.wants_messages {
+            client.request_messages();
+        }
         let (reader, feedback) =
             client.start(&self.slot, start.params.from, &self.objects.names()).await?;
         Ok(OpenStream {

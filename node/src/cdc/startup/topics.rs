@@ -117,7 +117,7 @@ impl TopicRequest {
         names: &[&str],
         creatable: &[&str],
     ) -> Result<Vec<TopicResponse>, Fault> {
-        let Some(form) = self.task.target.create_topics else {
+        let Some(form) = &self.task.target.create_topics else {
             return topics.describe(names, REQUEST_TIMEOUT);
         };
         let create = |names: &[&str], wanted: &[&str]| {

@@ -243,6 +243,14 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
     };
     let (topics, mut outcomes) = (Topics::new(&target)?, Vec::new());
     for (topic, mut tables) in run.select()? {
+        if let Some(obstacles) = tables
+            .iter()
+            .map(|it| Some((it.oid, Err(it.obstacle.clone()?))))
+            .collect::<Option<Vec<_>>>()
+        {
+            outcomes.extend(obstacles);
+            continue;
+        }
         run.wait_for_delivery().await?;
         let window = Window::open(&target, &topics, &topic)?;
         let mut collected = BTreeMap::<u32, Collected>::new();

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
+use tidewire_node_core::cdc::encode::{
+    DeadLetterTopic, EncodeConfig, EncodeContext, EncodedBatch, Encoder,
+};
 use tidewire_node_core::cdc::schema::Relation;
 use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::verify::Collector;
@@ -56,6 +58,11 @@ impl Run<'_> {
             if self.repairs && relation.key.is_empty() {
                 return Err(super::repair::no_key(name));
             }
+            if self.task.format.debezium.flatten.is_some() && relation.key.is_empty() {
+                let message = "has no key, so flattened rows do not show which row they replace";
+                return Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+                    .remedy("add a primary key"));
+            }
             let first = table.relation.get_or_insert_with(|| Arc::clone(relation));
             let ScanRange { relation: scanned, order: hash, file, .. } = chunk.range;
             let previous = order.replace((scanned, (hash, file)));
@@ -91,7 +98,7 @@ impl Run<'_> {
     /// that cannot be encoded becomes a dead letter instead of an error.
     fn encoder(&self) -> Result<Encoder, Fault> {
         let mut format = self.task.format.clone();
-        (format.key, format.debezium.schemas) = (RecordKey::None, false);
+        format.key = RecordKey::None;
         Encoder::new(EncodeConfig {
             format,
             database: self.task.source.database.clone(),
@@ -108,6 +115,7 @@ impl Run<'_> {
             next_ordinal: 1,
             dead_letters: Some(DeadLetterTopic { topic: 0, task: String::new() }),
             snapshot_marker: SnapshotMarker::Insert,
+            context: EncodeContext { is_for_comparison: true, ..EncodeContext::default() },
         })
     }
 }

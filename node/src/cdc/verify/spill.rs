@@ -120,6 +120,7 @@ mod tests {
             out_name: name,
             out_database: None,
             topic: 0,
+            purpose: tidewire_node_core::cdc::schema::Purpose::Table,
             identity: 'd',
             columns: vec![id],
             key: vec![0],

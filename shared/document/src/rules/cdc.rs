@@ -58,6 +58,11 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
         at.key("atomic").error("requires Kafka transactions", remedy);
     }
     snapshot(&at.key("snapshot"), task);
+    super::debezium::check(&at.key("format"), task);
+    if !task.already_delivered.is_empty() && task.source.slot == Managed::Managed {
+        at.key("alreadyDelivered")
+            .error("requires an existing slot", "add slot: {mode: existing, name: …}");
+    }
     if matches!(task.start, StartAt::Lsn(_)) && task.source.slot == Managed::Managed {
         let remedy = "add slot: {mode: existing, name: …}";
         at.key("start").key("lsn").error("requires an existing slot", remedy);

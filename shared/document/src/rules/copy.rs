@@ -144,20 +144,27 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
 
 /// Reports the mistakes in a spec that are lost when it is written as a document.
 pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
-    let (key, patterns): (_, Vec<&NamePattern>) = match spec {
+    let task = match spec {
+        TaskSpec::KafkaToKafka(task) => task,
         TaskSpec::PostgresToKafka(task) => {
-            let tables =
+            let mut patterns =
                 task.objects.iter().flat_map(|rule| rule.patterns.iter().chain(&rule.exclude));
-            ("objects", tables.flat_map(|it| [&it.schema, &it.table]).collect())
-        }
-        TaskSpec::KafkaToKafka(KafkaTask { sync_groups, .. }) => {
-            ("syncGroups", sync_groups.groups.iter().chain(&sync_groups.exclude).collect())
+            let any_schema = NamePattern::Glob("*".to_owned());
+            if patterns
+                .any(|it| it.schema.is_regex() || (it.table.is_regex() && it.schema != any_schema))
+            {
+                at.key("objects").error(
+                    "has a regular expression for a part of a name",
+                    "match SCHEMA.TABLE in `table`, and leave `schema` as the glob *",
+                );
+            }
+            return;
         }
     };
-    if patterns.into_iter().any(NamePattern::is_regex) {
-        at.key(key).error("has a regular expression, which can only select topics", "use a glob");
+    if task.sync_groups.groups.iter().chain(&task.sync_groups.exclude).any(NamePattern::is_regex) {
+        at.key("syncGroups")
+            .error("has a regular expression, which cannot select groups", "use a glob");
     }
-    let TaskSpec::KafkaToKafka(task) = spec else { return };
     if task.sync_groups.is_off() && !task.sync_groups.exclude.is_empty() {
         at.key("syncGroups").missing("match");
     }

@@ -32,7 +32,20 @@ pub(super) fn register(types: &mut Registry) {
         json!({"type": ["string", "integer", "number", "boolean"], "minLength": 0});
     types
         .of::<TopicCreation>()
-        .form(|_, Creation { enabled, topics }| Some(enabled.then_some(topics)))
+        .form(|at, Creation { enabled, topics }| {
+            for (key, count) in [
+                ("partitions", topics.partitions),
+                ("replicationFactor", topics.replication_factor),
+            ] {
+                if count == 0 {
+                    at.key(key).error(
+                        "0 is out of range",
+                        "use a positive number, or -1 for the brokers' default",
+                    );
+                }
+            }
+            Some(enabled.then_some(topics))
+        })
         .write(|topics: Option<_>| Creation {
             enabled: topics.is_some(),
             topics: topics.unwrap_or_default(),

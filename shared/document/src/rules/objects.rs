@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::filter::{Expression, SUPPORTED_SYNTAX};
 use tidewire_shared::schema::RowFilter;
-use tidewire_shared::spec::{ObjectRule, Operations, PartitionPolicy, PostgresTask};
+use tidewire_shared::spec::{
+    FormatKind, Mask, ObjectRule, Operations, PartitionPolicy, PostgresTask,
+};
 
 use super::table_name::{exact, table};
 use crate::Problem;
@@ -35,7 +37,9 @@ pub(super) fn register(types: &mut Registry) {
         .rename("where", "filter")
         .split("tables", "patterns")
         .check(exclusions)
-        .check(columns);
+        .check(columns)
+        .check(outbox);
+    types.of::<Mask>().check(mask);
     // The precheck verifies that the columns exist.
     types.of::<RowFilter>().syntax(|text| {
         if text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace()) {
@@ -68,6 +72,15 @@ pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
             let remedy = "set partition: by_primary_key, or remove it";
             at.key("partitionBy").error("has no effect with this partition policy", remedy);
         }
+        if rule.outbox.is_some() && task.format.kind != FormatKind::DebeziumJson {
+            at.key("outbox").error(
+                "applies only with format type: debezium_json",
+                "set format: {type: debezium_json}",
+            );
+        } else if rule.outbox.is_some() && task.partition == PartitionPolicy::ByPrimaryKey {
+            at.key("outbox")
+                .error("needs its events partitioned by their key", "set partition: by_record_key");
+        }
     }
 }
 
@@ -91,6 +104,9 @@ fn columns(at: &Cursor<'_>, rule: &mut ObjectRule) {
     if !include.is_empty() && !exclude.is_empty() {
         at.key("columns").error("has both include and exclude", "keep one of them");
     }
+    if !include.is_empty() && !rule.columns.include_matching.is_empty() {
+        at.key("columns").error("has both include and includeMatching", "keep one of them");
+    }
     let is_excluded =
         |name| exclude.contains(name) || !include.is_empty() && !include.contains(name);
     if let Some(name) = rule.partition_by.iter().find(|name| is_excluded(*name)) {
@@ -102,5 +118,30 @@ fn columns(at: &Cursor<'_>, rule: &mut ObjectRule) {
         if !names.insert(name.text()) {
             name.error("renames two columns to the same name", "give each column a unique name");
         }
+    }
+}
+
+fn mask(at: &Cursor<'_>, mask: &mut Mask) {
+    let actions = [mask.replace.is_some(), mask.hash.is_some(), mask.truncate.is_some()];
+    if actions.into_iter().filter(|is_set| *is_set).count() != 1 {
+        at.error("must have exactly one action", "set one of replace, hash and truncate");
+    }
+    if mask.columns.is_empty() && mask.matching.is_empty() {
+        at.error("selects no column", "set `columns` or `matching`");
+    }
+}
+
+fn outbox(at: &Cursor<'_>, rule: &mut ObjectRule) {
+    let inserts = Operations { insert: true, update: false, delete: false, truncate: false };
+    match rule.outbox {
+        None if rule.routes_rows() => at
+            .key("topic")
+            .error("has {route}, which only an outbox table supplies", "add `outbox: {}`"),
+        None => {}
+        Some(_) if at.has("operations") && rule.operations != inserts => {
+            at.key("operations")
+                .error("only the inserts of an outbox table are events", "use [insert]");
+        }
+        Some(_) => rule.operations = inserts,
     }
 }

@@ -17,10 +17,12 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<TableName>().parse(table).write(|it: TableName| {
         format!("{}.{}", quote_identifier(&it.schema), quote_identifier(&it.table))
     });
-    types
-        .of::<TablePattern>()
-        .parse(table_pattern)
-        .write(|it: TablePattern| format!("{}.{}", pattern(&it.schema), pattern(&it.table)));
+    types.of::<TablePattern>().parse(table_pattern).write(|it: TablePattern| {
+        match it.table.is_regex() {
+            true => it.to_string(),
+            false => format!("{}.{}", pattern(&it.schema), pattern(&it.table)),
+        }
+    });
     types
         .of::<Tables>()
         .form(|_, mut patterns: Vec<TablePattern>| {
@@ -41,8 +43,11 @@ fn invalid<T>(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Result<T, Pr
     Err(Problem::new(problem, remedy))
 }
 
-/// Parses `schema.table`. In unquoted parts, `*` and `?` are wildcards.
+/// Parses `/REGEX/` or `schema.table`. In unquoted parts, `*` and `?` are wildcards.
 fn table_pattern(text: &str) -> Result<TablePattern, Problem> {
+    if text.len() > 2 && text.starts_with('/') && text.ends_with('/') {
+        return super::topic::regex(text).map(TablePattern::regex);
+    }
     let mut parts = identifiers(text, Wildcards::Allowed)?.into_iter();
     match (parts.next(), parts.next(), parts.next()) {
         (Some(schema), Some(table), None) => Ok(TablePattern { schema, table }),
@@ -196,7 +201,10 @@ fn bare<'t>(
         {
             invalid(
                 format!("`{name}` is not a valid unquoted name"),
-                "patterns are globs, not regular expressions: use * and ?, or list the tables",
+                format!(
+                    "write a regular expression between slashes: '/{}/'",
+                    whole.trim_matches('/')
+                ),
             )
         }
         Some(_) => {

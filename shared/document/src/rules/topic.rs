@@ -1,7 +1,7 @@
 //! Topic names, patterns and templates.
 
 use tidewire_shared::schema::{TableTopic, Topic, TopicPattern, TopicRename};
-use tidewire_shared::spec::NamePattern;
+use tidewire_shared::spec::{InvalidRegex, NamePattern, NameRegex, TopicRewrite, fill};
 use tidewire_shared::spelling::nearest;
 use tidewire_shared::topic_name::{self, InvalidName, MAX_LENGTH};
 
@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::problem::Problem;
 use crate::registry::Registry;
 
-const TABLE_VARIABLES: [&str; 3] = ["database", "schema", "table"];
+const TABLE_VARIABLES: [&str; 4] = ["database", "schema", "table", "route"];
 
 pub(super) fn register(types: &mut Registry) {
     let write = |pattern: NamePattern| pattern.to_string();
@@ -19,16 +19,40 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
     types.of::<NamePattern>().parse(|text| Ok(NamePattern::name_or_glob(text))).write(write);
     types.of::<TopicPattern>().parse(topic_pattern).write(write);
+    types.of::<NameRegex>().parse(regex);
+    types.of::<TopicRewrite>().check(rewrite);
+}
+
+/// Parses a regular expression, with or without slashes around it.
+pub(super) fn regex(text: &str) -> Result<NameRegex, Problem> {
+    let inner = text.strip_prefix('/').and_then(|it| it.strip_suffix('/')).unwrap_or(text);
+    inner.to_owned().try_into().map_err(|error| invalid_regex(text, &error))
+}
+
+fn invalid_regex(text: &str, error: &InvalidRegex) -> Problem {
+    Problem::new(
+        format!("`{text}` {error}"),
+        "in a regular expression, `.*` matches any text; a glob has no slashes",
+    )
+}
+
+fn rewrite(at: &Cursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
+    let at = at.key("to");
+    let plain = fill(to, |group| {
+        if !from.has_group(group) {
+            at.error(format!("`from` has no group {group}"), "put a part of `from` in parentheses");
+        }
+        "x"
+    });
+    if to.contains('$') {
+        at.error("contains `$`", "write the first group as {1}");
+    } else {
+        at.ok(target(to, &plain));
+    }
 }
 
 fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
-    let pattern = NamePattern::parse_topic(text).map_err(|error| {
-        let remedy = match ["(?!", "(?=", "(?<!", "(?<="].iter().any(|it| text.contains(it)) {
-            true => "list the unwanted topics under `exclude` instead",
-            false => "use RE2 syntax, in which `.*` matches any text; a glob has no slashes",
-        };
-        Problem::new(format!("`{text}` {error}"), remedy)
-    })?;
+    let pattern = NamePattern::parse_topic(text).map_err(|error| invalid_regex(text, &error))?;
     if pattern.is_regex() {
         return Ok(pattern);
     }

@@ -7,10 +7,11 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
-    BadRecord, BinaryMode, ColumnChoice, DebeziumOptions, DecimalMode, Delivery, Format,
-    FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern, ObjectRule, OnDrift,
-    Operations, PartitionPolicy, PostgresTask, RecordKey, Rename, SchemaChanges, Snapshot,
-    SnapshotMarker, SnapshotMode, StartAt, TableName, TablePattern, TimeMode, TimestampUnit,
+    BadRecord, BinaryMode, ColumnChoice, DebeziumOptions, DecimalMode, Delivery, Encoding, Flatten,
+    FlattenedDelete, Format, FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern,
+    ObjectRule, OnDrift, Operations, PartitionPolicy, PartitionedTables, PostgresTask, RecordKey,
+    Rename, SchemaChanges, Snapshot, SnapshotMarker, SnapshotMode, StartAt, TableName,
+    TablePattern, TimeMode, TimestampUnit,
 };
 
 use super::endpoint::{maybe_named_source, maybe_named_target};
@@ -63,7 +64,7 @@ prop_compose! {
             // `exclude` is rejected without a pattern.
             exclude: if patterns.is_empty() { Vec::new() } else { exclude },
             topic, patterns, rename,
-            columns: ColumnChoice { include: Vec::new(), exclude: Vec::from_iter(excluded_columns) },
+            columns: ColumnChoice { exclude: Vec::from_iter(excluded_columns), ..ColumnChoice::default() },
             filter: filter.to_owned(),
             operations: Operations { insert: insert || !delete, update, delete, truncate },
             ..ObjectRule::default()
@@ -107,10 +108,17 @@ prop_compose! {
         hstore in keyword(HstoreMode::WORDS),
         (unknown_types, tombstones, schemas) in any::<(bool, bool, bool)>(),
         topic_prefix in option::of(text()),
+        version in option::of(one_of(&["1.9.8", "2.7", "3.7.0.Final"])),
+        key_encoding in option::of(one_of(&[Encoding::Json, Encoding::String])),
+        null_as_default in any::<Option<bool>>(),
+        deletes in option::of(one_of(&[FlattenedDelete::Tombstone, FlattenedDelete::Rewrite])),
     ) -> DebeziumOptions {
         DebeziumOptions {
             decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas,
-            topic_prefix,
+            topic_prefix, key_encoding, null_as_default,
+            debezium_version: version.map(|it| it.parse().expect("a version")),
+            flatten: deletes.map(|deletes| Box::new(Flatten { deletes, ..Flatten::default() })),
+            ..DebeziumOptions::default()
         }
     }
 }
@@ -179,6 +187,8 @@ prop_compose! {
         PostgresTask {
             name, display_name, source, target, objects, format, partition, key_change, delivery,
             start, snapshot, retry, limits, alerts,
+            already_delivered: Vec::new(),
+            partitioned_tables: PartitionedTables::Auto,
             schema_changes: schema_topic.map(|topic| SchemaChanges { topic }),
             atomic: atomic && delivery == Delivery::ExactlyOnce,
             on_bad_record: dead_letter_topic.map_or(BadRecord::Stop, BadRecord::DeadLetter),

@@ -114,12 +114,13 @@ prop_compose! {
             Compression::Zstd,
         ]),
         properties in btree_map("linger\\.ms|client\\.id|batch\\.size", text(), 0..3),
-        create_topics in option::of((1..=10_000_u32, 1..=100_u16)),
+        create_topics in option::of((1..=10_000, 1..=100)),
         on_topic_change in
             one_of(&[TopicChange::Stop, TopicChange::AcceptGrowth, TopicChange::Accept]),
     ) -> KafkaTarget {
-        let create_topics = create_topics
-            .map(|(partitions, replication_factor)| CreateTopics { partitions, replication_factor });
+        let create_topics = create_topics.map(|(partitions, replication_factor)| CreateTopics {
+            partitions, replication_factor, ..CreateTopics::default()
+        });
         KafkaTarget {
             connection: None,
             brokers, security, compression, properties, create_topics, on_topic_change,

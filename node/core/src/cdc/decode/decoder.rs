@@ -3,10 +3,12 @@
 
 mod catalog;
 mod changes;
+mod messages;
 mod snapshot;
 mod verify;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use tidewire_shared::Lsn;
 use tidewire_shared::position::InTransaction;
@@ -17,9 +19,9 @@ use super::relations::Relations;
 
 use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Transaction};
+use crate::cdc::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::cdc::facts::{TableFacts, TypeFacts};
-use crate::cdc::schema::StreamType;
+use crate::cdc::schema::{Relation, StreamType};
 use crate::cdc::snapshot::Merger;
 
 /// The outcome of one call to [`Decoder::feed`].
@@ -81,6 +83,9 @@ pub struct Decoder {
     lsn: Lsn,
     /// The end LSN of the last transaction with replicated changes.
     taken: Lsn,
+    previous_commit: Option<Lsn>,
+    /// Stands in for the table of logical decoding messages.
+    message_relation: Option<Arc<Relation>>,
     last_commit_time_us: i64,
     server_wal_end: Lsn,
     merger: Merger,
@@ -100,7 +105,11 @@ struct OpenTransaction {
     transaction: Transaction,
     /// Row messages so far.
     sequence: u64,
-    /// Row messages of the heartbeat table so far.
+    /// The LSN of the latest message.
+    lsn: Lsn,
+    /// Whether the latest row message is already durable.
+    is_replaying: bool,
+    /// Heartbeat rows and messages so far.
     heartbeats: u64,
     /// The total size of all row messages so far.
     bytes: u64,
@@ -113,6 +122,8 @@ struct OpenTransaction {
 impl OpenTransaction {
     fn new(transaction: Transaction) -> Self {
         Self {
+            lsn: transaction.final_lsn,
+            is_replaying: false,
             transaction,
             sequence: 0,
             heartbeats: 0,
@@ -139,7 +150,7 @@ impl OpenTransaction {
         }
         // A batch has no more transactions than changes, which are also indexed by u32.
         let batch_index = u32::try_from(batch.transactions.len()).unwrap_or(u32::MAX);
-        batch.transactions.push(self.transaction);
+        batch.transactions.push(self.transaction.clone());
         self.batch_index = Some(batch_index);
         batch_index
     }
@@ -159,6 +170,8 @@ impl Decoder {
             resume: options.resume,
             lsn: options.start,
             taken: Lsn::ZERO,
+            previous_commit: options.previous_commit,
+            message_relation: None,
             last_commit_time_us: 0,
             server_wal_end: Lsn::ZERO,
             merger: Merger::new(std::mem::take(&mut options.table_positions)),
@@ -285,14 +298,17 @@ impl Decoder {
     #[inline]
     fn frame(&mut self, frame: Frame<'_>, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
         match frame {
-            Frame::XLogData { wal_end, payload } => {
+            Frame::XLogData { start, wal_end, payload } => {
+                if let Some(open) = &mut self.open {
+                    open.lsn = start;
+                }
                 self.server_wal_end = self.server_wal_end.max(wal_end);
                 let converted =
                     self.options.charset.as_ref().and_then(|it| it.convert_names(payload));
                 let payload = converted.as_deref().unwrap_or(payload);
                 let message = pgoutput::parse(payload)
                     .map_err(|reason| DecodeError::malformed(self.current_lsn(), reason))?;
-                self.message(message, payload, batch)
+                self.message(message, (start, payload), batch)
             }
             Frame::Keepalive { wal_end, reply_requested } => {
                 self.server_wal_end = self.server_wal_end.max(wal_end);
@@ -323,7 +339,7 @@ impl Decoder {
     fn message(
         &mut self,
         message: Message<'_>,
-        payload: &[u8],
+        (start, payload): (Lsn, &[u8]),
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let length = payload.len() as u64;
@@ -338,7 +354,13 @@ impl Decoder {
                 self.row(Operation::Delete, relation, rows, length, batch)
             }
             Message::Begin { final_lsn, commit_time_us, xid } => {
-                self.begin(Transaction { final_lsn, commit_time_us, xid, size: 0 })
+                let transaction = Transaction::new(
+                    TransactionKind::Committed,
+                    final_lsn,
+                    commit_time_us,
+                    self.previous_commit,
+                );
+                self.begin(Transaction { xid, begin_lsn: start, ..transaction })
             }
             Message::Commit { commit_lsn, end_lsn, .. } => self.commit(commit_lsn, end_lsn, batch),
             Message::Relation(relation) => {
@@ -351,7 +373,15 @@ impl Decoder {
                 self.relations.types.announce(StreamType { oid, schema, name: name.to_owned() });
                 Ok(())
             }
-            Message::Ignored => Ok(()),
+            Message::Origin { lsn, name } => {
+                if let Some(OpenTransaction { transaction, .. }) = &mut self.open {
+                    // The server sends the Begin message before it without an LSN.
+                    transaction.begin_lsn = transaction.begin_lsn.max(start);
+                    transaction.origin = Some(Arc::new(Origin { name: name.to_owned(), lsn }));
+                }
+                Ok(())
+            }
+            Message::Logical(message) => self.logical_message(message, length, batch),
         }
     }
 
@@ -392,7 +422,7 @@ impl Decoder {
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let at = self.current_lsn();
-        let Some(open) = self.open.take() else {
+        let Some(mut open) = self.open.take() else {
             return Err(DecodeError::malformed(at, "Commit message without an open transaction"));
         };
         let Transaction { final_lsn, .. } = open.transaction;
@@ -423,8 +453,15 @@ impl Decoder {
         if open.batch_index.is_some() || resume.is_some() {
             self.taken = end_lsn;
         }
+        if self.options.counts_changes && open.batch_index.is_some() {
+            let index = open.index_in(batch) as usize;
+            batch.transactions[index].end_lsn = Some(end_lsn);
+        }
         let heartbeat = open.heartbeats > 0 && open.heartbeats == open.sequence;
         batch.end.transactions += u64::from(!heartbeat);
+        if !heartbeat {
+            self.previous_commit = Some(end_lsn);
+        }
         Ok(())
     }
 

@@ -13,6 +13,8 @@ use tidewire_shared::Lsn;
 pub enum Frame<'a> {
     /// A logical message of the output plugin.
     XLogData {
+        /// The LSN of the WAL record that the message describes, or zero.
+        start: Lsn,
         /// End of WAL on the server when it was sent.
         wal_end: Lsn,
         /// The message.
@@ -75,7 +77,7 @@ fn frame(body: &[u8]) -> Result<Frame<'_>, &'static str> {
             let (header, payload) = body
                 .split_first_chunk::<XLOG_DATA_HEADER>()
                 .ok_or("XLogData is shorter than its header")?;
-            Ok(Frame::XLogData { wal_end: lsn(header, 9), payload })
+            Ok(Frame::XLogData { start: lsn(header, 1), wal_end: lsn(header, 9), payload })
         }
         Some(b'k') => {
             let header: &[u8; KEEPALIVE] =

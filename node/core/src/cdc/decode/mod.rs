@@ -18,4 +18,5 @@ pub use charset::Charset;
 pub use decoder::{Decoder, FeedOutcome, TableLookup};
 pub use error::DecodeError;
 pub use options::Options;
+pub(crate) use rows::text_column;
 pub(crate) use selection::Selection;

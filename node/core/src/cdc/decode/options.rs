@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{MessageRecords, TableName};
 use tidewire_shared::{Lsn, TablePositions};
 
 use super::Charset;
@@ -32,6 +32,13 @@ pub struct Options {
     pub splits_key_changes: bool,
     /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
     pub announces_schemas: bool,
+    /// The logical decoding messages to deliver, and the index of their topic.
+    pub messages: Option<(MessageRecords, u16)>,
+    /// Whether the encoder counts the changes of a transaction. It then also gets those in `resume`, and
+    /// each commit.
+    pub counts_changes: bool,
+    /// The end of the last commit before `start`, if it is known.
+    pub previous_commit: Option<Lsn>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub charset: Option<Charset>,
     /// The durable position from which the stream starts.
@@ -62,6 +69,9 @@ impl Options {
             catalog_lsn: start,
             splits_key_changes: false,
             announces_schemas: false,
+            messages: None,
+            counts_changes: false,
+            previous_commit: None,
             charset: None,
             start,
             resume: None,

@@ -70,8 +70,28 @@ pub enum Message<'a> {
     },
     /// Tables were truncated together.
     Truncate(Truncate<'a>),
-    /// A replication origin or a logical message, such as a heartbeat. Neither produces output.
-    Ignored,
+    /// The replication origin of the open transaction.
+    Origin {
+        /// The commit LSN on the origin's server.
+        lsn: Lsn,
+        /// The origin's name.
+        name: &'a str,
+    },
+    /// A call of `pg_logical_emit_message`.
+    Logical(LogicalMessage<'a>),
+}
+
+/// A logical decoding message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogicalMessage<'a> {
+    /// Whether it belongs to the open transaction. Otherwise it arrives between transactions.
+    pub is_transactional: bool,
+    /// The end of its WAL record.
+    pub lsn: Lsn,
+    /// The prefix.
+    pub prefix: &'a str,
+    /// The content.
+    pub content: &'a [u8],
 }
 
 /// A table definition sent by the server.
@@ -240,18 +260,16 @@ pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
             xid: reader.u32()?,
         },
         b'C' => commit(&mut reader)?,
-        b'O' => {
-            let (_commit_lsn, _name) = (reader.lsn()?, reader.name()?);
-            Message::Ignored
-        }
+        b'O' => Message::Origin { lsn: reader.lsn()?, name: reader.name()? },
         b'R' => Message::Relation(relation(&mut reader)?),
         b'Y' => Message::Type { oid: reader.u32()?, schema: reader.name()?, name: reader.name()? },
         b'T' => Message::Truncate(truncate(&mut reader)?),
-        b'M' => {
-            let (_flags, _lsn, _prefix) = (reader.u8()?, reader.lsn()?, reader.name()?);
-            let _content = reader.length_prefixed()?;
-            Message::Ignored
-        }
+        b'M' => Message::Logical(LogicalMessage {
+            is_transactional: reader.u8()? & 1 != 0,
+            lsn: reader.lsn()?,
+            prefix: reader.name()?,
+            content: reader.length_prefixed()?,
+        }),
         _ => return Err("unknown message type for pgoutput protocol version 1"),
     };
     reader.end()?;

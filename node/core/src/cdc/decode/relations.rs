@@ -66,6 +66,8 @@ pub(super) struct IncludedTable {
     pub(super) is_recorded: bool,
     /// The output columns whose `money` values need another number of decimal places.
     pub(super) money_columns: Vec<usize>,
+    /// Whether an output column has a mask.
+    pub(super) has_masks: bool,
     /// The table's index in the last batch that contained it. It is validated before use, so
     /// batches need no ID.
     batch_index: u32,
@@ -151,14 +153,11 @@ impl IncludedTable {
         }
     }
 
-    /// The names of the columns that the server sends, if the task leaves some out.
+    /// The names of the columns that the server sends, if the task leaves some out or masks them.
     pub(super) fn sent_columns(&self) -> Vec<String> {
-        let sent = self
-            .selection
-            .iter()
-            .map(|it| &it.sent)
-            .filter(|it| it.len() > self.relation.columns.len());
-        sent.flatten().map(|column| column.name.clone()).collect()
+        let sent = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
+        let hides_any = self.has_masks || sent.len() > self.relation.columns.len();
+        sent.iter().filter(|_| hides_any).map(|column| column.name.clone()).collect()
     }
 
     /// Returns the table's index in `batch`, adding it if necessary.
@@ -358,6 +357,7 @@ impl Relations {
             Ok(IncludedTable {
                 money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
                 is_recorded: false,
+                has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
                 relation,
                 selection,
                 operations,
@@ -388,7 +388,7 @@ impl Relations {
         }
     }
 
-    /// Fails if an excluded column was renamed and would now be replicated. Compares with
+    /// Fails if an excluded or masked column was renamed and would now be replicated in full. Compares with
     /// [`Self::sent_columns`] and, if given, with `earlier`.
     fn check_exclusions(
         &mut self,
@@ -401,6 +401,12 @@ impl Relations {
             .chain(earlier.map(IncludedTable::sent_columns));
         let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
         let Some((before, now)) = renamed else { return Ok(()) };
+        if rule.includes_column(&before) {
+            let reason = format!("masked column {before} appears to have been renamed to {now}");
+            return Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(
+"mask {now} as well, with `--override column_types` because {before} no longer exists; to replicate its values instead, remove the mask of {before}"
+)));
+        }
         let reason = format!("excluded column {before} appears to have been renamed to {now}");
         Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(
             "exclude {now} as well, with `--override column_types` because {before} no longer \

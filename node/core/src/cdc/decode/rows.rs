@@ -233,7 +233,7 @@ fn worst_defect(old: Option<RowDefect>, new: Option<RowDefect>) -> Option<RowDef
     }
 }
 
-fn end_of(columns: &[Column]) -> Result<u32, String> {
+pub(super) fn end_of(columns: &[Column]) -> Result<u32, String> {
     u32::try_from(columns.len()).map_err(|_| "batch has too many columns".to_owned())
 }
 
@@ -324,7 +324,7 @@ fn encoding_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect
 }
 
 #[cold]
-fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, String> {
+pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, String> {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let offset = arena.len();
     arena.extend_from_slice(b"\\x");
@@ -335,7 +335,7 @@ fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, String> {
     text_column(offset, arena.len() - offset)
 }
 
-pub(super) fn text_column(offset: usize, len: usize) -> Result<Column, String> {
+pub(crate) fn text_column(offset: usize, len: usize) -> Result<Column, String> {
     let number = |n: usize| u32::try_from(n).map_err(|_| "batch has too many bytes".to_owned());
     Ok(Column { kind: ColumnKind::Text, offset: number(offset)?, len: number(len)? })
 }

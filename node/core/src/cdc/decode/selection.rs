@@ -151,16 +151,17 @@ impl Selection {
     }
 }
 
-/// Detects an excluded column that has another name in `message`, and would now be replicated.
+/// Detects an excluded or masked column that has another name in `message`, and would now be exposed.
 /// Columns keep their order, so a rename appears as a new name in the position of a missing one.
 /// `sent` has the earlier names. Returns the old and new name.
 pub(super) fn renamed_exclusion<'a>(
     sent: &[String],
     message: &RelationMessage<'a>,
-    rule: &'a TableRule,
-) -> Option<(&'a str, &'a str)> {
+    rule: &TableRule,
+) -> Option<(String, &'a str)> {
     let is_new = |name: &str| !sent.iter().any(|column| column == name);
-    let mut missing = rule.columns.exclude.iter().filter(|it| message.position(it).is_none());
+    let is_exposed = |name: &str| rule.includes_column(name) && rule.mask(name).is_none();
+    let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());
     missing.find_map(|missing| {
         let at = sent.iter().position(|column| column == missing)?;
         let (before, after) = sent.split_at(at);
@@ -169,7 +170,7 @@ pub(super) fn renamed_exclusion<'a>(
         let existing = message
             .columns
             .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-        let now = existing.iter().find(|it| is_new(it.name) && rule.includes_column(it.name))?;
-        Some((missing.as_str(), now.name))
+        let now = existing.iter().find(|it| is_new(it.name) && is_exposed(it.name))?;
+        Some((missing.clone(), now.name))
     })
 }

@@ -61,12 +61,13 @@ impl Columns {
         });
     }
 
-    /// Writes an object, or nothing if there are no columns.
+    /// Writes an object, or nothing if there are no columns. Returns whether it wrote one.
     #[inline]
-    pub(crate) fn write_key(&self, out: &mut Vec<u8>, image: Image<'_>) {
+    pub(crate) fn write_key(&self, out: &mut Vec<u8>, image: Image<'_>) -> bool {
         if !self.0.is_empty() {
             self.write(out, |index| image.value(index));
         }
+        !self.0.is_empty()
     }
 }
 

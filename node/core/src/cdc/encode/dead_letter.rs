@@ -75,7 +75,7 @@ impl DeadLetterWriter {
                 identity: rejected.identity(),
                 dead_letter: true,
                 tombstone: false,
-                key_header: None,
+                headers: 0..0,
             });
         }
         count as u64

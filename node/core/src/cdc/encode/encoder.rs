@@ -2,25 +2,17 @@
 //!
 //! The format is dispatched once per batch. Everything below that is compiled for each format.
 
-use std::collections::HashMap;
-use std::fmt::Debug;
-use std::sync::Arc;
-
 use tidewire_shared::spec::{
-    Format, FormatKind, KeyChange, PartitionPolicy, SnapshotMarker, TableName,
+    Delivered, Format, FormatKind, KeyChange, PartitionPolicy, SnapshotMarker,
 };
 use tidewire_shared::{Fault, FaultKind};
 
-use super::columns::Columns;
-use super::dead_letter::{DeadLetterTopic, DeadLetterWriter};
+use super::batch_encoder::{BatchEncoder, EncodeBatch};
+use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
-use super::partition::JavaHash;
-use super::partitioner::Partitioner;
-use super::row::Row;
-use super::writer::{RecordWriter, TablePlan};
-use super::{EncodeError, EncodedBatch};
+use super::{EncodeError, EncodedBatch, SchemaRequest};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Operation};
+use crate::cdc::schema::TaskTables;
 
 /// The task settings that an [`Encoder`] needs.
 #[derive(Clone, Debug)]
@@ -45,6 +37,22 @@ pub struct EncodeConfig {
     pub next_ordinal: u64,
     /// The topic for changes that cannot be encoded. If `None`, such a change is an error.
     pub dead_letters: Option<DeadLetterTopic>,
+    /// What only some formats and options need.
+    pub context: EncodeContext,
+}
+
+/// The surroundings of an [`Encoder`].
+#[derive(Clone, Debug, Default)]
+pub struct EncodeContext {
+    /// The task's topics, for records that are not bound to their table's.
+    pub tables: TaskTables,
+    /// What another tool has delivered.
+    pub already_delivered: Vec<Delivered>,
+    /// A UUID for this run of the pipeline.
+    pub run_id: String,
+    /// Whether the records are the expected side of a verification. They are then JSON, and keep the values
+    /// that a schema would lose.
+    pub is_for_comparison: bool,
 }
 
 /// Turns changes into records.
@@ -53,6 +61,7 @@ pub struct Encoder {
     inner: Box<dyn EncodeBatch>,
     needs_transaction_size: bool,
     splits_key_changes: bool,
+    counts_changes: bool,
 }
 
 impl Encoder {
@@ -69,7 +78,10 @@ impl Encoder {
             ),
             FormatKind::ShareplexJson => Self::with(ShareplexJson::default(), config),
             FormatKind::CanalJson => Self::with(CanalJson::default(), config),
-            FormatKind::DebeziumJson => Self::with(DebeziumJson::new(&format.debezium), config),
+            FormatKind::DebeziumJson => {
+                let EncodeContext { run_id, is_for_comparison, .. } = &config.context;
+                Self::with(DebeziumJson::new(&format.debezium, run_id, *is_for_comparison), config)
+            }
         }
     }
 
@@ -81,32 +93,31 @@ impl Encoder {
             })
         });
         let partitions = counts.collect::<Result<Vec<_>, _>>()?;
-        let partitioner = Partitioner {
-            policy: config.partition,
-            record_key: config.format.key,
-            key_splits: F::SPLITS_ON_KEY_CHANGE,
-        };
-        let record_bytes = usize::try_from(config.record_bytes).unwrap_or(usize::MAX);
-        let dead_letters = config.dead_letters.map(|destination| {
-            let partitions = partitions.get(usize::from(destination.topic)).copied().unwrap_or(1);
-            DeadLetterWriter { destination, partitions, partitioner, record_bytes }
-        });
-        let key_change = config.key_change;
-        let inner = Box::new(BatchEncoder {
-            writer: RecordWriter { format, partitioner, key_change, record_bytes, dead_letters },
-            identity_headers: config.format.identity_headers,
-            marks_snapshots: match config.snapshot_marker {
-                SnapshotMarker::Auto => F::MARKS_SNAPSHOTS,
-                marker => marker == SnapshotMarker::Init,
-            },
-            partitions,
-            database: config.database,
-            next_ordinal: config.next_ordinal,
-            plans: HashMap::new(),
-            batch_plans: Vec::new(),
-        });
-        let splits_key_changes = key_change == KeyChange::Split && partitioner.may_split();
-        Ok(Self { inner, needs_transaction_size: F::NEEDS_TRANSACTION_SIZE, splits_key_changes })
+        let inner = Box::new(BatchEncoder::new(format, config, partitions));
+        let (splits_key_changes, counts_changes) =
+            (inner.splits_key_changes(), inner.counts_changes());
+        Ok(Self {
+            inner,
+            needs_transaction_size: F::NEEDS_TRANSACTION_SIZE,
+            splits_key_changes,
+            counts_changes,
+        })
+    }
+
+    /// Whether the decoder must pass on the changes that were delivered before a restart, and each commit.
+    #[must_use]
+    pub fn counts_changes(&self) -> bool {
+        self.counts_changes
+    }
+
+    /// Supplies the ID that an [`EncodeError::need`] asked for. The caller then encodes the batch again.
+    pub fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
+        self.inner.provide_schema(request, id);
+    }
+
+    /// Takes the warnings for the task's log that encoding has produced since the last call.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        self.inner.take_warnings()
     }
 
     /// Whether an update that changes the key becomes a delete and an insert.
@@ -125,7 +136,7 @@ impl Encoder {
     ///
     /// # Errors
     /// Fails if a record is too large or cannot be represented, unless there is a dead-letter
-    /// topic. On error, `out` is empty and the next ordinal is unchanged.
+    /// topic. On error, `out` is empty and the encoder is as before.
     pub fn encode(
         &mut self,
         batch: &ChangeBatch,
@@ -134,124 +145,5 @@ impl Encoder {
     ) -> Result<(), EncodeError> {
         out.clear();
         self.inner.encode(batch, now_us, out).inspect_err(|_| out.clear())
-    }
-}
-
-/// Erases the format type of a [`BatchEncoder`].
-trait EncodeBatch: Debug + Send {
-    fn encode(
-        &mut self,
-        batch: &ChangeBatch,
-        now_us: i64,
-        out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError>;
-}
-
-#[derive(Debug)]
-struct BatchEncoder<F: RecordFormat> {
-    writer: RecordWriter<F>,
-    identity_headers: bool,
-    marks_snapshots: bool,
-    partitions: Vec<i32>,
-    database: String,
-    next_ordinal: u64,
-    /// The latest plan of each table, by OID.
-    plans: HashMap<u32, Arc<TablePlan<F>>>,
-    /// The plans for the current batch, indexed like its relations.
-    batch_plans: Vec<Arc<TablePlan<F>>>,
-}
-
-impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
-    fn encode(
-        &mut self,
-        batch: &ChangeBatch,
-        now_us: i64,
-        out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
-        self.plan(batch);
-        self.writer.format.begin_batch(now_us);
-        out.next_ordinal = self.next_ordinal;
-        let mut current = None;
-        for change in batch.changes() {
-            let plan = self.batch_plans.get(change.relation as usize);
-            let (plan, transaction) = plan
-                .zip(batch.transaction(change))
-                .ok_or_else(|| orphaned_change(batch, change))?;
-            if current.replace(change.transaction) != Some(change.transaction) {
-                self.writer.format.begin_transaction(transaction);
-            }
-            let numbered;
-            let change = if transaction.is_snapshot() {
-                numbered = Change { sequence: out.next_ordinal, ..*change };
-                &numbered
-            } else {
-                change
-            };
-            let row = Row {
-                operation: change.operation,
-                old: batch.old_image(change),
-                new: batch.new_image(change),
-                relation: &plan.relation,
-                change,
-                transaction,
-                ordinal: out.next_ordinal,
-                marked: self.marks_snapshots
-                    && transaction.is_snapshot()
-                    && change.operation == Operation::Insert,
-            };
-            self.writer.write(plan, &row, out)?;
-        }
-        self.next_ordinal = out.next_ordinal;
-        out.end = batch.end;
-        out.tables.clone_from(&batch.tables);
-        out.schema_changes.clone_from(&batch.schema_changes);
-        out.identity_headers = self.identity_headers;
-        out.counters.records = out.records.len() as u64;
-        out.counters.bytes = out.buf.len() as u64;
-        out.counters.transactions = batch.end.transactions;
-        out.counters.filtered = batch.end.filtered;
-        Ok(())
-    }
-}
-
-impl<F: RecordFormat> BatchEncoder<F> {
-    /// Looks up or builds the plan for each relation in the batch.
-    fn plan(&mut self, batch: &ChangeBatch) {
-        self.batch_plans.clear();
-        for relation in batch.relations() {
-            let build = || {
-                Arc::new(TablePlan {
-                    relation: Arc::clone(relation),
-                    table_hash: JavaHash::of(&format!("{}.{}", self.database, relation.name)),
-                    partitions: self
-                        .partitions
-                        .get(usize::from(relation.topic))
-                        .copied()
-                        .unwrap_or(0),
-                    key: Columns::key(relation),
-                    format: self.writer.format.plan(&self.database, relation),
-                })
-            };
-            let plan = self.plans.entry(relation.oid).or_insert_with(build);
-            if !Arc::ptr_eq(&plan.relation, relation) {
-                *plan = build();
-            }
-            self.batch_plans.push(Arc::clone(plan));
-        }
-    }
-}
-
-/// Reports a change whose table or transaction is missing from its batch, which indicates a decoder
-/// bug.
-#[cold]
-fn orphaned_change(batch: &ChangeBatch, change: &Change) -> EncodeError {
-    let nameless = TableName { schema: String::new(), table: String::new() };
-    EncodeError {
-        table: batch.relation(change).map_or(nameless, |relation| relation.name.clone()),
-        lsn: batch.end.lsn,
-        sequence: change.sequence,
-        key_hash: 0,
-        message: "the change's table or transaction is missing from its batch".to_owned(),
-        remedy: "report this as a bug",
     }
 }

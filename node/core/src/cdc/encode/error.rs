@@ -3,6 +3,8 @@
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
+use super::SchemaRequest;
+
 /// A change that cannot be encoded. The error never contains row values, only a hash of the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -19,6 +21,28 @@ pub struct EncodeError {
     pub message: String,
     /// How to fix the error.
     pub remedy: &'static str,
+    /// Set if the batch can be encoded once the caller has supplied this.
+    pub need: Option<Box<Need>>,
+}
+
+/// What the encoder cannot find out without I/O.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The ID of a schema, for [`Encoder::provide_schema`](super::Encoder::provide_schema).
+    Schema(SchemaRequest),
+    /// A topic that an outbox row is routed to. Only a new pipeline can resolve it.
+    Topic(String),
+}
+
+impl EncodeError {
+    /// Adds the table and the change to the rejection of a schema that they need.
+    #[must_use]
+    pub fn explain(&self, fault: Fault) -> Fault {
+        if fault.kind != FaultKind::Encode || self.table.table.is_empty() {
+            return fault;
+        }
+        Fault { object: Fault::from(self.clone()).object, message: fault.to_string(), ..fault }
+    }
 }
 
 impl From<EncodeError> for Fault {

@@ -65,6 +65,71 @@ fn special_bytes(word: u64) -> u64 {
     (control | quote | backslash) & HIGH_BITS
 }
 
+/// Writes `"name":`.
+pub(crate) fn name(out: &mut Vec<u8>, name: &str) {
+    string(out, name.as_bytes());
+    out.push(b':');
+}
+
+/// Writes `,"name":`, and returns `out` for the value.
+pub(crate) fn member<'o>(out: &'o mut Vec<u8>, key: &str) -> &'o mut Vec<u8> {
+    out.push(b',');
+    name(out, key);
+    out
+}
+
+/// Writes a further member with a string value, if there is one.
+pub(crate) fn text_member(out: &mut Vec<u8>, key: &str, value: Option<&str>) {
+    if let Some(value) = value {
+        string(member(out, key), value.as_bytes());
+    }
+}
+
+/// Writes `items` between `brackets`, separated by commas.
+pub(crate) fn list<T>(
+    out: &mut Vec<u8>,
+    brackets: &[u8; 2],
+    items: impl IntoIterator<Item = T>,
+    mut write: impl FnMut(&mut Vec<u8>, T),
+) {
+    out.push(brackets[0]);
+    for (index, item) in items.into_iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
+        write(out, item);
+    }
+    out.push(brackets[1]);
+}
+
+/// Appends `json` with the escapes of Java's Jackson: upper-case digits, and surrogate pairs for
+/// characters beyond U+FFFF.
+pub(crate) fn with_java_escapes(out: &mut Vec<u8>, json: &[u8]) {
+    let mut rest = json;
+    while let [byte, after @ ..] = rest {
+        rest = match (byte, after) {
+            (b'\\', [b'u', a, b, c, d, after @ ..]) => {
+                out.extend_from_slice(b"\\u");
+                out.extend([a, b, c, d].map(u8::to_ascii_uppercase));
+                after
+            }
+            (b'\\', [escaped, after @ ..]) => {
+                out.extend([b'\\', *escaped]);
+                after
+            }
+            (0xF0.., [_, _, _, after @ ..]) => {
+                for unit in str::from_utf8(&rest[..4]).unwrap_or_default().encode_utf16() {
+                    out.extend_from_slice(b"\\u");
+                    super::text::hex(out, unit.into());
+                }
+                after
+            }
+            _ => {
+                out.push(*byte);
+                after
+            }
+        };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

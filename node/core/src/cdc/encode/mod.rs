@@ -5,12 +5,15 @@
 //! into records, `partitioner` assigns their partitions, and the format writes their bytes.
 //! [`reader_for`] returns the format's parser for delivered records.
 
+mod batch_encoder;
 mod columns;
 mod dead_letter;
+mod delivered;
 mod encoder;
 mod error;
 mod format;
 mod json;
+mod marker;
 pub mod partition;
 mod partitioner;
 mod record;
@@ -20,7 +23,8 @@ mod text;
 mod writer;
 
 pub use dead_letter::DeadLetterTopic;
-pub use encoder::{EncodeConfig, Encoder};
-pub use error::EncodeError;
-pub use format::{reader, reader_for, source_text};
-pub use record::{EncodedBatch, KeyHeader, Record};
+pub use encoder::{EncodeConfig, EncodeContext, Encoder};
+pub use error::{EncodeError, Need};
+pub use format::{AvroReader, SchemaRequest, Subject, reader, reader_for, source_text};
+pub(crate) use format::{column_name, flattened_reader};
+pub use record::{EncodedBatch, Record};

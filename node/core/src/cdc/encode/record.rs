@@ -40,8 +40,10 @@ pub struct EncodedBatch {
     pub max_record_bytes: usize,
     /// Whether records should carry [`Identity::headers`].
     pub identity_headers: bool,
-    /// The key-change headers of split updates.
-    pub key_headers: Vec<KeyHeader>,
+    /// Whether any record is a snapshot row.
+    pub has_snapshot_rows: bool,
+    /// The headers that the format gives records.
+    pub(crate) headers: Headers,
 }
 
 /// A record whose bytes are stored in [`EncodedBatch::buf`].
@@ -61,18 +63,60 @@ pub struct Record {
     pub dead_letter: bool,
     /// Whether this is a tombstone, whose value is null instead of empty.
     pub tombstone: bool,
-    /// The index in [`EncodedBatch::key_headers`], set for the records of a split update in
-    /// `debezium_json`.
-    pub key_header: Option<u32>,
+    /// Selects its [`EncodedBatch::headers`].
+    pub(crate) headers: Range<usize>,
 }
 
-/// A header of a split update: the new key on the delete, or the old key on the insert.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyHeader {
-    /// The header name.
-    pub name: &'static str,
-    /// The byte range of the value in [`EncodedBatch::buf`].
-    pub value: Range<usize>,
+/// The names and values of headers, stored apart from keys and values.
+#[derive(Debug, Default)]
+pub(crate) struct Headers {
+    names: String,
+    values: Vec<u8>,
+    /// Each header's name and, unless it is null, its value.
+    entries: Vec<(Range<usize>, Option<Range<usize>>)>,
+}
+
+impl Headers {
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The total size of all names and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.names.len() + self.values.len()
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
+        let start = self.values.len();
+        self.values.extend_from_slice(value);
+        self.push_entry(name, Some(start));
+    }
+
+    /// Adds a header whose value `write` appends. It returns `false` for null.
+    pub(crate) fn push_with<E>(
+        &mut self,
+        name: &str,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        let start = self.values.len();
+        let has_value = write(&mut self.values)?;
+        self.push_entry(name, has_value.then_some(start));
+        Ok(())
+    }
+
+    fn push_entry(&mut self, name: &str, value_start: Option<usize>) {
+        self.names.push_str(name);
+        let name = self.names.len() - name.len()..self.names.len();
+        self.entries.push((name, value_start.map(|start| start..self.values.len())));
+    }
+
+    fn clear(&mut self) {
+        self.names.clear();
+        self.values.clear();
+        self.values.shrink_to(RETAINED_BYTES);
+        self.entries.clear();
+    }
 }
 
 impl EncodedBatch {
@@ -88,10 +132,10 @@ impl EncodedBatch {
         self.buf.shrink_to(RETAINED_BYTES);
         self.records.clear();
         self.records.shrink_to(RETAINED_RECORDS);
-        self.key_headers.clear();
+        self.headers.clear();
         let (buf, records) = (std::mem::take(&mut self.buf), std::mem::take(&mut self.records));
-        let key_headers = std::mem::take(&mut self.key_headers);
-        *self = Self { buf, records, key_headers, ..Self::default() };
+        let headers = std::mem::take(&mut self.headers);
+        *self = Self { buf, records, headers, ..Self::default() };
     }
 
     /// The key of a record of this batch.
@@ -100,11 +144,31 @@ impl EncodedBatch {
         record.key.clone().and_then(|range| self.buf.get(range))
     }
 
-    /// Returns the name and value of a record's key-change header, if any.
-    #[must_use]
-    pub fn key_header(&self, record: &Record) -> Option<(&'static str, &[u8])> {
-        let header = self.key_headers.get(usize::try_from(record.key_header?).ok()?)?;
-        Some((header.name, self.buf.get(header.value.clone())?))
+    /// Returns the names and values of the headers that the format gave a record.
+    pub fn headers(&self, record: &Record) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
+        let Headers { names, values, entries } = &self.headers;
+        entries.get(record.headers.clone()).unwrap_or_default().iter().map(|(name, value)| {
+            (
+                names.get(name.clone()).unwrap_or_default(),
+                value.clone().and_then(|it| values.get(it)),
+            )
+        })
+    }
+
+    /// Removes the records from index `first` on that `is_removed` selects, and takes back their ordinals.
+    pub(super) fn remove_from(
+        &mut self,
+        first: usize,
+        mut is_removed: impl FnMut(&Record) -> bool,
+    ) {
+        self.next_ordinal -=
+            self.records.extract_if(first.., |record| is_removed(record)).count() as u64;
+        self.discard_partial_record();
+    }
+
+    /// Removes the bytes after the last record.
+    pub(super) fn discard_partial_record(&mut self) {
+        self.buf.truncate(self.records.last().map_or(0, |record| record.value.end));
     }
 
     /// The value of a record of this batch; empty for a tombstone.

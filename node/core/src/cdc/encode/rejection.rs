@@ -1,11 +1,15 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
+use tidewire_shared::topic_name::InvalidName;
+
+use super::Need;
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
 use crate::cdc::schema::Relation;
+use crate::cdc::transform::RouteError;
 
 /// Why a row cannot be encoded.
-pub(super) enum Rejection {
+pub(crate) enum Rejection {
     NotSent(usize),
     InvalidUtf8(usize),
     /// The row filter reads a column with invalid UTF-8.
@@ -13,6 +17,15 @@ pub(super) enum Rejection {
     NoOldRow,
     Invalid(InvalidValue),
     TooLarge(usize),
+    /// A NOT NULL column has the described value, which its schema cannot hold.
+    Unrepresentable(usize, &'static str),
+    /// A value does not fit the schema that its encoding needs.
+    OutsideSchema,
+    NoRoute,
+    InvalidRoute(InvalidName),
+    MissingTopic(String),
+    /// Not the row's fault, so it never becomes a dead letter.
+    Needs(Box<Need>),
     /// The relation's topic is not in the encoder's configuration.
     UnknownTopic,
 }
@@ -29,6 +42,19 @@ impl From<InvalidValue> for Rejection {
     }
 }
 
+impl From<RouteError> for Rejection {
+    fn from(error: RouteError) -> Self {
+        match error {
+            RouteError::Null => Self::NoRoute,
+            RouteError::Invalid(reason) => Self::InvalidRoute(reason),
+            RouteError::Missing(topic) => Self::MissingTopic(topic),
+            RouteError::New(topic) => Self::Needs(Box::new(Need::Topic(topic))),
+        }
+    }
+}
+
+const DEAD_LETTERS: &str = "set onBadRecord: {deadLetterTopic: …} to send such rows there";
+
 impl Rejection {
     /// Returns the message and the remedy. Neither contains row values.
     pub(super) fn explain(
@@ -36,6 +62,23 @@ impl Rejection {
         relation: &Relation,
         record_bytes: usize,
     ) -> (String, &'static str) {
+        let message = match self {
+Self::OutsideSchema => "a value does not fit the schema, such as an array with several dimensions or with a NULL where Debezium allows none".to_owned(),
+Self::NoRoute => "the outbox row's route column is NULL".to_owned(),
+Self::InvalidRoute(reason) => format!("the topic of the outbox row is {reason}"),
+Self::Unrepresentable(index, what) => {
+let name = relation.columns.get(*index).map_or("", |it| it.name.as_str());
+format!("column {name} is NOT NULL and has {what}, which its schema cannot hold")
+}
+Self::MissingTopic(topic) => {
+return (format!("topic {topic} does not exist"), "create it, or set target.createTopics");
+}
+_ => return self.explain_row(relation, record_bytes),
+};
+        (message, DEAD_LETTERS)
+    }
+
+    fn explain_row(&self, relation: &Relation, record_bytes: usize) -> (String, &'static str) {
         let type_dropped =
             |index: usize| relation.columns.get(index).is_some_and(|it| it.detail.type_dropped);
         let column = |index: usize| relation.columns.get(index).map_or("", |c| c.name.as_str());
@@ -79,7 +122,7 @@ impl Rejection {
                      encoding of its value cannot be determined",
                     column(invalid.index)
                 ),
-                "set onBadRecord: {deadLetterTopic: …} to send such rows there",
+                DEAD_LETTERS,
             ),
             Self::Invalid(invalid) => (
                 format!("column {} does not hold {}", column(invalid.index), invalid.expected),
@@ -92,9 +135,10 @@ impl Rejection {
                 ),
                 "raise limits.recordBytes, and the topic's max.message.bytes if it is lower",
             ),
-            Self::UnknownTopic => {
-                ("the table's topic is not one of the task's topics".to_owned(), "restart the task")
-            }
+            _ => (
+                "the record's topic or schema is not known to the task".to_owned(),
+                "restart the task",
+            ),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The input of a format writer: the old and new versions of a row, to the extent that the source
 //! sent them.
 
+use super::marker::EventOrder;
 use crate::cdc::batch::Image;
 use crate::cdc::change::{Change, Identity, OldRow, Operation, Transaction, Value};
 use crate::cdc::schema::Relation;
@@ -21,6 +22,12 @@ pub(crate) struct Row<'a> {
     pub(crate) ordinal: u64,
     /// Whether this is a snapshot row that gets the format's own operation instead of an insert.
     pub(crate) marked: bool,
+    /// Index of the record's topic.
+    pub(crate) topic: u16,
+    /// Whether the task writes record keys.
+    pub(crate) is_keyed: bool,
+    /// The record's number in its transaction, if the task counts them.
+    pub(crate) order: Option<EventOrder>,
 }
 
 impl<'a> Row<'a> {

@@ -12,7 +12,8 @@ pub(crate) fn lsn(out: &mut Vec<u8>, lsn: Lsn) {
     hex(out, lsn.0 & 0xFFFF_FFFF);
 }
 
-fn hex(out: &mut Vec<u8>, number: u64) {
+/// Writes a number in upper-case hexadecimal.
+pub(crate) fn hex(out: &mut Vec<u8>, number: u64) {
     let count = (u64::BITS - number.leading_zeros()).div_ceil(4).max(1);
     out.extend((0..count).rev().map(|nibble| {
         let [digit, ..] = ((number >> (4 * nibble)) & 15).to_le_bytes();
@@ -86,7 +87,7 @@ pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, digits: usize) {
 /// Year, month and day of a day counted from 1970-01-01, in the proleptic Gregorian calendar.
 ///
 /// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its year.
-fn civil_date(day: i64) -> (i64, i64, i64) {
+pub(crate) fn civil_date(day: i64) -> (i64, i64, i64) {
     let shifted = day + 719_468;
     let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;

@@ -1,19 +1,22 @@
 //! Expands one change into its records: the two halves of a split update, a tombstone, a truncate
 //! for each partition, or dead letters.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{KeyChange, RecordKey};
+use tidewire_shared::spec::{KeyChange, PartitionPolicy};
 
 use super::columns::Columns;
 use super::dead_letter::DeadLetterWriter;
-use super::format::RecordFormat;
+use super::format::{Disposition, RecordFormat};
+use super::marker::{EventCounts, Marker};
 use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
-use super::{EncodeError, EncodedBatch, KeyHeader, Record};
-use crate::cdc::change::{Operation, RowDefect};
+use super::{EncodeError, EncodedBatch, Record, Subject, partition};
+use crate::cdc::change::{Operation, RowDefect, TransactionKind};
 use crate::cdc::schema::Relation;
+use crate::cdc::transform::Router;
 
 /// The overhead per record that brokers count toward their size limit, including small headers and
 /// the framing of a single-record batch.
@@ -24,8 +27,6 @@ const FRAMING_BYTES: usize = 192;
 pub(super) struct TablePlan<F: RecordFormat> {
     pub(super) relation: Arc<Relation>,
     pub(super) table_hash: i32,
-    /// The topic's partition count, or 0 if the topic is unknown.
-    pub(super) partitions: i32,
     pub(super) key: Columns,
     pub(super) format: F::Plan,
 }
@@ -35,9 +36,21 @@ pub(super) struct TablePlan<F: RecordFormat> {
 pub(super) struct RecordWriter<F> {
     pub(super) format: F,
     pub(super) partitioner: Partitioner,
+    /// Partition counts, by topic index.
+    pub(super) partitions: Vec<i32>,
+    pub(super) router: Router,
     pub(super) key_change: KeyChange,
     pub(super) record_bytes: usize,
     pub(super) dead_letters: Option<DeadLetterWriter>,
+    /// The records of the open transaction, if the task writes transaction boundaries.
+    pub(super) counts: Option<EventCounts>,
+}
+
+/// The place of a record whose key is already in the batch.
+#[derive(Clone)]
+struct Keyed {
+    partition: i32,
+    key: Option<Range<usize>>,
 }
 
 impl<F: RecordFormat> RecordWriter<F> {
@@ -55,7 +68,6 @@ impl<F: RecordFormat> RecordWriter<F> {
             Operation::Delete => out.counters.delete += 1,
             Operation::Truncate => out.counters.truncate += 1,
         }
-
         let written = match (row.change.defect, row.operation) {
             (Some(RowDefect::InvalidUtf8(column)), _) => Err(Rejection::InvalidUtf8(column.into())),
             (Some(RowDefect::NoOldRow), _) => Err(Rejection::NoOldRow),
@@ -63,11 +75,53 @@ impl<F: RecordFormat> RecordWriter<F> {
                 Err(Rejection::FilterUndecidable(column.map(usize::from)))
             }
             (None, Operation::Truncate) => self.truncate(plan, row, out),
-
             (None, Operation::Update) => self.update(plan, row, out),
-            (None, Operation::Insert | Operation::Delete) => self.record(plan, row, 0, out),
+            (None, Operation::Insert | Operation::Delete) => self.record(plan, row, out),
         };
-        written.or_else(|rejection| self.reject(&rejection, row, out))
+        written.or_else(|rejection| self.reject(rejection, row, out))
+    }
+
+    /// Writes a heartbeat or a transaction boundary.
+    pub(super) fn marker(
+        &mut self,
+        marker: &Marker<'_>,
+        topic: u16,
+        out: &mut EncodedBatch,
+    ) -> Result<(), Rejection> {
+        let start = out.buf.len();
+        self.format.write_marker(&mut out.buf, marker, Subject { topic, is_key: true })?;
+        let value = out.buf.len();
+        let partition = match self.partitioner.policy {
+            PartitionPolicy::AllToPartition0 => 0,
+            _ => partition::of_record_key(&out.buf[start..], self.partitions_of(topic)?),
+        };
+        self.format.write_marker(&mut out.buf, marker, Subject { topic, is_key: false })?;
+        out.next_ordinal += 1;
+        out.records.push(Record {
+            topic,
+            partition,
+            key: Some(start..value),
+            value: value..out.buf.len(),
+            identity: marker.identity(out.end.lsn),
+            dead_letter: false,
+            tombstone: false,
+            headers: 0..0,
+        });
+        Ok(())
+    }
+
+    #[inline]
+    fn partitions_of(&self, topic: u16) -> Result<i32, Rejection> {
+        self.partitions.get(usize::from(topic)).copied().ok_or(Rejection::UnknownTopic)
+    }
+
+    /// Gives the row its topic and its number in the transaction.
+    #[inline]
+    fn place<'r>(&mut self, row: &Row<'r>) -> Result<Row<'r>, Rejection> {
+        let counts =
+            self.counts.as_mut().filter(|_| row.transaction.kind == TransactionKind::Committed);
+        let order = counts.map(|counts| counts.count(row.relation));
+        Ok(Row { topic: self.router.topic(row.relation, row.new)?, order, ..*row })
     }
 
     /// Writes an update, or a delete with the old key and an insert with the new key if it must be
@@ -87,24 +141,10 @@ impl<F: RecordFormat> RecordWriter<F> {
                 row.new,
             )?;
         if !split {
-            return self.record(plan, row, 0, out);
+            return self.record(plan, row, out);
         }
         for operation in [Operation::Delete, Operation::Insert] {
-            let row = Row { operation, ordinal: out.next_ordinal, ..*row };
-            let (start, first) = (out.buf.len(), out.records.len());
-            let header = match self.partitioner.record_key {
-                RecordKey::Json => {
-                    self.format.write_key_header(&mut out.buf, &plan.format, &row)?
-                }
-                RecordKey::None => None,
-            };
-            let value = start..out.buf.len();
-            self.record(plan, &row, value.len(), out)?;
-            if let Some(name) = header {
-                let index = u32::try_from(out.key_headers.len()).ok();
-                out.key_headers.push(KeyHeader { name, value });
-                out.records.iter_mut().skip(first).for_each(|record| record.key_header = index);
-            }
+            self.record(plan, &Row { operation, ordinal: out.next_ordinal, ..*row }, out)?;
         }
         Ok(())
     }
@@ -117,10 +157,15 @@ impl<F: RecordFormat> RecordWriter<F> {
         row: &Row<'_>,
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
-        let fixed = self.partitioner.fixed_partition(plan.table_hash, plan.partitions);
-        for partition in fixed.map_or(0..plan.partitions, |fixed| fixed..fixed + 1) {
-            let row = Row { ordinal: out.next_ordinal, ..*row };
-            self.value(plan, &row, partition, out.buf.len(), 0, out)?;
+        let row = self.place(row)?;
+        let partitions = self.partitions_of(row.topic)?;
+        if self.format.disposition(&plan.format, &row) == Disposition::Omit {
+            return Ok(());
+        }
+        let fixed = self.partitioner.fixed_partition(plan.table_hash, partitions);
+        for partition in fixed.map_or(0..partitions, |fixed| fixed..fixed + 1) {
+            let row = Row { ordinal: out.next_ordinal, ..row };
+            self.push(plan, &row, Keyed { partition, key: None }, Some(Disposition::Value), out)?;
         }
         Ok(())
     }
@@ -131,67 +176,63 @@ impl<F: RecordFormat> RecordWriter<F> {
         &mut self,
         plan: &TablePlan<F>,
         row: &Row<'_>,
-        header_bytes: usize,
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
+        let row = &self.place(row)?;
         let (image, start) = (row.image(), out.buf.len());
-        let keyed = self.partitioner.record_key == RecordKey::Json;
-        if keyed {
+        let mut key = None;
+        if row.is_keyed {
             self.partitioner.check_key(row.relation, image)?;
-            self.format.write_key(&mut out.buf, &plan.format, &plan.key, row)?;
+            let has_key = self.format.write_key(&mut out.buf, &plan.format, &plan.key, row)?;
+            key = has_key.then_some(start..out.buf.len());
         }
-        let key = out.buf.get(start..).filter(|key| !key.is_empty());
-        let partition = self.partitioner.partition(
-            row.relation,
-            plan.table_hash,
-            image,
-            key,
-            plan.partitions,
-        )?;
-        self.value(plan, row, partition, start, header_bytes, out)?;
-        if keyed
-            && row.operation == Operation::Delete
-            && self.format.has_tombstones()
-            && let Some(delete) = out.records.last().cloned()
-        {
-            let end = delete.value.end;
-            out.records.push(Record { value: end..end, tombstone: true, ..delete });
-            out.next_ordinal += 1;
+        let (bytes, partitions) =
+            (key.clone().map(|key| &out.buf[key]), self.partitions_of(row.topic)?);
+        let partition =
+            self.partitioner.partition(row.relation, plan.table_hash, image, bytes, partitions)?;
+        let (keyed, disposition) =
+            (Keyed { partition, key }, self.format.disposition(&plan.format, row));
+        if disposition != Disposition::Omit {
+            self.push(plan, row, keyed.clone(), Some(disposition), out)?;
+        }
+        if row.is_keyed && row.operation == Operation::Delete && self.format.has_tombstones() {
+            self.push(plan, row, keyed, None, out)?;
         }
         Ok(())
     }
 
-    /// Writes the value of a record whose key is already in `out.buf[start..]`.
+    /// Adds the row's own record or, without a `disposition`, the tombstone after it.
     #[inline]
-    fn value(
+    fn push(
         &mut self,
         plan: &TablePlan<F>,
         row: &Row<'_>,
-        partition: i32,
-        start: usize,
-        header_bytes: usize,
+        Keyed { partition, key }: Keyed,
+        disposition: Option<Disposition>,
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
-        if plan.partitions == 0 {
-            return Err(Rejection::UnknownTopic);
+        let (value, headers, header_bytes) =
+            (out.buf.len(), out.headers.len(), out.headers.bytes());
+        let has_value = disposition == Some(Disposition::Value);
+        if has_value {
+            self.format.write_value(&mut out.buf, &plan.format, row)?;
         }
-        let value = out.buf.len();
-        self.format.write_value(&mut out.buf, &plan.format, row)?;
-        let size = out.buf.len() - start;
-        if size + header_bytes + FRAMING_BYTES > self.record_bytes {
+        self.format.write_headers(&mut out.headers, &plan.format, row, disposition.is_none())?;
+        let size = key.as_ref().map_or(0, Range::len) + out.buf.len() - value;
+        if size + (out.headers.bytes() - header_bytes) + FRAMING_BYTES > self.record_bytes {
             return Err(Rejection::TooLarge(size));
         }
         out.max_record_bytes = out.max_record_bytes.max(size);
         out.next_ordinal += 1;
         out.records.push(Record {
-            topic: row.relation.topic,
+            topic: row.topic,
             partition,
-            key: (value > start).then_some(start..value),
+            key,
             value: value..out.buf.len(),
             identity: row.identity(),
             dead_letter: false,
-            tombstone: false,
-            key_header: None,
+            tombstone: !has_value,
+            headers: headers..out.headers.len(),
         });
         Ok(())
     }
@@ -200,7 +241,7 @@ impl<F: RecordFormat> RecordWriter<F> {
     #[cold]
     fn reject(
         &self,
-        rejection: &Rejection,
+        rejection: Rejection,
         row: &Row<'_>,
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeError> {
@@ -212,13 +253,14 @@ impl<F: RecordFormat> RecordWriter<F> {
             key_hash: key_hash(row.relation, row.image()),
             message,
             remedy,
+            need: None,
         };
         let dead_letters = match (rejection, &self.dead_letters) {
+            (Rejection::Needs(need), _) => return Err(EncodeError { need: Some(need), ..error }),
             (Rejection::UnknownTopic, _) | (_, None) => return Err(error),
             (_, Some(dead_letters)) => dead_letters,
         };
-        // Discard the partial output of the failed record.
-        out.buf.truncate(out.records.last().map_or(0, |record| record.value.end));
+        out.discard_partial_record();
         out.next_ordinal += dead_letters.write(out, row, &error.message);
         out.counters.dead_letters += 1;
         out.first_rejection.get_or_insert_with(|| Box::new(error));

@@ -5,7 +5,6 @@ use tidewire_shared::spec::ObjectRule;
 use super::tables::{self, included};
 use super::{SourceInput, identifier, qualified, selection};
 use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
-use crate::cdc::objects::rule_of;
 use crate::precheck::{Finding, lines, listed};
 
 /// `pg_type.oid` of the `oid` type, which references large objects directly or through the `lo`
@@ -26,7 +25,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     if !problems.is_empty() {
         return Finding::fail(
             lines(&problems),
-            "the columns, rename or where options do not match the table definitions",
+            "the columns, masks, rename or where options do not match the table definitions",
             "correct the task's objects, or alter the tables",
         );
     }
@@ -101,7 +100,8 @@ fn renamed_keys(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> 
     let Some(before) = input.before else { return Vec::new() };
     let mut renamed = Vec::new();
     for (table, rule) in tables::present(input, facts) {
-        let old = rule_of(&before.objects, &table.name).and_then(|at| before.objects.get(at));
+        let old = ObjectRule::index_of(&before.objects, &table.name)
+            .and_then(|at| before.objects.get(at));
         let (Some(old), Some(new)) = (old, rule) else { continue };
         for column in tables::key(table) {
             let out = |rule: &ObjectRule| rule.rename.columns.get(column).unwrap_or(column).clone();

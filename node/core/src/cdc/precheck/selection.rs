@@ -4,10 +4,11 @@ use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName};
 
 use super::columns::is_published;
 use super::{SourceInput, identifier, qualified, tables};
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::data_type::LogicalType;
+use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
-use crate::cdc::objects::rule_of;
 use crate::cdc::publish::{filter_columns, identity_columns};
+use crate::cdc::transform::mask_refusal;
 
 /// Reports missing included columns, excluded key columns, duplicate output names and invalid row
 /// filters.
@@ -20,6 +21,7 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         problems.extend(excluded_key_columns(table, rule).map(|column| {
             format!("{name}: {} is part of the key and cannot be excluded", identifier(column))
         }));
+        problems.extend(unmaskable(table, rule));
         if let Some(column) = duplicate_name(table, rule) {
             problems.push(format!("{name}: two columns would be named {}", identifier(&column)));
         }
@@ -77,20 +79,24 @@ fn filter_has_unknown_column(table: &TableFacts, rule: &ObjectRule) -> bool {
     condition.columns().iter().any(|name| !has_column(table, name))
 }
 
-/// Reports excluded or renamed columns that exist in none of the rule's tables. A typo could expose
+/// Reports excluded, masked or renamed columns that exist in none of the rule's tables. A typo could expose
 /// a column that was meant to be excluded.
 fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
     let mut problems = Vec::new();
     let present: Vec<_> = tables::present(input, facts).collect();
-    let names_columns =
-        |rule: &&ObjectRule| !(rule.columns.exclude.is_empty() && rule.rename.columns.is_empty());
+    let names_columns = |rule: &&ObjectRule| {
+        !(rule.columns.exclude.is_empty()
+            && rule.rename.columns.is_empty()
+            && rule.masks.is_empty())
+    };
     for rule in input.spec.objects.iter().filter(names_columns) {
         let of_rule: Vec<_> = present
             .iter()
             .filter(|(_, of)| of.is_some_and(|of| std::ptr::eq(of, rule)))
             .map(|(table, _)| *table)
             .collect();
-        let named = rule.columns.exclude.iter().chain(rule.rename.columns.keys());
+        let masked = rule.masks.iter().flat_map(|mask| &mask.columns);
+        let named = rule.columns.exclude.iter().chain(rule.rename.columns.keys()).chain(masked);
         let lost = named.filter(|name| !of_rule.iter().any(|table| has_column(table, name)));
         if let Some(first) = of_rule.first() {
             let name = qualified(&first.name);
@@ -131,30 +137,46 @@ fn has_column(table: &TableFacts, name: &str) -> bool {
 /// Returns included columns that do not exist. Excluded and renamed columns need only exist in one
 /// of the rule's tables.
 fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item = String> + 'a {
-    let chosen = rule.columns.include.iter();
+    let events = rule
+        .outbox
+        .iter()
+        .flat_map(|it| it.columns().filter(|name| rule.routes_rows() || **name != it.route));
+    let chosen = rule.columns.include.iter().chain(events);
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
 }
 
 /// Whether the task replicates a column of `table`, or filters by it.
 pub(super) fn needs_column(spec: &PostgresTask, table: &TableName, column: &str) -> bool {
-    rule_of(&spec.objects, table).and_then(|at| spec.objects.get(at)).is_none_or(|rule| {
-        let filter = condition(rule).and_then(Result::ok);
-        is_selected(rule, &column.to_owned())
-            || filter.is_some_and(|it| it.columns().contains(&column))
-    })
+    ObjectRule::index_of(&spec.objects, table).and_then(|at| spec.objects.get(at)).is_none_or(
+        |rule| {
+            let filter = condition(rule).and_then(Result::ok);
+            rule.columns.selects(table, column)
+                || filter.is_some_and(|it| it.columns().contains(&column))
+        },
+    )
 }
 
-fn is_selected(rule: &ObjectRule, name: &String) -> bool {
-    let columns = &rule.columns;
-    (columns.include.is_empty() || columns.include.contains(name))
-        && !columns.exclude.contains(name)
+/// Reports the columns that a mask selects but cannot be applied to.
+fn unmaskable(table: &TableFacts, rule: &ObjectRule) -> Vec<String> {
+    let columns =
+        table.columns.iter().filter(|column| rule.columns.selects(&table.name, &column.name));
+    let locating =
+        [tables::key(table), identity_columns(table).unwrap_or_default(), &rule.partition_by]
+            .concat();
+    let refusals = columns.filter_map(|ColumnFacts { name, base, type_modifier, .. }| {
+        let mask = rule.masks.iter().find(|mask| mask.selects(&table.name, name))?;
+        let logical_type = LogicalType::of(base.oid, base.kind, &base.name);
+        let reason = mask_refusal(mask, (logical_type, *type_modifier), locating.contains(name))?;
+        Some(format!("{}: {} {reason}", qualified(&table.name), identifier(name)))
+    });
+    refusals.collect()
 }
 
 fn excluded_key_columns<'a>(
     table: &'a TableFacts,
     rule: &'a ObjectRule,
 ) -> impl Iterator<Item = &'a String> + 'a {
-    tables::key(table).iter().filter(|name| !is_selected(rule, name))
+    tables::key(table).iter().filter(|name| !rule.columns.selects(&table.name, name))
 }
 
 /// Returns an output name that two columns would share.
@@ -162,7 +184,7 @@ fn duplicate_name(table: &TableFacts, rule: &ObjectRule) -> Option<String> {
     let mut names = std::collections::BTreeSet::new();
     let columns = table.columns.iter().map(|column| &column.name);
     columns
-        .filter(|name| is_selected(rule, name))
+        .filter(|name| rule.columns.selects(&table.name, name))
         .map(|name| rule.rename.columns.get(name).unwrap_or(name))
         .find(|name| !names.insert(*name))
         .cloned()

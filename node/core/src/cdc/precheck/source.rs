@@ -55,7 +55,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         Err(fault) => return vec![Finding::from_fault(fault).item("source_connect")],
     };
     let (connect, version) =
-        (connect(facts).item("source_connect"), version(facts).item("source_version"));
+        (connect(facts).item("source_connect"), version(input, facts).item("source_version"));
     if is_too_old(facts) {
         return vec![connect, version];
     }
@@ -105,7 +105,14 @@ fn connect(facts: &SourcePrecheck) -> Finding {
 /// not fixed.
 const DECODING_FIX_RELEASES: &[(u32, u32)] = &[(13, 22), (14, 19), (15, 14), (16, 10), (17, 6)];
 
-fn version(facts: &SourcePrecheck) -> Finding {
+fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    if input.spec.format.debezium.messages.is_some() && facts.server.version_num < 140_000 {
+        return Finding::fail(
+            &facts.version,
+            "pgoutput sends logical decoding messages only from PostgreSQL 14",
+            "remove format.messages",
+        );
+    }
     let found = format!("PostgreSQL {}", facts.version);
     match facts.server.version_num / 10_000 {
         MIN_MAJOR_VERSION..=18 if facts.server.includes_fix(DECODING_FIX_RELEASES) => {

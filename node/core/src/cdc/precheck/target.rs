@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey};
-use tidewire_shared::{ByteSize, FaultKind};
+use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 use super::tables::key;
 use super::{qualified, topics};
@@ -51,6 +51,18 @@ pub fn check_target(input: &TargetInput<'_>) -> Vec<CheckItem> {
         transactions(input).item("target_transactions"),
     ]);
     items
+}
+
+/// Evaluates an attempt to reach the task's schema registry.
+#[must_use]
+pub fn check_schema_registry(attempt: &Result<(), Fault>) -> CheckItem {
+    let finding = match attempt {
+        Ok(()) => Finding::pass("the registry answers"),
+        Err(fault) => {
+            Finding::fail(fault.to_string(), "Avro records need schema IDs", fault.remedy.clone())
+        }
+    };
+    finding.item("schema_registry")
 }
 
 fn transactions(input: &TargetInput<'_>) -> Finding {
@@ -114,6 +126,7 @@ fn required_topics<'a>(input: &TargetInput<'a>) -> BTreeSet<&'a str> {
     input
         .tables
         .iter()
+        .filter(|table| table.has_topic())
         .map(|table| table.topic.as_str())
         .chain(input.spec.auxiliary_topics())
         .collect()
@@ -144,8 +157,8 @@ fn exist(input: &TargetInput<'_>) -> Finding {
     }
     let absent = |name: &&&str| !matches!(by_name.get(**name), Some(Ok(Some(_))));
     if let (Some(options), Ok(brokers), Some(first)) =
-        (spec.target.create_topics, &observed.brokers, required_topics.iter().find(absent))
-        && u32::from(options.replication_factor) > *brokers
+        (&spec.target.create_topics, &observed.brokers, required_topics.iter().find(absent))
+        && i64::from(options.replication_factor) > i64::from(*brokers)
     {
         return Finding::fail(
             format!("{first} would be created with {} replicas", options.replication_factor),

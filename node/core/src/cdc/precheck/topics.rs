@@ -62,10 +62,12 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding
 
 /// Describes existing topics whose partition count differs from `createTopics`.
 fn partition_mismatches(spec: &PostgresTask, facts: &TargetPrecheck) -> Vec<String> {
-    let Some(wanted) = spec.target.create_topics else { return Vec::new() };
+    let Some(wanted) = spec.target.create_topics.as_ref().filter(|it| it.partitions > 0) else {
+        return Vec::new();
+    };
     let topics = facts.existing_topics();
     topics
-        .filter(|topic| topic.partitions != wanted.partitions)
+        .filter(|topic| topic.partitions != wanted.partitions.unsigned_abs())
         .map(|topic| {
             let (name, has) = (&topic.name, topic.partitions);
             format!("{name} has {has} partitions instead of {}", wanted.partitions)

@@ -96,7 +96,8 @@ fn insert_only_table_is_filtered_in_its_own_publication() {
     let change = |rule: &mut ObjectRule| {
         rule.operations = inserts;
         rule.filter = "amount > 5".into();
-        rule.columns = ColumnChoice { include: vec!["secret".into()], exclude: vec![] };
+        rule.columns =
+            ColumnChoice { include: vec!["secret".into()], exclude: vec![], ..Default::default() };
     };
     let plans = plans(change, &orders(), 150_000);
     assert!(plans.changes.tables.is_empty());
@@ -111,7 +112,8 @@ fn insert_only_table_is_filtered_in_its_own_publication() {
 fn column_pushdown_requires_include_list_covering_identity() {
     let listed = |include: &[&str], exclude: &[&str], facts: &TableFacts| {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        let choice = ColumnChoice { include: owned(include), exclude: owned(exclude) };
+        let choice =
+            ColumnChoice { include: owned(include), exclude: owned(exclude), ..Default::default() };
         plans(|rule| rule.columns = choice, facts, 150_000).changes.tables[0].columns.clone()
     };
     assert!(listed(&["id", "amount"], &[], &orders()).is_some());
@@ -276,8 +278,12 @@ fn patterns_do_not_name_tables() {
         table: NamePattern::Glob("*".into()),
     };
     let rule = ObjectRule { patterns: vec![any], topic: "t".into(), ..ObjectRule::default() };
-    let listed =
-        [crate::cdc::objects::ListedTable { name: name("a"), oid: 4, ancestors: Vec::new() }];
+    let listed = [crate::cdc::objects::ListedTable {
+        name: name("a"),
+        oid: 4,
+        ancestors: Vec::new(),
+        is_partitioned: false,
+    }];
     let tables = TaskTables::resolve(&[rule], "shop", &listed).expect("tables");
     let plans = PublicationPlans::managed(&tables, &listed, &[], 150_000);
     assert!(!plans.changes.tables[0].named);

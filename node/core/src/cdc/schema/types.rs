@@ -103,6 +103,8 @@ impl Types {
                 inner_arrays: base.inner_arrays,
                 labels: base.labels,
                 default: current_default,
+                is_domain: base.oid != sent.type_oid,
+                mask: None,
             },
         }
     }

@@ -4,13 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bincode::{Decode, Encode};
-use tidewire_shared::spec::FormatKind;
+use tidewire_shared::spec::{Format, FormatKind};
 
 use super::report::{Caveat, Tally};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
 use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
-use crate::cdc::encode::{EncodedBatch, reader_for};
+use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
 use crate::cdc::schema::Relation;
 
 /// The number of buckets into which [`Entry::bucket`] divides the keys.
@@ -105,6 +105,7 @@ pub(super) struct Table {
 #[derive(Debug)]
 pub struct Collector {
     reader: &'static dyn RecordReader,
+    format: Format,
     show_keys: bool,
     pub(super) repairs: bool,
     pub(super) tables: Vec<Table>,
@@ -125,6 +126,7 @@ impl Collector {
     pub fn new(format: FormatKind, show_keys: bool, exclusive: bool) -> Self {
         Self {
             reader: reader_for(format),
+            format: Format::default(),
             show_keys,
             repairs: false,
             tables: Vec::new(),
@@ -142,9 +144,18 @@ impl Collector {
         Self { repairs: true, ..Self::new(format, false, exclusive) }
     }
 
+    /// Applies the options of the format that change the shape of rows.
+    #[must_use]
+    pub fn with_options(self, format: &Format) -> Self {
+        let reader =
+            if format.debezium.flatten.is_some() { flattened_reader() } else { self.reader };
+        Self { reader, format: format.clone(), ..self }
+    }
+
     /// Adds a table of `database` and returns its index, which counts up from 0.
     pub fn add_table(&mut self, database: &str, relation: &Relation) -> usize {
-        let columns: Vec<_> = relation.columns.iter().map(|it| it.out_name.clone()).collect();
+        let columns: Vec<_> =
+            relation.columns.iter().map(|it| column_name(&self.format, &it.out_name)).collect();
         let key = relation.key.iter().filter_map(|at| columns.get(*at).cloned()).collect();
         let index = self.tables.len();
         self.by_name.insert(self.reader.table_name(database, relation), index);
@@ -194,7 +205,7 @@ impl Collector {
         let mut event =
             Event { effect: Effect::Delete, partition, offset, in_window, position: None };
         let follows_delete = self.after_delete.remove(&partition);
-        let Some(value) = value else {
+        let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
             if !follows_delete {
                 self.add_tombstone(event, key, out);
             }

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
+
+use crate::cdc::schema::{Purpose, TableRule};
+
 /// The number of keys kept for each kind of mismatch.
 const SAMPLE_KEYS: u64 = 10;
 
@@ -98,6 +102,34 @@ impl Caveat {
                 "run `tidewire task verify <task> --repair` to deliver the missing values of a table with a key",
             ),
         }
+    }
+}
+
+/// Returns why the records of a table cannot be compared with its rows, and the remedy. `is_exclusive` is
+/// whether no other table has its topic.
+#[must_use]
+pub fn format_obstacle(
+    format: &Format,
+    rule: &TableRule,
+    is_exclusive: bool,
+) -> Option<(&'static str, &'static str)> {
+    const CONSUMERS: &str = "compare what consumers have stored instead";
+    let options = &format.debezium;
+    match options.flatten.as_deref().map(|it| it.deletes) {
+        _ if rule.purpose != Purpose::Table => {
+            Some(("outbox events are not the rows of their table", CONSUMERS))
+        }
+        _ if options.encodings()[1] == Encoding::String => {
+            Some(("values in the string encoding cannot be parsed", CONSUMERS))
+        }
+        Some(FlattenedDelete::Drop) if !options.tombstones => {
+            Some(("flatten.deletes leaves deletes out", CONSUMERS))
+        }
+        Some(_) if !is_exclusive => Some((
+            "flattened rows do not name their table, and others share the topic",
+            "give the table its own topic",
+        )),
+        _ => None,
     }
 }
 

@@ -17,7 +17,10 @@ fn records(out: &EncodedBatch) -> Vec<(String, Option<Value>, Option<String>)> {
         .iter()
         .map(|record| {
             let json = || serde_json::from_slice(out.value(record)).expect("JSON");
-            let header = out.key_header(record).map(|(name, key)| format!("{name} {}", text(key)));
+            let header = out
+                .headers(record)
+                .next()
+                .map(|(name, key)| format!("{name} {}", text(key.unwrap())));
             let key = out.key(record).map_or_else(|| "null".to_owned(), text);
             (key, (!record.tombstone).then(json), header)
         })

@@ -67,6 +67,9 @@ const RULES: &[(&str, Mutability)] = &[
     ("shards", Mutable),
     ("format", Immutable(TWO_FORMATS)),
     ("format.headers", Mutable),
+    ("format.schemaRegistry", Mutable),
+    ("format.heartbeats", Mutable),
+    ("partitionedTables", Immutable("the rows of partitioned tables would move to other topics")),
     ("partition", Immutable(TWO_PARTITIONS)),
     ("keyChange", Mutable),
     (
@@ -75,6 +78,8 @@ const RULES: &[(&str, Mutability)] = &[
     ),
     ("atomic", Mutable),
     ("start", Immutable("the start position applies only to the first run")),
+    ("alreadyDelivered", Immutable("it is part of the start position")),
+    ("schemaChanges", Mutable),
     ("snapshot", Mutable),
     ("onBadRecord", Mutable),
     ("retry", Mutable),
@@ -132,19 +137,9 @@ fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
 /// Returns whether a table selected by both specs has different partitioning columns, even if it
 /// moved between a pattern and an explicit name.
 fn changes_table_partitioning(old: &PostgresTask, new: &PostgresTask, table: &TableName) -> bool {
-    let rules = rule_of(&old.objects, table).zip(rule_of(&new.objects, table));
-    rules.is_some_and(|(before, after)| before.partition_by != after.partition_by)
-}
-
-/// Returns the rule that selects a table, with the same precedence as on nodes: an explicit name,
-/// then the first matching pattern.
-fn rule_of<'r>(rules: &'r [ObjectRule], table: &TableName) -> Option<&'r ObjectRule> {
-    let selects = |rule: &&ObjectRule| {
-        rule.patterns.iter().any(|pattern| pattern.matches(table))
-            && !rule.exclude.iter().any(|pattern| pattern.matches(table))
-    };
-    let named = rules.iter().find(|rule| rule.tables.contains(table));
-    named.or_else(|| rules.iter().find(selects))
+    let rules =
+        [old, new].map(|task| task.objects.get(ObjectRule::index_of(&task.objects, table)?));
+    matches!(rules, [Some(before), Some(after)] if before.partition_by != after.partition_by)
 }
 
 fn shares_tables(before: &ObjectRule, after: &ObjectRule) -> bool {

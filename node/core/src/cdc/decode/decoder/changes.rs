@@ -8,20 +8,25 @@ use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, Images};
 use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Operation};
+use crate::cdc::change::{Change, Operation, SnapshotPlace};
+use crate::cdc::transform;
 
 impl Decoder {
-    /// Counts a row message. Returns the open transaction, or `None` if the row is already durable.
+    /// Counts a row message. Returns the open transaction, or `None` if the row is already durable and is
+    /// not replayed.
     #[inline]
-    fn count(&mut self, length: u64) -> Result<Option<&mut OpenTransaction>, DecodeError> {
+    pub(super) fn count(
+        &mut self,
+        length: u64,
+    ) -> Result<Option<&mut OpenTransaction>, DecodeError> {
         let at = self.current_lsn();
         let Some(open) = &mut self.open else {
             return Err(DecodeError::malformed(at, "row message outside a transaction"));
         };
         open.sequence += 1;
         open.bytes = open.bytes.saturating_add(length);
-        let durable = self.resume.is_some_and(|resume| open.sequence <= resume.sequence);
-        Ok((!durable).then_some(open))
+        open.is_replaying = self.resume.is_some_and(|resume| open.sequence <= resume.sequence);
+        Ok((!open.is_replaying || self.options.counts_changes).then_some(open))
     }
 
     #[inline]
@@ -35,7 +40,12 @@ impl Decoder {
     ) -> Result<(), DecodeError> {
         // The server describes a partition before its first change.
         let partition = self.described.take().filter(|described| *described != oid);
-        let Some(xid) = self.count(length)?.map(|open| open.transaction.xid) else { return Ok(()) };
+        let Some(open) = self.count(length)? else { return Ok(()) };
+        let xid = open.transaction.xid;
+        if open.is_replaying {
+            self.replay(operation, oid, rows, batch);
+            return Ok(());
+        }
         let at = self.current_lsn();
         let Some(entry) = self.relations.get(oid) else {
             return Err(unknown_relation(at));
@@ -91,6 +101,21 @@ impl Decoder {
         Ok(())
     }
 
+    /// Decodes a durable row again, without its effects on snapshots and the catalog.
+    #[cold]
+    fn replay(&mut self, operation: Operation, oid: u32, rows: Rows<'_>, batch: &mut ChangeBatch) {
+        if let (Some(RelationEntry::IncludedTable(included)), Some(open)) =
+            (self.relations.get(oid), &mut self.open)
+        {
+            let included = included.variant_for_row(open.transaction.xid, operation, rows);
+            if let Ok(Some((operation, images))) =
+                rows::copy(operation, rows, included, self.options.charset.as_ref(), batch)
+            {
+                push(operation, images, included, open, batch);
+            }
+        }
+    }
+
     pub(super) fn truncate(
         &mut self,
         truncate: Truncate<'_>,
@@ -106,7 +131,9 @@ impl Decoder {
             let (Some(entry), Some(open)) = (self.relations.get(oid), &mut self.open) else {
                 return Err(unknown_relation(at));
             };
-            if let RelationEntry::IncludedTable(included) = entry {
+            if let RelationEntry::IncludedTable(included) = entry
+                && !open.is_replaying
+            {
                 let xid = open.transaction.xid;
                 self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
                 self.merger.note_truncate(oid, xid, included.operations);
@@ -119,6 +146,7 @@ impl Decoder {
                 | RelationEntry::ExcludedTable
                 | RelationEntry::Skipped(_) => batch.end.filtered += 1,
                 RelationEntry::Heartbeat => {}
+                RelationEntry::NewTopic(..) if open.is_replaying => {}
                 RelationEntry::NewTopic(name, topic) => {
                     return Err(DecodeError::new_topic(at, name, topic));
                 }
@@ -142,12 +170,39 @@ pub(super) fn push(
     if !included.money_columns.is_empty() {
         included.rescale_money(images, batch);
     }
+    if included.has_masks && operation != Operation::Truncate {
+        transform::mask_row(&included.relation, images.old as usize, batch);
+    }
     let relation = included.index_in(batch);
+    append(operation, images, relation, open, batch);
+}
+
+/// Appends a change whose columns are already in `batch`.
+#[inline]
+pub(super) fn append(
+    operation: Operation,
+    images: Images,
+    relation: u32,
+    open: &mut OpenTransaction,
+    batch: &mut ChangeBatch,
+) {
     let transaction = open.index_in(batch);
     let Images { old_row, old, new, defect, .. } = images;
-    let sequence = open.sequence;
-    let change = Change { operation, old_row, relation, transaction, sequence, old, new, defect };
-    batch.changes.push(change);
+    let OpenTransaction { sequence, lsn, is_replaying: is_replayed, .. } = *open;
+    let place = SnapshotPlace::Incremental;
+    batch.changes.push(Change {
+        operation,
+        old_row,
+        relation,
+        transaction,
+        sequence,
+        lsn,
+        place,
+        is_replayed,
+        old,
+        new,
+        defect,
+    });
 }
 
 fn unknown_relation(at: Lsn) -> DecodeError {

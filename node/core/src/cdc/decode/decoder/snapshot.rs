@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Catalog, Lsn};
+use tidewire_shared::{Catalog, Lsn, TablePositions};
 
 use super::super::pgoutput::Rows;
 use super::super::relations::{IncludedTable, Relations};
@@ -11,7 +11,7 @@ use super::catalog::{Record, note};
 use super::changes::push;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Transaction};
+use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
 use crate::cdc::schema::TaskTables;
 use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, TableShape};
 
@@ -42,6 +42,7 @@ impl Decoder {
             let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
             let mut table = self.take_snapshot_table(shape, xid)?;
             let mut merger = std::mem::take(&mut self.merger);
+            let before = merger.view().tables;
             let emitted = match is_repair {
                 true => merger.emit_repairs(|operation, tuple| {
                     let before = batch.changes.len();
@@ -57,6 +58,9 @@ impl Decoder {
                 let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
                 let record = Record { xid, lsn, has_unchanged: false };
                 note(record, table, &self.options, &mut merger, batch);
+            }
+            if !is_repair {
+                mark_places(table.0.facts.oid, &before, &merger.view().tables, batch);
             }
             (self.merger, self.snapshot_table) = (merger, Some(table));
             emitted?;
@@ -103,10 +107,9 @@ impl Decoder {
     /// No commit record starts one byte before the stream's position, so this LSN sorts the rows
     /// between the transactions around them.
     fn snapshot_transaction(&self, chunk: &Chunk) -> OpenTransaction {
-        OpenTransaction::new(Transaction::snapshot(
-            Lsn(self.lsn.0.saturating_sub(1)),
-            chunk.read_at_us,
-        ))
+        let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax() };
+        let lsn = Lsn(self.lsn.0.saturating_sub(1));
+        OpenTransaction::new(Transaction::new(kind, lsn, chunk.read_at_us, self.previous_commit))
     }
 
     fn take_snapshot_table(
@@ -157,5 +160,40 @@ impl Decoder {
             }
         }
         Ok(())
+    }
+}
+
+/// Marks the first and last rows of an initial snapshot, given the state around the batch of `table`.
+fn mark_places(
+    table: u32,
+    before: &TablePositions,
+    after: &TablePositions,
+    batch: &mut ChangeBatch,
+) {
+    if before.last_request > 0 {
+        return;
+    }
+    batch.changes.iter_mut().for_each(|change| change.place = SnapshotPlace::Within);
+    if let Some(first) = batch
+        .changes
+        .first_mut()
+        .filter(|_| before.scans.get(&table).is_none_or(|scan| scan.rows == 0))
+    {
+        let has_read = |oid: &u32| {
+            !before.pending.contains(oid)
+                && before.catalog.get(oid).is_some_and(|it| it.has_records)
+        };
+        first.place = if before.known.keys().any(has_read) {
+            SnapshotPlace::FirstInDataCollection
+        } else {
+            SnapshotPlace::First
+        };
+    }
+    if let Some(last) = batch.changes.last_mut().filter(|_| !after.pending.contains(&table)) {
+        last.place = if after.pending.is_empty() {
+            SnapshotPlace::Last
+        } else {
+            SnapshotPlace::LastInDataCollection
+        };
     }
 }

@@ -14,12 +14,17 @@ use std::fmt::Debug;
 
 pub(super) use canal_json::CanalJson;
 pub(super) use debezium_json::DebeziumJson;
+pub use debezium_json::avro_reader::AvroReader;
+pub use debezium_json::connect::{SchemaRequest, Subject};
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
 use tidewire_shared::spec::{Format, FormatKind};
 
 use self::reader::RecordReader;
 use super::columns::Columns;
+use super::marker::Marker;
+use super::record::Headers;
+use super::rejection::Rejection;
 use super::row::Row;
 use crate::cdc::change::Transaction;
 use crate::cdc::schema::{Relation, RelationColumn};
@@ -33,6 +38,16 @@ pub fn reader_for(format: FormatKind) -> &'static dyn RecordReader {
         FormatKind::CanalJson => &canal_json::reader::Reader,
         FormatKind::DebeziumJson => &debezium_json::reader::Reader,
     }
+}
+
+/// Returns the reader for the flattened rows of `debezium_json`, which do not name their table.
+pub(crate) fn flattened_reader() -> &'static dyn RecordReader {
+    &debezium_json::reader::FlattenedReader
+}
+
+/// Returns the name under which records of `format` carry the output column `name`.
+pub(crate) fn column_name(format: &Format, name: &str) -> String {
+    debezium_json::field_name(&format.debezium, name)
 }
 
 /// Converts a value of `column`, as the format's reader returns it, to text that PostgreSQL accepts.
@@ -74,16 +89,22 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
     /// Called before a transaction's first row in each batch.
     fn begin_transaction(&mut self, transaction: &Transaction);
 
+    /// Decides whether the row gets a record, and whether that has a value.
+    #[inline]
+    fn disposition(&self, _plan: &Self::Plan, _row: &Row<'_>) -> Disposition {
+        Disposition::Value
+    }
+
     /// Writes the record's value.
     fn write_value(
         &mut self,
         out: &mut Vec<u8>,
         plan: &Self::Plan,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue>;
+    ) -> Result<(), Rejection>;
 
-    /// Writes the record's key, or nothing if the table has none. The default is an object with
-    /// string values, such as `{"id":"42"}`.
+    /// Writes the record's key, and returns whether it has one. The default is an object with string
+    /// values, such as `{"id":"42"}`.
     #[inline]
     fn write_key(
         &mut self,
@@ -91,26 +112,55 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
         _plan: &Self::Plan,
         key: &Columns,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
-        key.write_key(out, row.image());
-        Ok(())
+    ) -> Result<bool, Rejection> {
+        Ok(key.write_key(out, row.image()))
     }
 
-    /// Writes the value of a header for the delete or insert of a split update, and returns the
-    /// header's name. By default there is none.
-    fn write_key_header(
+    /// Adds the headers of the record, or of the tombstone after it. By default there are none.
+    #[inline]
+    fn write_headers(
         &mut self,
-        _out: &mut Vec<u8>,
+        _out: &mut Headers,
         _plan: &Self::Plan,
         _row: &Row<'_>,
-    ) -> Result<Option<&'static str>, InvalidValue> {
-        Ok(None)
+        _is_tombstone: bool,
+    ) -> Result<(), Rejection> {
+        Ok(())
     }
 
     /// Whether a tombstone follows each delete.
     fn has_tombstones(&self) -> bool {
         false
     }
+
+    /// Writes the key or the value of a marker, for a format whose options ask for markers.
+    fn write_marker(
+        &mut self,
+        _out: &mut Vec<u8>,
+        _marker: &Marker<'_>,
+        _subject: Subject,
+    ) -> Result<(), Rejection> {
+        Err(Rejection::UnknownTopic)
+    }
+
+    /// Receives the ID of a schema that the format has asked for.
+    fn provide_schema(&mut self, _request: &SchemaRequest, _id: u32) {}
+
+    /// Takes the warnings about values that records have lost.
+    fn take_warnings(&mut self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// What a row becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disposition {
+    /// A record with a value.
+    Value,
+    /// A record whose value is null.
+    Null,
+    /// No record, apart from the tombstone after a delete.
+    Omit,
 }
 
 /// A value that is invalid for its column's type.

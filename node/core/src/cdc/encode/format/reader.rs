@@ -30,6 +30,11 @@ pub trait RecordReader: Debug + Sync {
         false
     }
 
+    /// Whether a value stands for the deletion of its key.
+    fn is_tombstone(&self, _value: &[u8]) -> bool {
+        false
+    }
+
     /// Parses the key of a tombstone.
     fn tombstone_key(&self, _key: &[u8]) -> Option<Row> {
         None

@@ -39,7 +39,7 @@ fn check_rule(identity: char, change: impl FnOnce(&mut ObjectRule)) -> Vec<Check
 
 fn columns(include: &[&str], exclude: &[&str]) -> ColumnChoice {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    ColumnChoice { include: owned(include), exclude: owned(exclude) }
+    ColumnChoice { include: owned(include), exclude: owned(exclude), ..Default::default() }
 }
 
 #[test]

@@ -115,7 +115,8 @@ fn unwritable_partitions_fail() {
     assert_eq!(fields(&item), ("topic_partitions", Pass, "orders 4", "", "", false));
 
     let mut creating = spec();
-    creating.target.create_topics = Some(CreateTopics { partitions: 6, replication_factor: 3 });
+    creating.target.create_topics =
+        Some(CreateTopics { partitions: 6, replication_factor: 3, ..Default::default() });
     let item = with(&creating, health(&[], 3), 1);
     let expected = (
         "topic_partitions",
@@ -255,7 +256,8 @@ fn every_item_has_a_rule_in_report_order() {
 fn replication_factor_cannot_exceed_broker_count() {
     use CheckResult::{Fail, Pass};
     let mut creating = spec();
-    creating.target.create_topics = Some(CreateTopics { partitions: 4, replication_factor: 3 });
+    creating.target.create_topics =
+        Some(CreateTopics { partitions: 4, replication_factor: 3, ..Default::default() });
     let mut target_facts = target(None);
     target_facts.topics = vec![("orders".into(), Ok(None))];
     target_facts.brokers = Ok(1);

@@ -6,9 +6,10 @@
 pub(super) mod reader;
 mod sql_type;
 
-use super::{InvalidValue, RecordFormat};
+use super::RecordFormat;
 use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::{Columns, quoted};
+use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::text;
 use crate::cdc::schema::Relation;
@@ -122,7 +123,7 @@ impl RecordFormat for CanalJson {
         out: &mut Vec<u8>,
         plan: &Plan,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
+    ) -> Result<(), Rejection> {
         let truncate = row.operation == Operation::Truncate;
         out.extend_from_slice(b"{\"id\":");
         text::number(out, row.ordinal);

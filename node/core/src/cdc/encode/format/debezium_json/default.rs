@@ -1,17 +1,27 @@
-//! Converts literal column defaults to Debezium JSON values.
+//! Converts column defaults to Debezium JSON values.
+
+use tidewire_shared::spec::DecimalMode;
 
 use super::kind::Kind;
+use super::profile::{Profile, Since};
 use super::value::Scratch;
+use crate::cdc::data_type::LogicalType;
+use crate::cdc::data_type::number::Numeric;
+use crate::cdc::schema::RelationColumn;
 
 impl Kind {
-    /// Converts a DEFAULT `expression`, as printed by `pg_get_expr`, to JSON. Like Debezium, it
-    /// maps `now()` to the Unix epoch and returns `None` for other functions and for binary, array
-    /// and unknown types.
-    pub(super) fn default(&self, expression: &str) -> Option<Vec<u8>> {
-        if matches!(self, Self::Bytes(_) | Self::Unknown(_) | Self::Array(_)) {
-            return None;
-        }
+    /// Converts the DEFAULT of `column` to JSON.
+    pub(super) fn default(&self, column: &RelationColumn, profile: &Profile) -> Option<Vec<u8>> {
+        let expression = column.detail.default.as_deref()?;
         let text = match (expression, self) {
+            (_, Self::Bytes(_) | Self::Unknown(_) | Self::Array(_)) => return None,
+            // Connect has no defaults for structures.
+            (_, Self::Decimal(DecimalMode::Precise, Numeric::Variable))
+                if profile.is_exact() || profile.uses_avro() =>
+            {
+                return None;
+            }
+            _ if profile.is_exact() => as_debezium_reads(expression, column, profile)?,
             ("true", Self::Bool) => "t".to_owned(),
             ("false", Self::Bool) => "f".to_owned(),
             ("now()" | "CURRENT_TIMESTAMP", Self::ZonedTimestamp(_)) => {
@@ -40,6 +50,60 @@ fn literal(expression: &str) -> Option<String> {
     let (quoted, cast) = expression.strip_prefix('\'')?.rsplit_once('\'')?;
     let single_literal = !quoted.replace("''", "").contains('\'');
     (single_literal && cast.starts_with("::")).then(|| quoted.replace("''", "'"))
+}
+
+/// Debezium takes the zero of a type for a function, and otherwise the first quoted text of the expression.
+/// The result is part of the key schema, and so of the key bytes.
+fn as_debezium_reads(
+    expression: &str,
+    column: &RelationColumn,
+    profile: &Profile,
+) -> Option<String> {
+    use LogicalType as Type;
+
+    let logical_type = column.logical_type();
+    let zero = match logical_type {
+        _ if column.detail.is_domain => return None,
+        Type::Bool => "false",
+        Type::Int2 | Type::Int4 | Type::Int8 | Type::VarBit => "0",
+        Type::Bit => "00",
+        Type::Numeric | Type::Float4 | Type::Float8 => "0.0",
+        Type::Text | Type::PaddedText | Type::Xml => "",
+        Type::Json | Type::Jsonb => "{}",
+        Type::Uuid => "00000000-0000-0000-0000-000000000000",
+        Type::Date => "1970-01-01",
+        Type::Time | Type::Interval => "00:00:00",
+        Type::Timestamp => "1970-01-01 00:00:00",
+        Type::TimestampTz => "1970-01-01 00:00:00+00",
+        Type::Enum => return Some(expression.strip_prefix('\'')?.rsplit_once("'::")?.0.to_owned()),
+        _ => return None,
+    };
+    let text = match expression.split_once('\'') {
+        _ if is_generated(expression) => zero.to_owned(),
+        None if expression.starts_with("NULL::") => return None,
+        None => expression.to_owned(),
+        Some((_, rest)) if profile.has(Since::UnescapedDefaults) => {
+            rest.replace("''", "\0").split('\'').next()?.replace('\0', "'")
+        }
+        Some((_, rest)) => rest.split('\'').next()?.to_owned(),
+    };
+    match logical_type {
+        Type::Bool => Some(if text.eq_ignore_ascii_case("true") { "t" } else { "f" }.to_owned()),
+        Type::Int2 | Type::Int4 | Type::Int8 => text.parse::<i64>().ok().map(|it| it.to_string()),
+        _ => Some(text),
+    }
+}
+
+/// Whether an expression starts with a function call, or is the current date or time.
+fn is_generated(expression: &str) -> bool {
+    let call = expression.strip_prefix('(').unwrap_or(expression).split_once('(');
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'_' | b'.'))
+    };
+    call.is_some_and(|(name, _)| is_name(name))
+        || ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"]
+            .contains(&expression)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::number::float;
 use super::value::{Scratch, base64};
 use crate::cdc::data_type::geometry::{self, numbers};
+use crate::cdc::encode::text;
 
 /// Writes `"name":` and the number.
 fn member(out: &mut Vec<u8>, name: &[u8], number: &[u8]) -> Option<()> {
@@ -96,4 +97,30 @@ fn geometry(out: &mut Vec<u8>, bytes: &[u8], name: &str, closed: &str) {
     out.push(b'"');
     out.extend_from_slice(closed.as_bytes());
     out.extend_from_slice(b"}}");
+}
+
+/// Writes a PostGIS value, whose text is extended WKB in hexadecimal.
+pub(super) fn postgis(
+    out: &mut Vec<u8>,
+    text: &[u8],
+    has_extensions: bool,
+    work: &mut Scratch,
+) -> Option<()> {
+    const HAS_SRID: i32 = 0x2000_0000;
+    work.bytes.clear();
+    for pair in text.chunks(2) {
+        work.bytes.push(u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?);
+    }
+    let (byte_order, rest) = work.bytes.split_first()?;
+    let read = if *byte_order == 0 { i32::from_be_bytes } else { i32::from_le_bytes };
+    let [kind, srid, ..] = rest.as_chunks::<4>().0 else { return None };
+    out.extend_from_slice(b"{\"wkb\":\"");
+    base64(out, &work.bytes, &STANDARD);
+    out.extend_from_slice(b"\",\"srid\":");
+    match read(*kind) & HAS_SRID {
+        0 => out.extend_from_slice(b"null"),
+        _ => text::number(out, read(*srid)),
+    }
+    out.extend_from_slice(if has_extensions { b",\"extensions\":null}" } else { b"}" });
+    Some(())
 }

@@ -7,6 +7,8 @@ use tidewire_shared::spec::{
     BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, IntervalMode, TimeMode,
 };
 
+use super::connect::Type;
+use super::profile::{Profile, Since};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::data_type::number::Numeric;
 use crate::cdc::schema::{ColumnDetail, RelationColumn};
@@ -14,12 +16,11 @@ use crate::cdc::schema::{ColumnDetail, RelationColumn};
 /// The Debezium encoding of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// An integer, written verbatim. Holds the schema type name.
-    Integer(&'static str),
+    /// An integer, written verbatim.
+    Integer(Type),
     /// `t` or `f`.
     Bool,
-    /// A floating-point number. Holds the schema type name.
-    Float(&'static str),
+    Float(Type),
     Decimal(DecimalMode, Numeric),
     Money(DecimalMode, Numeric),
     /// A string. Holds the semantic type name, which may be empty.
@@ -56,7 +57,22 @@ pub(super) enum Kind {
     Hstore(HstoreMode),
     Array(Box<Kind>),
     /// `oidvector` or `int2vector`: space-separated numbers.
-    Vector(&'static str),
+    Vector(Type),
+    /// PostGIS's `geometry`.
+    Geometry {
+        has_extensions: bool,
+    },
+    Geography,
+    /// pgvector's `vector` or `halfvec`.
+    DenseVector(Type),
+    SparseVector,
+    /// A type for which Debezium has the schema of `like`, but writes `json` for every value.
+    Lost {
+        like: Box<Kind>,
+        json: &'static [u8],
+    },
+    /// A type whose columns Debezium leaves out.
+    Omitted,
 }
 
 /// How a date or time is written.
@@ -74,7 +90,8 @@ pub(super) enum Precision {
 
 impl Kind {
     /// Returns the encoding of `column`, or `None` if it is omitted from records.
-    pub(super) fn of(column: &RelationColumn, options: &DebeziumOptions) -> Option<Self> {
+    pub(super) fn of(column: &RelationColumn, profile: &Profile) -> Option<Self> {
+        let options = &profile.options;
         let (logical_type, levels) =
             column.element_type().unwrap_or_else(|| (column.logical_type(), 0));
         let mut kind = Self::scalar(logical_type, &column.detail, options);
@@ -84,7 +101,56 @@ impl Kind {
         for _ in 0..levels {
             kind = Self::Array(Box::new(kind));
         }
-        (options.unknown_types || !kind.is_unknown()).then_some(kind)
+        if profile.is_exact() {
+            kind = kind.in_release(column, logical_type, profile);
+        }
+        (kind != Self::Omitted && (options.unknown_types || !kind.is_unknown())).then_some(kind)
+    }
+
+    /// Adapts an encoding to the types that a release of Debezium knows. `base` is the type of the column or
+    /// of its elements.
+    fn in_release(self, column: &RelationColumn, base: LogicalType, profile: &Profile) -> Self {
+        use LogicalType as Base;
+
+        let is_array = matches!(self, Self::Array(_));
+        let unknown = Self::Unknown(profile.options.binary);
+        let lost = |like, json| {
+            if profile.keeps_values { like } else { Self::Lost { like: Box::new(like), json } }
+        };
+        let name = if is_array { &column.detail.element_name } else { &column.type_name };
+        let extension = match name.as_str() {
+            "geometry" => {
+                Some(Self::Geometry { has_extensions: profile.has(Since::GeometryExtensions) })
+            }
+            "geography" => Some(Self::Geography),
+            _ if is_array || !profile.has(Since::PgVector) => None,
+            "vector" => Some(Self::DenseVector(Type::Double)),
+            "halfvec" => Some(Self::DenseVector(Type::Float)),
+            "sparsevec" => Some(Self::SparseVector),
+            _ => None,
+        };
+        match (base, extension) {
+            (Base::Other, Some(kind)) if is_array => Self::Array(Box::new(kind)),
+            (Base::Other, Some(kind)) => kind,
+            (
+                Base::Money
+                | Base::Name
+                | Base::Interval
+                | Base::Xml
+                | Base::Point
+                | Base::RefCursor
+                | Base::VarBit,
+                _,
+            ) if is_array => Self::Omitted,
+            (Base::Bit, _) if is_array => lost(self, b"null"),
+            (Base::Name, _) if !profile.options.unknown_types => lost(self, b"null"),
+            (
+                Base::Line | Base::Segment | Base::Box | Base::Path | Base::Polygon | Base::Circle,
+                _,
+            ) if !profile.has(Since::GeometricTypes) => unknown,
+            (Base::TsVector, _) if !profile.has(Since::TsVector) => unknown,
+            _ => self,
+        }
     }
 
     fn scalar(logical_type: LogicalType, detail: &ColumnDetail, options: &DebeziumOptions) -> Self {
@@ -95,11 +161,11 @@ impl Kind {
         match logical_type {
             LogicalType::Bool => Self::Bool,
             LogicalType::Bytea => Self::Bytes(options.binary),
-            LogicalType::Int8 | LogicalType::Oid => Self::Integer("int64"),
-            LogicalType::Int2 => Self::Integer("int16"),
-            LogicalType::Int4 => Self::Integer("int32"),
-            LogicalType::Int2Vector => Self::Vector("int16"),
-            LogicalType::OidVector => Self::Vector("int64"),
+            LogicalType::Int8 | LogicalType::Oid => Self::Integer(Type::Int64),
+            LogicalType::Int2 => Self::Integer(Type::Int16),
+            LogicalType::Int4 => Self::Integer(Type::Int32),
+            LogicalType::Int2Vector => Self::Vector(Type::Int16),
+            LogicalType::OidVector => Self::Vector(Type::Int64),
             LogicalType::Text
             | LogicalType::PaddedText
             | LogicalType::Char
@@ -119,8 +185,8 @@ impl Kind {
             LogicalType::Polygon => Self::Polygon,
             LogicalType::Line => Self::Line,
             LogicalType::Circle => Self::Circle,
-            LogicalType::Float4 => Self::Float("float"),
-            LogicalType::Float8 => Self::Float("double"),
+            LogicalType::Float4 => Self::Float(Type::Float),
+            LogicalType::Float8 => Self::Float(Type::Double),
             LogicalType::Money => Self::Money(options.decimal, Numeric::of_money(modifier)),
             LogicalType::Numeric => Self::Decimal(options.decimal, Numeric::of(modifier)),
             LogicalType::Date => Self::Date(match options.time {

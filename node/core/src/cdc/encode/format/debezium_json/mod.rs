@@ -1,99 +1,101 @@
-//! Encodes records like Debezium's PostgreSQL connector with Kafka Connect's JsonConverter
-//! (docs/formats/debezium-json.md).
+//! Encodes records like Debezium's PostgreSQL connector (docs/formats/debezium-json.md).
 //!
-//! * `kind` maps logical types to encodings according to the task's options.
-//! * `value`, `temporal`, `number` and `geometry` encode individual values.
-//! * `default` converts column defaults.
-//! * `schema` builds the optional key and value schemas.
-//! * `table` precomputes the fragments for each table.
+//! * `profile` interprets the task's options and the release that it reproduces.
+//! * `kind` maps logical types to encodings, for which `value`, `default` and `schema` write JSON.
+//! * `column` writes rows, and `envelope` the fields around them.
+//! * `table` precomputes each table's encoding.
+//! * `outbox`, `marker` and `headers` write events, records without a change, and headers.
+//! * `connect` converts the resulting JSON to the task's encodings.
 //! * `reader` parses delivered records.
 //!
 //! Source: "Data change events" in the connector's documentation, and its records, which `cargo x
 //! parity` compares with Tidewire's.
 
+pub(super) mod avro_reader;
+mod column;
+pub(super) mod connect;
 mod default;
+mod envelope;
+mod expand;
 mod geometry;
+mod headers;
 mod kind;
+mod marker;
 mod number;
+mod outbox;
+mod profile;
 pub(super) mod reader;
 mod schema;
 pub(super) mod source_text;
 mod table;
 mod temporal;
 mod value;
+mod vector;
 
-use self::table::{Column, Plan};
-use self::value::Scratch;
-use tidewire_shared::spec::DebeziumOptions;
+use tidewire_shared::spec::{DebeziumOptions, FlattenedDelete};
 
-use super::{InvalidValue, RecordFormat};
-use crate::cdc::batch::Image;
-use crate::cdc::change::{OldRow, Operation, Transaction, Value};
+use self::column::{Missing, Values};
+use self::connect::{SchemaRequest, Serializers, Subject};
+use self::envelope::Envelope;
+use self::marker::Markers;
+use self::profile::Profile;
+use self::table::{FlattenedPlan, Plan, Shape};
+use super::{Disposition, RecordFormat};
+use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::Columns;
+use crate::cdc::encode::marker::Marker;
+use crate::cdc::encode::record::Headers;
+use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
-use crate::cdc::encode::text;
 use crate::cdc::schema::Relation;
 
-/// Writes records, caching the fragments shared by the current transaction.
-#[derive(Debug, Default)]
+/// Writes records.
+#[derive(Debug)]
 pub(crate) struct DebeziumJson {
-    options: DebeziumOptions,
-    /// The commit time in milliseconds, and the `snapshot` field.
-    commit_time: Vec<u8>,
-    /// The `sequence` field up to the change's sequence number.
-    sequence: Vec<u8>,
-    /// The commit time in microseconds and nanoseconds.
-    precise_commit_time: Vec<u8>,
-    /// From the transaction ID and LSN up to the operation.
-    position: Vec<u8>,
-    /// From the end of the operation through the current time.
-    now: Vec<u8>,
-    scratch: Scratch,
+    profile: Profile,
+    envelope: Envelope,
+    markers: Markers,
+    /// The headers of every change.
+    context: Vec<(String, String)>,
+    values: Values,
+    serializers: Serializers,
+    /// A value before it becomes a header.
+    json: Vec<u8>,
 }
 
 impl RecordFormat for DebeziumJson {
     type Plan = Plan;
-
     const SPLITS_ON_KEY_CHANGE: bool = true;
     const MARKS_SNAPSHOTS: bool = true;
 
     fn plan(&self, database: &str, relation: &Relation) -> Plan {
-        Plan::new(database, relation, &self.options)
+        Plan::new(database, relation, &self.profile)
     }
 
     fn begin_batch(&mut self, now_us: i64) {
-        self.now.clear();
-        self.now.extend_from_slice(b"\",\"ts_ms\":");
-        text::number(&mut self.now, now_us.div_euclid(1_000));
-        precise_time(&mut self.now, now_us);
+        self.envelope.begin_batch(now_us);
     }
 
     fn begin_transaction(&mut self, transaction: &Transaction) {
-        let micros = transaction.commit_time_us;
-        self.commit_time.clear();
-        text::number(&mut self.commit_time, micros.div_euclid(1_000));
-        self.commit_time.extend_from_slice(match transaction.is_snapshot() {
-            true => b",\"snapshot\":\"incremental\"",
-            false => b",\"snapshot\":\"false\"",
-        });
-        self.sequence.clear();
-        text::number(&mut self.sequence, transaction.final_lsn.0);
-        self.sequence.extend_from_slice(b"\\\",\\\"");
-        let precise = &mut self.precise_commit_time;
-        precise.clear();
-        precise.extend_from_slice(b"\\\"]\"");
-        precise_time(precise, micros);
-        let position = &mut self.position;
-        position.clear();
-        if transaction.is_snapshot() {
-            position.extend_from_slice(b"null,\"lsn\":null");
-        } else {
-            text::number(position, transaction.xid);
-            position.extend_from_slice(b",\"lsn\":");
-            text::number(position, transaction.final_lsn.0);
+        self.envelope.begin_transaction(transaction);
+    }
+
+    #[inline]
+    fn disposition(&self, plan: &Plan, row: &Row<'_>) -> Disposition {
+        match (&plan.shape, row.operation) {
+            (Shape::Flattened(_), Operation::Truncate) => Disposition::Omit,
+            (Shape::Flattened(flattened), Operation::Delete) => match flattened.deletes {
+                FlattenedDelete::Drop => Disposition::Omit,
+                FlattenedDelete::Tombstone if self.has_tombstones() => Disposition::Omit,
+                FlattenedDelete::NullRow if flattened.null_row.writes_null() => Disposition::Value,
+                FlattenedDelete::Tombstone | FlattenedDelete::NullRow => Disposition::Null,
+                FlattenedDelete::Rewrite => Disposition::Value,
+            },
+            (Shape::Outbox(outbox), _) if outbox.is_tombstone(row.new, &plan.value) => {
+                Disposition::Null
+            }
+            _ => Disposition::Value,
         }
-        position.extend_from_slice(b",\"xmin\":null,\"origin\":null,\"origin_lsn\":null},");
-        position.extend_from_slice(b"\"transaction\":null,\"op\":\"");
     }
 
     fn write_value(
@@ -101,27 +103,31 @@ impl RecordFormat for DebeziumJson {
         out: &mut Vec<u8>,
         plan: &Plan,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
-        out.extend_from_slice(&plan.before);
-        out.extend_from_slice(b"{\"before\":");
-        // An update has a `before` row only if the server sent the full old row or the old key.
-        // Columns absent from a partial row are null, or a zero value if they are NOT NULL.
-        match row.change.old_row {
-            OldRow::Full if row.has_old() => self.row(out, plan, row.old, |it| &it.unavailable)?,
-            OldRow::Identity if row.has_old() => self.row(out, plan, row.old, |it| &it.absent)?,
-            _ => out.extend_from_slice(b"null"),
+    ) -> Result<(), Rejection> {
+        let subject = Subject { topic: row.topic, is_key: false };
+        let serializer = match &plan.shape {
+            Shape::Flattened(flattened)
+                if flattened.deletes == FlattenedDelete::NullRow && !row.has_new() =>
+            {
+                &flattened.null_row
+            }
+            Shape::Outbox(outbox) => {
+                self.json.clear();
+                let own = outbox.write(&mut self.json, row.new, &mut self.values)?;
+                let serializer = own.as_ref().unwrap_or(&plan.value);
+                let start = serializer.begin(out);
+                out.extend_from_slice(&self.json);
+                return self.serializers.finish(out, serializer, start, subject);
+            }
+            _ => &plan.value,
+        };
+        let start = serializer.begin(out);
+        match &plan.shape {
+            Shape::Flattened(flattened) => self.flattened(out, plan, flattened, row)?,
+            Shape::Message => self.message(out, plan, row)?,
+            _ => self.change_event(out, plan, row)?,
         }
-        out.extend_from_slice(b",\"after\":");
-        match row.has_new() {
-            true => self.row(out, plan, row.new, |it| &it.unavailable)?,
-            false => out.extend_from_slice(b"null"),
-        }
-        self.source(out, plan, row);
-        out.extend_from_slice(if row.marked { b"r" } else { operation(row.operation) });
-        out.extend_from_slice(&self.now);
-        out.push(b'}');
-        out.extend_from_slice(&plan.after);
-        Ok(())
+        self.serializers.finish(out, serializer, start, subject)
     }
 
     fn write_key(
@@ -130,120 +136,167 @@ impl RecordFormat for DebeziumJson {
         plan: &Plan,
         _key: &Columns,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
-        let Some(key) = &plan.key else { return Ok(()) };
-        out.extend_from_slice(&key.before);
-        for (position, column) in key.columns.iter().enumerate() {
-            out.push(if position == 0 { b'{' } else { b',' });
-            out.extend_from_slice(&column.name);
-            self.value(out, column, row.image().value(column.index))?;
+    ) -> Result<bool, Rejection> {
+        let start;
+        if let Shape::Outbox(outbox) = &plan.shape {
+            let value = row.new.value(outbox.key.index);
+            if outbox.key.is_null(value) && !plan.key.writes_null() {
+                return Ok(false);
+            }
+            start = plan.key.begin(out);
+            self.values.write(out, &outbox.key, value)?;
+        } else if plan.key_columns().len() > 0 {
+            start = plan.key.begin(out);
+            self.values.open_row(out, plan.key_columns(), row.image(), Missing::Unavailable)?;
+            out.push(b'}');
+        } else {
+            return Ok(false);
         }
-        out.push(b'}');
-        out.extend_from_slice(&key.after);
-        Ok(())
+        self.serializers
+            .finish(out, &plan.key, start, Subject { topic: row.topic, is_key: true })
+            .map(|()| true)
     }
 
-    /// Writes the key of the update's other record, without a schema and with decimals as numbers.
-    fn write_key_header(
+    #[inline]
+    fn write_headers(
         &mut self,
-        out: &mut Vec<u8>,
+        out: &mut Headers,
         plan: &Plan,
         row: &Row<'_>,
-    ) -> Result<Option<&'static str>, InvalidValue> {
-        let (name, image) = match row.operation {
-            Operation::Delete => ("__debezium.newkey", row.new),
-            _ => ("__debezium.oldkey", row.old),
-        };
-        for (position, column) in plan.key.iter().flat_map(|key| &key.columns).enumerate() {
-            out.push(if position == 0 { b'{' } else { b',' });
-            out.extend_from_slice(&column.name);
-            match image.value(column.index) {
-                Value::Text(text) if column.plain_in_header => out.extend_from_slice(text),
-                value => self.value(out, column, value)?,
-            }
-        }
-        out.push(b'}');
-        Ok(Some(name))
+        is_tombstone: bool,
+    ) -> Result<(), Rejection> {
+        self.headers(out, plan, row, is_tombstone)
     }
 
     fn has_tombstones(&self) -> bool {
-        self.options.tombstones
+        self.profile.options.tombstones
+    }
+
+    fn write_marker(
+        &mut self,
+        out: &mut Vec<u8>,
+        marker: &Marker<'_>,
+        subject: Subject,
+    ) -> Result<(), Rejection> {
+        let serializer = self.markers.serializer(marker, subject.is_key);
+        let start = serializer.begin(out);
+        match subject.is_key {
+            true => self.markers.write_key(out, marker),
+            false => marker::write_value(out, marker, self.envelope.now_ms()),
+        }
+        self.serializers.finish(out, serializer, start, subject)
+    }
+
+    fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
+        self.serializers.provide(request, id);
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.values.warnings)
     }
 }
 
 impl DebeziumJson {
-    pub(crate) fn new(options: &DebeziumOptions) -> Self {
-        Self { options: options.clone(), ..Self::default() }
+    pub(crate) fn new(options: &DebeziumOptions, run_id: &str, keeps_values: bool) -> Self {
+        let profile = Profile { options: options.clone(), keeps_values };
+        let mut serializers = Serializers::default();
+        serializers.java_keys = profile.is_exact();
+        Self {
+            envelope: Envelope::new(&profile),
+            markers: Markers::new(&profile),
+            context: headers::context(&profile, run_id),
+            values: Values::default(),
+            serializers,
+            json: Vec::new(),
+            profile,
+        }
     }
 
-    fn source(&self, out: &mut Vec<u8>, plan: &Plan, row: &Row<'_>) {
-        out.extend_from_slice(&plan.source);
-        out.extend_from_slice(&self.commit_time);
-        out.extend_from_slice(&plan.database);
-        out.extend_from_slice(&self.sequence);
-        text::number(out, row.change.sequence);
-        out.extend_from_slice(&self.precise_commit_time);
-        out.extend_from_slice(&plan.names);
-        out.extend_from_slice(&self.position);
-    }
-
-    /// Writes each column's value, or its substitute if the value was not sent.
-    fn row(
+    /// Writes the old row without its closing brace. Columns absent from a partial row are null, or a zero
+    /// value if they are NOT NULL.
+    fn open_old_row(
         &mut self,
         out: &mut Vec<u8>,
         plan: &Plan,
-        image: Image<'_>,
-        substitute: impl Fn(&Column) -> &[u8],
-    ) -> Result<(), InvalidValue> {
-        out.push(b'{');
+        row: &Row<'_>,
+    ) -> Result<(), Rejection> {
+        let missing =
+            if row.change.old_row == OldRow::Full { Missing::Unavailable } else { Missing::Absent };
+        self.values.open_row(out, &plan.columns, row.old, missing)
+    }
+
+    #[inline]
+    fn change_event(
+        &mut self,
+        out: &mut Vec<u8>,
+        plan: &Plan,
+        row: &Row<'_>,
+    ) -> Result<(), Rejection> {
+        out.extend_from_slice(b"{\"before\":");
+        // An update has a `before` row only if the server sent the full old row or the old key.
+        if row.has_old() && row.change.old_row != OldRow::Absent {
+            self.open_old_row(out, plan, row)?;
+            out.extend_from_slice(b"},\"after\":");
+        } else {
+            out.extend_from_slice(b"null,\"after\":");
+        }
+        if row.has_new() {
+            self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?;
+            out.push(b'}');
+        } else {
+            out.extend_from_slice(b"null");
+        }
+        self.envelope.write_origin(out, &plan.names, row);
+        self.envelope.write_end(out, &plan.names, row);
+        Ok(())
+    }
+
+    fn flattened(
+        &mut self,
+        out: &mut Vec<u8>,
+        plan: &Plan,
+        flattened: &FlattenedPlan,
+        row: &Row<'_>,
+    ) -> Result<(), Rejection> {
+        match (row.has_new(), flattened.deletes) {
+            (true, _) => self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?,
+            (false, FlattenedDelete::Rewrite) => self.open_old_row(out, plan, row)?,
+            (false, _) => {
+                out.extend_from_slice(b"null");
+                return Ok(());
+            }
+        }
+        let deleted: &[u8] = match (flattened.deletes, row.has_new()) {
+            (FlattenedDelete::Rewrite, true) => b",\"__deleted\":\"false\"",
+            (FlattenedDelete::Rewrite, false) => b",\"__deleted\":\"true\"",
+            _ => b"",
+        };
         let start = out.len();
-        for column in &plan.columns {
-            let value = image.value(column.index);
-            if column.omit_unknown && matches!(value, Value::Text([b'(' | b'[', ..])) {
-                continue;
-            }
-            if out.len() > start {
-                out.push(b',');
-            }
-            out.extend_from_slice(&column.name);
-            match value {
-                Value::Missing => out.extend_from_slice(substitute(column)),
-                value => self.value(out, column, value)?,
-            }
+        out.extend_from_slice(deleted);
+        for (prefix, field) in &flattened.fields {
+            out.extend_from_slice(prefix);
+            self.envelope.write(out, *field, &plan.names, row);
+        }
+        // A table may have no columns.
+        if plan.columns.is_empty() && out.len() > start {
+            out.remove(start);
         }
         out.push(b'}');
         Ok(())
     }
 
-    #[inline]
-    fn value(
-        &mut self,
-        out: &mut Vec<u8>,
-        column: &Column,
-        value: Value<'_>,
-    ) -> Result<(), InvalidValue> {
-        let Value::Text(text) = value else {
-            out.extend_from_slice(b"null");
-            return Ok(());
-        };
-        let invalid = InvalidValue { index: column.index, expected: "a value of its type" };
-        column.kind.write(out, text, &mut self.scratch).ok_or(invalid)
+    fn message(&mut self, out: &mut Vec<u8>, plan: &Plan, row: &Row<'_>) -> Result<(), Rejection> {
+        out.extend_from_slice(b"{\"op\":\"m\",\"ts_ms\":");
+        out.extend_from_slice(self.envelope.now_ms());
+        self.envelope.write_origin(out, &plan.names, row);
+        out.extend_from_slice(b",\"message\":");
+        self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?;
+        out.extend_from_slice(b"}}");
+        Ok(())
     }
 }
 
-fn operation(operation: Operation) -> &'static [u8] {
-    match operation {
-        Operation::Insert => b"c",
-        Operation::Update => b"u",
-        Operation::Delete => b"d",
-        Operation::Truncate => b"t",
-    }
-}
-
-/// Writes the `ts_us` and `ts_ns` fields.
-fn precise_time(out: &mut Vec<u8>, micros: i64) {
-    out.extend_from_slice(b",\"ts_us\":");
-    text::number(out, micros);
-    out.extend_from_slice(b",\"ts_ns\":");
-    text::number(out, i128::from(micros) * 1_000);
+/// Returns the name under which records carry the output column `name`.
+pub(super) fn field_name(options: &DebeziumOptions, name: &str) -> String {
+    Profile { options: options.clone(), keeps_values: false }.field_name(name)
 }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode};
 
 use super::kind::{Kind, Precision};
+use super::profile::Profile;
 use crate::cdc::data_type::number::Numeric;
 use crate::cdc::data_type::temporal::DAY_US;
 use crate::cdc::encode::text::{iso_date, iso_time};
@@ -25,7 +26,7 @@ pub(crate) fn source_text(
     value: &str,
 ) -> Option<String> {
     let has_micros = !(0..=3).contains(&column.detail.type_modifier);
-    match Kind::of(column, options)? {
+    match Kind::of(column, &Profile { options: options.clone(), keeps_values: true })? {
         // These round. A lookup would miss the row, which would then be deleted.
         Kind::Decimal(DecimalMode::Double, _) => None,
         Kind::Time(Precision::Connect) | Kind::Timestamp(Precision::Connect) if has_micros => None,

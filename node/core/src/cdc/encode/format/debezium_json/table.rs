@@ -1,133 +1,167 @@
-//! Precomputes a table's column encodings and the JSON fragments shared by all its Debezium
-//! records.
+//! Precomputes how the changes of one table become keys and values.
 
-use tidewire_shared::spec::{DebeziumOptions, DecimalMode};
+use tidewire_shared::spec::{AddedField, Flatten, FlattenedDelete};
+use tidewire_shared::topic_name;
 
-use super::kind::Kind;
-use super::schema::{self, Schemas};
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::encode::columns::quoted;
-use crate::cdc::schema::Relation;
+use super::column::Column;
+use super::connect::{Schema, Serializer, Type};
+use super::envelope::{self, Field, Names};
+use super::outbox::OutboxPlan;
+use super::profile::Profile;
+use crate::cdc::encode::json;
+use crate::cdc::schema::{Purpose, Relation};
 
 /// The precomputed encoding of one table.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The bytes before the envelope.
-    pub(super) before: Vec<u8>,
-    /// The bytes after the envelope.
-    pub(super) after: Vec<u8>,
     pub(super) columns: Vec<Column>,
-    pub(super) key: Option<Key>,
-    /// From `source` up to the commit time.
-    pub(super) source: Vec<u8>,
-    /// From `db` up to the sequence.
-    pub(super) database: Vec<u8>,
-    /// From `schema` up to the transaction ID.
-    pub(super) names: Vec<u8>,
+    /// The positions of the key columns in `columns`; empty without a key.
+    key_columns: Vec<usize>,
+    pub(super) names: Names,
+    pub(super) key: Serializer,
+    pub(super) value: Serializer,
+    pub(super) shape: Shape,
 }
 
-/// The key of a table.
+/// What a record's value consists of.
 #[derive(Debug)]
-pub(super) struct Key {
-    pub(super) before: Vec<u8>,
-    pub(super) after: Vec<u8>,
-    pub(super) columns: Vec<Column>,
+pub(super) enum Shape {
+    Envelope,
+    Flattened(FlattenedPlan),
+    Outbox(Box<OutboxPlan>),
+    Message,
 }
 
-/// An output column.
-#[derive(Clone, Debug)]
-pub(super) struct Column {
-    /// The column's index in row images.
-    pub(super) index: usize,
-    /// `"name":`
-    pub(super) name: Vec<u8>,
-    pub(super) kind: Kind,
-    /// The substitute for an unchanged TOAST value that was not sent.
-    pub(super) unavailable: Vec<u8>,
-    /// The substitute for a value absent from a partial old row.
-    pub(super) absent: Vec<u8>,
-    /// Whether headers contain the value as a plain number.
-    pub(super) plain_in_header: bool,
-    /// Its type was dropped and `unknownTypes` is off: composite and range values are left out.
-    pub(super) omit_unknown: bool,
-    /// NOT NULL.
-    pub(super) required: bool,
-    /// The field name.
-    pub(super) field: String,
-    /// The default value, as JSON.
-    pub(super) default: Option<Vec<u8>>,
+#[derive(Debug)]
+pub(super) struct FlattenedPlan {
+    pub(super) deletes: FlattenedDelete,
+    /// Each added field with its `"name":`.
+    pub(super) fields: Vec<(Vec<u8>, Field)>,
+    pub(super) headers: Vec<(String, Field, Schema)>,
+    /// The serializer for a delete under [`FlattenedDelete::NullRow`].
+    pub(super) null_row: Serializer,
 }
 
 impl Plan {
-    pub(crate) fn new(database: &str, relation: &Relation, options: &DebeziumOptions) -> Self {
+    pub(super) fn new(database: &str, relation: &Relation, profile: &Profile) -> Self {
         let columns: Vec<_> = (0..relation.columns.len())
-            .filter_map(|index| Column::new(relation, index, options))
+            .filter_map(|index| Column::new(relation, index, profile))
             .collect();
-        let in_key = |index: &usize| columns.iter().find(|column| column.index == *index).cloned();
-        let key: Option<Vec<_>> = relation.key.iter().map(in_key).collect();
-        let key = key.filter(|columns| !columns.is_empty());
-        let prefix = options.topic_prefix.as_deref().unwrap_or_default();
-        let in_key = key.as_deref().unwrap_or_default();
-        let schemas = options.schemas.then(|| Schemas::new(prefix, relation, &columns, in_key));
-        let (before, after) = schema::payload_wrapper(schemas.as_ref().map(|it| &*it.value));
-        let (before_key, after_key) = schema::payload_wrapper(schemas.as_ref().map(|it| &*it.key));
-        let text = |pieces: &[&[u8]]| pieces.concat();
-        Self {
-            before,
-            after,
-            key: key.map(|columns| Key { before: before_key, after: after_key, columns }),
-            columns,
-            source: text(&[
-                b",\"source\":{\"version\":",
-                &quoted(env!("CARGO_PKG_VERSION")),
-                b",\"connector\":\"postgresql\",\"name\":",
-                &quoted(prefix),
-                b",\"ts_ms\":",
-            ]),
-            database: text(&[
-                b",\"db\":",
-                &quoted(relation.database(database)),
-                b",\"sequence\":\"[\\\"",
-            ]),
-            names: text(&[
-                b",\"schema\":",
-                &quoted(&relation.out_name.schema),
-                b",\"table\":",
-                &quoted(&relation.out_name.table),
-                b",\"txId\":",
-            ]),
+        let position = |index: &usize| columns.iter().position(|column| column.index == *index);
+        let key_columns: Vec<_> =
+            relation.key.iter().map(position).collect::<Option<_>>().unwrap_or_default();
+        let mut table = format!("{}.{}", profile.prefix(), relation.out_name);
+        if profile.is_exact() {
+            table = topic_name::sanitize(&table);
         }
+        let name = |suffix: &str| profile.schema_name(&format!("{table}.{suffix}"));
+        let key = || Column::structure(key_columns.iter().map(|at| &columns[*at]));
+        let row = || Column::structure(&columns).named(&name("Value")).optional_if(true);
+        let [keys, values] = profile.encodings();
+        let table_key = || Serializer::new(keys, || key().named(&name("Key")));
+        let (key, value, shape) = match (&relation.purpose, &profile.options.flatten) {
+            (Purpose::Messages, _) => {
+                let key = Serializer::new(keys, || key().named(&message_name("Key")).version(1));
+                (key, Serializer::new(values, || message(&columns, profile)), Shape::Message)
+            }
+            (Purpose::Outbox(route), _) => {
+                let outbox = OutboxPlan::new(
+                    relation,
+                    &route.columns,
+                    &profile.schema_name(&table),
+                    profile,
+                );
+                let [key, value] = [(keys, &outbox.key), (values, &outbox.payload)]
+                    .map(|(encoding, column)| Serializer::new(encoding, || column.schema.clone()));
+                (key, value, Shape::Outbox(Box::new(outbox)))
+            }
+            (Purpose::Table, Some(flatten)) => {
+                let value = Serializer::new(values, || flattened(row(), flatten, profile));
+                let plan = FlattenedPlan::new(flatten, Serializer::new(values, row), profile);
+                (table_key(), value, Shape::Flattened(plan))
+            }
+            (Purpose::Table, None) => {
+                let value = Serializer::new(values, || {
+                    change_event(&row(), profile).named(&name("Envelope"))
+                });
+                (table_key(), value, Shape::Envelope)
+            }
+        };
+        Self { columns, key_columns, names: Names::new(database, relation), key, value, shape }
+    }
+
+    pub(super) fn key_columns(&self) -> impl ExactSizeIterator<Item = &Column> {
+        self.key_columns.iter().map(|at| &self.columns[*at])
     }
 }
 
-impl Column {
-    fn new(relation: &Relation, index: usize, options: &DebeziumOptions) -> Option<Self> {
-        let column = relation.columns.get(index)?;
-        let kind = Kind::of(column, options)?;
-        let mut name = quoted(&column.out_name);
-        name.push(b':');
-        let omit_unknown = kind == Kind::Dropped && !options.unknown_types;
-        let required = column.detail.not_null;
-        let default = column.detail.default.as_deref().and_then(|text| kind.default(text));
-        let absent = match &default {
-            _ if !required => b"null".to_vec(),
-            Some(default) => default.clone(),
-            None => kind.absent(),
-        };
-        Some(Self {
-            index,
-            name,
-            unavailable: kind.unavailable(),
-            absent,
-            plain_in_header: matches!(
-                kind,
-                Kind::Decimal(DecimalMode::Precise, Numeric::Fixed { .. })
-            ),
-            kind,
-            omit_unknown,
-            required,
-            field: column.out_name.clone(),
-            default,
-        })
+fn change_event(row: &Schema, profile: &Profile) -> Schema {
+    let fields = [
+        ("before", row.clone()),
+        ("after", row.clone()),
+        ("source", envelope::source_schema(profile)),
+        ("transaction", envelope::transaction_schema(profile)),
+        ("op", Type::String.required()),
+        ("ts_ms", Type::Int64.optional()),
+        ("ts_us", Type::Int64.optional()),
+        ("ts_ns", Type::Int64.optional()),
+    ];
+    Schema::structure(fields).version(2)
+}
+
+fn message_name(suffix: &str) -> String {
+    format!("io.debezium.connector.postgresql.Message{suffix}")
+}
+
+fn message(columns: &[Column], profile: &Profile) -> Schema {
+    let fields = [
+        ("op", Type::String.required()),
+        ("ts_ms", Type::Int64.optional()),
+        ("source", envelope::source_schema(profile)),
+        ("transaction", envelope::transaction_schema(profile)),
+        ("message", Column::structure(columns).named(&message_name("")).version(1)),
+    ];
+    Schema::structure(fields).named(&message_name("Value")).version(1)
+}
+
+/// Resolves added fields. Like Debezium, it leaves out those that the release does not have.
+fn added<'a>(
+    fields: &'a [AddedField],
+    profile: &'a Profile,
+) -> impl Iterator<Item = (String, Field, Schema)> {
+    fields.iter().filter_map(|AddedField { name, from }| {
+        let (_, field) = Field::all(profile).find(|(path, _)| path == from)?;
+        Some((
+            name.clone(),
+            field,
+            Schema { default: None, ..field.schema(profile).optional_if(true) },
+        ))
+    })
+}
+
+fn flattened(mut row: Schema, flatten: &Flatten, profile: &Profile) -> Schema {
+    if let Type::Struct(fields) = &mut row.kind {
+        fields.extend(
+            (flatten.deletes == FlattenedDelete::Rewrite)
+                .then(|| ("__deleted".to_owned(), Type::String.optional())),
+        );
+        fields.extend(added(&flatten.fields, profile).map(|(name, _, schema)| (name, schema)));
+    }
+    row.optional_if(false)
+}
+
+impl FlattenedPlan {
+    fn new(flatten: &Flatten, null_row: Serializer, profile: &Profile) -> Self {
+        let fields = added(&flatten.fields, profile).map(|(name, field, _)| {
+            let mut prefix = Vec::new();
+            json::member(&mut prefix, &name);
+            (prefix, field)
+        });
+        Self {
+            deletes: flatten.deletes,
+            fields: fields.collect(),
+            headers: added(&flatten.headers, profile).collect(),
+            null_row,
+        }
     }
 }

@@ -4,10 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
+use super::connect::{Schema, Type};
 use super::geometry;
 use super::kind::{Kind, Precision};
 use super::number::{double_of, float};
 use super::temporal::{days, epoch, interval_micros, iso_interval, iso_timestamp};
+use super::vector;
 use crate::cdc::data_type::binary;
 use crate::cdc::data_type::collection::{self, ArrayToken};
 use crate::cdc::data_type::number::{self, Decimal, Numeric};
@@ -38,7 +40,7 @@ impl Kind {
             Self::Bool => boolean(out, binary::boolean(text)?),
             Self::Bit => boolean(out, binary::bit(text)?),
             Self::Float(_) => float(out, text)?,
-            Self::Undetermined => return None,
+            Self::Undetermined | Self::Omitted => return None,
             Self::Dropped if matches!(text, [b'{' | b'[' | b'(', ..] | b"empty") => return None,
             Self::Text(_) | Self::Enum(_) | Self::Dropped => json::string(out, text),
             Self::Decimal(mode, numeric) => decimal(out, text, *mode, *numeric, work)?,
@@ -73,7 +75,14 @@ impl Kind {
                 json::string(out, &work.bytes);
             }
             Self::Array(element) => array(out, text, element, work)?,
-            Self::Vector(_) => vector(out, text),
+            Self::Vector(_) => vector::spaced(out, text),
+            Self::DenseVector(_) => vector::dense(out, text)?,
+            Self::SparseVector => vector::sparse(out, text)?,
+            Self::Geometry { has_extensions } => {
+                geometry::postgis(out, text, *has_extensions, work)?
+            }
+            Self::Geography => geometry::postgis(out, text, false, work)?,
+            Self::Lost { json, .. } => out.extend_from_slice(json),
         }
         Some(())
     }
@@ -103,13 +112,8 @@ impl Kind {
                         // The name-based UUID that Java derives from the marker.
                         json::string(&mut out, b"b68a35a7-17ad-35b3-af2a-ae46edb4545a");
                     }
-                    Self::Integer("int32" | "int64") | Self::Date(Precision::Millis) => {
-                        for (index, byte) in UNAVAILABLE.iter().enumerate() {
-                            if index > 0 {
-                                out.push(b',');
-                            }
-                            texts::number(&mut out, *byte);
-                        }
+                    Self::Integer(Type::Int32 | Type::Int64) | Self::Date(Precision::Millis) => {
+                        return marker_as_numbers();
                     }
                     _ => json::string(&mut out, UNAVAILABLE),
                 }
@@ -118,6 +122,25 @@ impl Kind {
             _ => json::string(&mut out, UNAVAILABLE),
         }
         out
+    }
+
+    /// Like [`Self::unavailable`], for a substitute that must fit `schema`. Returns `None` if none does.
+    pub(super) fn typed_unavailable(&self, schema: &Schema) -> Option<Vec<u8>> {
+        let as_bytes = || Self::Bytes(BinaryMode::Bytes).unavailable();
+        let (scalar, is_array) = match &schema.kind {
+            Type::Array(element) => (&**element, true),
+            _ => (schema, false),
+        };
+        match (&scalar.kind, is_array) {
+            (Type::String, _) | (Type::Map(_), false) => Some(self.unavailable()),
+            (Type::Bytes, _) if scalar.is(Schema::DECIMAL) => None,
+            (Type::Bytes, false) => Some(as_bytes()),
+            (Type::Bytes, true) => Some([b"[", &*as_bytes(), b"]"].concat()),
+            (Type::Int16 | Type::Int32 | Type::Int64 | Type::Float | Type::Double, true) => {
+                Some(marker_as_numbers())
+            }
+            _ => None,
+        }
     }
 
     /// Returns the zero value for a NOT NULL column that is absent from a partial old row.
@@ -148,6 +171,10 @@ impl Kind {
             Self::Polygon => b"((0,0),(1,0),(1,1))",
             Self::Circle => b"<(0,0),0>",
             Self::Array(_) => b"{}",
+            Self::DenseVector(_) => b"[]",
+            // An empty geometry collection.
+            Self::Geometry { .. } | Self::Geography => b"010700000000000000",
+            Self::SparseVector | Self::Lost { .. } | Self::Omitted => b"",
             Self::Text(_) | Self::Enum(_) | Self::Unknown(_) | Self::Bits(_) => b"",
             Self::Hstore(_) | Self::Vector(_) | Self::Dropped | Self::Undetermined => b"",
         };
@@ -350,7 +377,11 @@ fn array(out: &mut Vec<u8>, text: &[u8], element: &Kind, work: &mut Scratch) -> 
     while let Kind::Array(inner) = innermost {
         innermost = inner;
     }
-    let delimiter = if *innermost == Kind::Rectangle { b';' } else { b',' };
+    let delimiter = match innermost {
+        Kind::Rectangle => b';',
+        Kind::Geometry { .. } | Kind::Geography => b':',
+        _ => b',',
+    };
     let mut buffer = std::mem::take(&mut work.element);
     let written = collection::array(text, delimiter, &mut buffer, |token| {
         match token {
@@ -366,8 +397,8 @@ fn array(out: &mut Vec<u8>, text: &[u8], element: &Kind, work: &mut Scratch) -> 
     written
 }
 
-fn vector(out: &mut Vec<u8>, text: &[u8]) {
-    out.push(b'[');
-    out.extend(text.iter().map(|byte| if *byte == b' ' { b',' } else { *byte }));
-    out.push(b']');
+fn marker_as_numbers() -> Vec<u8> {
+    let mut out = Vec::new();
+    json::list(&mut out, b"[]", UNAVAILABLE, |out, byte| texts::number(out, *byte));
+    out
 }

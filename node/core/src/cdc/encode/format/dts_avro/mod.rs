@@ -13,6 +13,7 @@ use tidewire_shared::spec::TimestampUnit;
 use super::{InvalidValue, RecordFormat};
 use crate::cdc::change::{Operation, Transaction, Value};
 use crate::cdc::data_type::LogicalType;
+use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::{json, text};
 use crate::cdc::schema::{Relation, RelationColumn};
@@ -109,7 +110,7 @@ impl RecordFormat for DtsAvro {
         out: &mut Vec<u8>,
         plan: &Plan,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
+    ) -> Result<(), Rejection> {
         avro::long(out, 0);
         avro::long(out, row.ordinal.cast_signed());
         avro::long(out, row.transaction.commit_time_us.div_euclid(self.divisor()));
@@ -266,6 +267,7 @@ mod tests {
                 not_null: true,
                 columns: vec!["id".to_owned()],
             }],
+            purpose: crate::cdc::schema::Purpose::Table,
         }
     }
 

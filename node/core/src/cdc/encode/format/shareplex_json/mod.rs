@@ -3,9 +3,10 @@
 
 pub(super) mod reader;
 
-use super::{InvalidValue, RecordFormat};
+use super::RecordFormat;
 use crate::cdc::change::{OldRow, Operation, Transaction};
 use crate::cdc::encode::columns::{Columns, quoted};
+use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::text;
 use crate::cdc::schema::Relation;
@@ -72,7 +73,7 @@ impl RecordFormat for ShareplexJson {
         out: &mut Vec<u8>,
         plan: &Plan,
         row: &Row<'_>,
-    ) -> Result<(), InvalidValue> {
+    ) -> Result<(), Rejection> {
         let (update, image) = (row.operation == Operation::Update, row.image());
         self.meta(out, plan, row);
         out.extend_from_slice(b",\"data\":");

@@ -1,9 +1,10 @@
-//! Regular expressions that select topics.
+//! Regular expressions that select topics, tables and columns.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
-use regex_lite::{Regex, RegexBuilder};
+use fancy_regex::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde::{Deserialize, Serialize};
@@ -11,27 +12,55 @@ use serde::{Deserialize, Serialize};
 use super::TopicRule;
 
 /// Limits the memory of a compiled expression.
-const COMPILED_BYTES_MAX: usize = 256 << 10;
+const COMPILED_BYTES_MAX: usize = 4 << 20;
 const NAME_CHARACTERS: &str = "xabcdefghijklmnopqrstuvwyz0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ._-";
 
-/// A regular expression that must match a whole topic name. It matches in linear time.
+/// A regular expression that must match a whole name. Without look-around and back-references, it
+/// matches in linear time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct TopicRegex {
+pub struct NameRegex {
     text: String,
-    anchored: Regex,
+    anchored: Arc<Regex>,
 }
 
 /// A string is not a supported regular expression.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("is not a valid regular expression: {0}")]
-pub struct InvalidRegex(regex_lite::Error);
+pub struct InvalidRegex(String);
 
-impl TopicRegex {
+impl NameRegex {
     /// Whether the expression matches all of `name`.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        self.anchored.is_match(name)
+        self.anchored.is_match(name).unwrap_or(false)
+    }
+
+    /// If the expression matches `name`, returns `template` with each `{GROUP}` replaced by the text of
+    /// the group with that number or name.
+    #[must_use]
+    pub fn rewrite(&self, name: &str, template: &str) -> Option<String> {
+        let groups = self.anchored.captures(name).ok()??;
+        Some(fill(template, |group| {
+            let text =
+                group.parse().map_or_else(|_| groups.name(group), |number| groups.get(number));
+            text.map_or("", |it| it.as_str())
+        }))
+    }
+
+    /// Whether the expression has a group with this number or name.
+    #[must_use]
+    pub fn has_group(&self, group: &str) -> bool {
+        match group.parse::<usize>() {
+            Ok(number) => number < self.anchored.captures_len(),
+            Err(_) => self.anchored.capture_names().any(|name| name == Some(group)),
+        }
+    }
+
+    /// Whether the expression needs more than RE2 syntax, which is all that release 0.2.0 reads.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        ParserBuilder::new().unicode(false).utf8(false).build().parse(&self.text).is_err()
     }
 
     /// Returns the expression as it was written.
@@ -45,7 +74,7 @@ impl TopicRegex {
     pub fn renamed(&self, template: &str) -> String {
         let text = self.text.trim_start_matches('^').trim_end_matches('$');
         let literals: Vec<_> =
-            template.split(TopicRule::SAME_NAME).map(regex_lite::escape).collect();
+            template.split(TopicRule::SAME_NAME).map(regex_syntax::escape).collect();
         literals.join(&format!("(?:{text})"))
     }
 
@@ -55,6 +84,19 @@ impl TopicRegex {
         let syntax = ParserBuilder::new().unicode(false).utf8(false).build().parse(&self.text);
         example(&syntax.ok()?).filter(|name| self.matches(name))
     }
+}
+
+/// Replaces each `{NAME}` in `template`. The replacements are not searched again.
+pub fn fill<T: AsRef<str>>(template: &str, mut value: impl FnMut(&str) -> T) -> String {
+    let mut parts = template.split('{');
+    let mut filled = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once('}') {
+            Some((name, rest)) => filled.extend([value(name).as_ref(), rest]),
+            None => filled.extend(["{", part]),
+        }
+    }
+    filled
 }
 
 fn example(syntax: &Hir) -> Option<String> {
@@ -79,46 +121,47 @@ fn example(syntax: &Hir) -> Option<String> {
     }
 }
 
-impl TryFrom<String> for TopicRegex {
+impl TryFrom<String> for NameRegex {
     type Error = InvalidRegex;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let compile = |text: &str| {
-            RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().map_err(InvalidRegex)
+            let compiled = RegexBuilder::new(text).delegate_size_limit(COMPILED_BYTES_MAX).build();
+            compiled.map_err(|error| InvalidRegex(error.to_string()))
         };
         // Text such as `a)|(b` is valid only between the anchors' parentheses.
         compile(&text)?;
-        Ok(Self { anchored: compile(&format!("^(?:{text})$"))?, text })
+        Ok(Self { anchored: Arc::new(compile(&format!("^(?:{text})$"))?), text })
     }
 }
 
-impl From<TopicRegex> for String {
-    fn from(regex: TopicRegex) -> Self {
+impl From<NameRegex> for String {
+    fn from(regex: NameRegex) -> Self {
         regex.text
     }
 }
 
-impl PartialEq for TopicRegex {
+impl PartialEq for NameRegex {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
     }
 }
 
-impl Eq for TopicRegex {}
+impl Eq for NameRegex {}
 
-impl PartialOrd for TopicRegex {
+impl PartialOrd for NameRegex {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for TopicRegex {
+impl Ord for NameRegex {
     fn cmp(&self, other: &Self) -> Ordering {
         self.text.cmp(&other.text)
     }
 }
 
-impl Hash for TopicRegex {
+impl Hash for NameRegex {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.text.hash(state);
     }
@@ -128,7 +171,7 @@ impl Hash for TopicRegex {
 mod tests {
     use super::*;
 
-    fn regex(text: &str) -> TopicRegex {
+    fn regex(text: &str) -> NameRegex {
         text.to_owned().try_into().unwrap()
     }
 
@@ -141,8 +184,8 @@ mod tests {
 
     #[test]
     fn rejects_invalid_and_oversized_expressions() {
-        for text in ["a)|(b", "[a", "(?!tmp).*", "((a{99}){99}){99}"] {
-            assert!(TopicRegex::try_from(text.to_owned()).is_err(), "{text}");
+        for text in ["a)|(b", "[a", "((a{99}){99}){99}"] {
+            assert!(NameRegex::try_from(text.to_owned()).is_err(), "{text}");
         }
     }
 

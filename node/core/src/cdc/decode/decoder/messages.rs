@@ -1,0 +1,107 @@
+//! Turns logical decoding messages into inserts into a table with the columns `prefix` and `content`, so
+//! that they are partitioned, limited and rejected like rows.
+
+use std::sync::Arc;
+
+use tidewire_shared::spec::{MessageRecords, TableName};
+
+use super::super::DecodeError;
+use super::super::pgoutput::LogicalMessage;
+use super::super::rows::{self, Images};
+use super::changes::append;
+use super::{Decoder, OpenTransaction};
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Operation, Transaction, TransactionKind};
+use crate::cdc::schema::{ColumnDetail, Purpose, Relation, RelationColumn};
+
+const TEXT: u32 = 25;
+const BYTEA: u32 = 17;
+
+impl Decoder {
+    pub(super) fn logical_message(
+        &mut self,
+        message: LogicalMessage<'_>,
+        length: u64,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        let Some((selection, topic)) = &self.options.messages else { return Ok(()) };
+        let (is_selected, topic) = (selection.selects(message.prefix), *topic);
+        let mut alone;
+        let relation =
+            Arc::clone(self.message_relation.get_or_insert_with(|| Arc::new(relation(topic))));
+        let open = if message.is_transactional {
+            let Some(open) = self.count(length)? else { return Ok(()) };
+            open.heartbeats += u64::from(message.prefix == MessageRecords::HEARTBEAT_PREFIX);
+            open
+        } else if self.open.is_none() && self.resume.is_none() && message.lsn > self.lsn {
+            (self.lsn, self.previous_commit) = (message.lsn, Some(message.lsn));
+            self.taken = if is_selected { message.lsn } else { self.taken };
+            // Its identity must differ from that of a commit record that starts where it ends.
+            let before = tidewire_shared::Lsn(message.lsn.0 - 1);
+            alone = OpenTransaction::new(Transaction::new(
+                TransactionKind::Message,
+                before,
+                self.last_commit_time_us,
+                self.previous_commit,
+            ));
+            alone.lsn = message.lsn;
+            &mut alone
+        } else {
+            return Ok(());
+        };
+        if is_selected {
+            let images = copy(message, batch)
+                .map_err(|reason| DecodeError::malformed(message.lsn, reason))?;
+            let known = batch.relations.iter().position(|it| Arc::ptr_eq(it, &relation));
+            let index = known.unwrap_or_else(|| {
+                batch.relations.push(relation);
+                batch.relations.len() - 1
+            });
+            append(
+                Operation::Insert,
+                images,
+                u32::try_from(index).unwrap_or(u32::MAX),
+                open,
+                batch,
+            );
+        }
+        Ok(())
+    }
+}
+
+fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<Images, String> {
+    let start = rows::end_of(&batch.columns)?;
+    batch.columns.push(rows::text_column(batch.bytes.len(), message.prefix.len())?);
+    batch.bytes.extend_from_slice(message.prefix.as_bytes());
+    batch.columns.push(rows::append_hex(message.content, &mut batch.bytes)?);
+    Ok(Images { old: start, new: start, ..Images::NONE })
+}
+
+fn relation(topic: u16) -> Relation {
+    let column = |name: &str, type_oid| RelationColumn {
+        name: name.to_owned(),
+        out_name: name.to_owned(),
+        type_oid,
+        type_kind: 'b',
+        type_name: String::new(),
+        in_identity: true,
+        detail: ColumnDetail::default(),
+    };
+    Relation {
+        oid: 0,
+        name: TableName {
+            schema: "pg_catalog".to_owned(),
+            table: "pg_logical_emit_message".to_owned(),
+        },
+        out_name: TableName { schema: String::new(), table: String::new() },
+        out_database: None,
+        topic,
+        purpose: Purpose::Messages,
+        identity: 'f',
+        columns: vec![column("prefix", TEXT), column("content", BYTEA)],
+        key: vec![0],
+        key_known: true,
+        partition_columns: vec![0],
+        unique_keys: Vec::new(),
+    }
+}

@@ -1,0 +1,313 @@
+//! Walks a batch in one format: its changes, the markers around them, and what was already delivered.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use tidewire_shared::Lsn;
+use tidewire_shared::spec::{KeyChange, RecordKey, SnapshotMarker, TableName};
+
+use super::columns::Columns;
+use super::dead_letter::DeadLetterWriter;
+use super::delivered::{DeliveredFilter, Seen};
+use super::format::RecordFormat;
+use super::marker::{EventCounts, Marker};
+use super::partition::JavaHash;
+use super::partitioner::Partitioner;
+use super::rejection::Rejection;
+use super::row::Row;
+use super::writer::{RecordWriter, TablePlan};
+use super::{EncodeConfig, EncodeError, EncodedBatch, SchemaRequest};
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Change, Operation, Transaction, TransactionKind};
+use crate::cdc::transform::Router;
+
+/// Erases the format type of a [`BatchEncoder`].
+pub(super) trait EncodeBatch: Debug + Send {
+    fn encode(
+        &mut self,
+        batch: &ChangeBatch,
+        now_us: i64,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError>;
+    fn provide_schema(&mut self, request: &SchemaRequest, id: u32);
+    fn take_warnings(&mut self) -> Vec<String>;
+}
+
+#[derive(Debug)]
+pub(super) struct BatchEncoder<F: RecordFormat> {
+    writer: RecordWriter<F>,
+    identity_headers: bool,
+    marks_snapshots: bool,
+    database: String,
+    transaction_topic: Option<u16>,
+    /// The topic and the interval in microseconds.
+    heartbeats: Option<(u16, i64)>,
+    delivered: DeliveredFilter,
+    state: State,
+    /// The latest plan of each table, by OID.
+    plans: HashMap<u32, Arc<TablePlan<F>>>,
+    /// The plans for the current batch, indexed like its relations.
+    batch_plans: Vec<Arc<TablePlan<F>>>,
+}
+
+/// What a batch changes only if all of it can be encoded.
+#[derive(Clone, Debug, Default)]
+struct State {
+    next_ordinal: u64,
+    /// The number of whole intervals since 1970 at the last heartbeat.
+    last_heartbeat: i64,
+    /// The `final_lsn` of the last transaction whose start was written.
+    begun: Lsn,
+    seen: Seen,
+}
+
+impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
+    fn encode(
+        &mut self,
+        batch: &ChangeBatch,
+        now_us: i64,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        self.plan(batch);
+        self.writer.format.begin_batch(now_us);
+        (out.next_ordinal, out.end) = (self.state.next_ordinal, batch.end);
+        let before = (self.state.clone(), self.writer.counts.clone());
+        if let Err(error) = self.records(batch, now_us, out) {
+            (self.state, self.writer.counts) = before;
+            return Err(error);
+        }
+        self.state.next_ordinal = out.next_ordinal;
+        out.tables.clone_from(&batch.tables);
+        out.schema_changes.clone_from(&batch.schema_changes);
+        out.identity_headers = self.identity_headers;
+        out.counters.records = out.records.len() as u64;
+        out.counters.bytes = out.buf.len() as u64;
+        out.counters.transactions = batch.end.transactions;
+        out.counters.filtered = batch.end.filtered;
+        Ok(())
+    }
+
+    fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
+        self.writer.format.provide_schema(request, id);
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        self.writer.format.take_warnings()
+    }
+}
+
+impl<F: RecordFormat> BatchEncoder<F> {
+    pub(super) fn new(format: F, config: EncodeConfig, partitions: Vec<i32>) -> Self {
+        let (options, topics) = (&config.format.debezium, config.context.tables.topics());
+        let index = |topic: &String| u16::try_from(topics.iter().position(|it| it == topic)?).ok();
+        let transaction_topic = options.transactions.as_ref().and_then(|it| index(&it.topic));
+        let heartbeats = options.heartbeats.as_ref().and_then(|it| {
+            Some((
+                index(&it.topic)?,
+                i64::try_from(it.interval.duration().as_micros()).ok()?.max(1),
+            ))
+        });
+        let partitioner = Partitioner {
+            policy: config.partition,
+            record_key: config.format.key,
+            key_splits: F::SPLITS_ON_KEY_CHANGE,
+        };
+        let record_bytes = usize::try_from(config.record_bytes).unwrap_or(usize::MAX);
+        let dead_letters = config.dead_letters.map(|destination| {
+            let partitions = partitions.get(usize::from(destination.topic)).copied().unwrap_or(1);
+            DeadLetterWriter { destination, partitions, partitioner, record_bytes }
+        });
+        Self {
+            writer: RecordWriter {
+                format,
+                partitioner,
+                partitions,
+                router: Router::new(&config.context.tables),
+                key_change: config.key_change,
+                record_bytes,
+                dead_letters,
+                counts: transaction_topic.map(|_| EventCounts::default()),
+            },
+            identity_headers: config.format.identity_headers,
+            marks_snapshots: match config.snapshot_marker {
+                SnapshotMarker::Auto => F::MARKS_SNAPSHOTS,
+                marker => marker == SnapshotMarker::Init,
+            },
+            database: config.database,
+            transaction_topic,
+            heartbeats,
+            delivered: DeliveredFilter::new(config.context.already_delivered, topics),
+            state: State { next_ordinal: config.next_ordinal, ..State::default() },
+            plans: HashMap::new(),
+            batch_plans: Vec::new(),
+        }
+    }
+
+    pub(super) fn splits_key_changes(&self) -> bool {
+        self.writer.key_change == KeyChange::Split && self.writer.partitioner.may_split()
+    }
+
+    pub(super) fn counts_changes(&self) -> bool {
+        self.transaction_topic.is_some() || self.delivered.reaches(Lsn::ZERO)
+    }
+
+    /// Looks up or builds the plan for each relation in the batch.
+    fn plan(&mut self, batch: &ChangeBatch) {
+        self.batch_plans.clear();
+        for relation in batch.relations() {
+            let build = || {
+                Arc::new(TablePlan {
+                    relation: Arc::clone(relation),
+                    table_hash: JavaHash::of(&format!("{}.{}", self.database, relation.name)),
+                    key: Columns::key(relation),
+                    format: self.writer.format.plan(&self.database, relation),
+                })
+            };
+            let plan = self.plans.entry(relation.oid).or_insert_with(build);
+            if !Arc::ptr_eq(&plan.relation, relation) {
+                *plan = build();
+            }
+            self.batch_plans.push(Arc::clone(plan));
+        }
+    }
+
+    fn records(
+        &mut self,
+        batch: &ChangeBatch,
+        now_us: i64,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        let mut changes = batch.changes().iter().peekable();
+        for (index, transaction) in (0..).zip(batch.transactions()) {
+            self.writer.format.begin_transaction(transaction);
+            while let Some(change) = changes.next_if(|change| change.transaction == index) {
+                if self.transaction_topic.is_some()
+                    && transaction.kind == TransactionKind::Committed
+                    && std::mem::replace(&mut self.state.begun, transaction.final_lsn)
+                        != transaction.final_lsn
+                    && !change.is_replayed
+                {
+                    self.boundary(transaction, transaction.begin_lsn, None, out)?;
+                }
+                self.change(batch, transaction, change, out)?;
+            }
+            if let Some((end, counts)) = transaction.end_lsn.zip(self.writer.counts.as_mut()) {
+                let counts = std::mem::take(counts);
+                self.boundary(transaction, end, Some(&counts), out)?;
+            }
+        }
+        if let Some(change) = changes.next() {
+            return Err(orphaned_change(batch, change));
+        }
+        if let Some((topic, interval)) = self.heartbeats
+            && std::mem::replace(&mut self.state.last_heartbeat, now_us / interval)
+                != now_us / interval
+        {
+            self.marker(&Marker::Heartbeat, topic, out)?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn change(
+        &mut self,
+        batch: &ChangeBatch,
+        transaction: &Transaction,
+        change: &Change,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        let plan = self
+            .batch_plans
+            .get(change.relation as usize)
+            .ok_or_else(|| orphaned_change(batch, change))?;
+        let is_snapshot = transaction.is_snapshot();
+        let numbered = Change { sequence: out.next_ordinal, ..*change };
+        let change = if is_snapshot { &numbered } else { change };
+        let row = Row {
+            operation: change.operation,
+            old: batch.old_image(change),
+            new: batch.new_image(change),
+            relation: &plan.relation,
+            change,
+            transaction,
+            ordinal: out.next_ordinal,
+            marked: self.marks_snapshots && is_snapshot && change.operation == Operation::Insert,
+            topic: plan.relation.topic,
+            is_keyed: self.writer.partitioner.record_key == RecordKey::Json,
+            order: None,
+        };
+        out.has_snapshot_rows |= is_snapshot;
+        if is_snapshot || !(change.is_replayed || self.delivered.reaches(change.lsn)) {
+            return self.writer.write(plan, &row, out);
+        }
+        let (first, counters) = (out.records.len(), out.counters);
+        self.writer.write(plan, &row, out)?;
+        let (at, seen) = ((transaction, change.lsn), &mut self.state.seen);
+        let is_delivered =
+            self.delivered.covers_change(seen, at, out.records.len() - first) || change.is_replayed;
+        out.remove_from(first, |record| {
+            self.delivered.covers_record(seen, at, record) || is_delivered
+        });
+        if out.records.len() == first {
+            out.counters = counters;
+        }
+        Ok(())
+    }
+
+    fn boundary(
+        &mut self,
+        transaction: &Transaction,
+        lsn: Lsn,
+        counts: Option<&EventCounts>,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        let Some(topic) = self.transaction_topic else { return Ok(()) };
+        self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
+        let (at, seen) = ((transaction, lsn), &mut self.state.seen);
+        let is_delivered = self.delivered.covers_boundary(at);
+        out.remove_from(out.records.len() - 1, |record| {
+            self.delivered.covers_record(seen, at, record) || is_delivered
+        });
+        Ok(())
+    }
+
+    fn marker(
+        &mut self,
+        marker: &Marker<'_>,
+        topic: u16,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        self.writer.marker(marker, topic, out).map_err(|rejection| EncodeError {
+            need: if let Rejection::Needs(need) = rejection { Some(need) } else { None },
+            ..internal(None, out.end.lsn, "a heartbeat or transaction record cannot be written")
+        })
+    }
+}
+
+/// Reports a change whose table or transaction is missing from its batch, which indicates a decoder
+/// bug.
+#[cold]
+fn orphaned_change(batch: &ChangeBatch, change: &Change) -> EncodeError {
+    let table = batch.relation(change).map(|relation| relation.name.clone());
+    EncodeError {
+        sequence: change.sequence,
+        ..internal(
+            table,
+            batch.end.lsn,
+            "the change's table or transaction is missing from its batch",
+        )
+    }
+}
+
+fn internal(table: Option<TableName>, lsn: Lsn, message: &str) -> EncodeError {
+    EncodeError {
+        table: table.unwrap_or_else(|| TableName { schema: String::new(), table: String::new() }),
+        lsn,
+        sequence: 0,
+        key_hash: 0,
+        message: message.to_owned(),
+        remedy: "report this as a bug",
+        need: None,
+    }
+}

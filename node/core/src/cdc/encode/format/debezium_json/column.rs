@@ -1,0 +1,254 @@
+//! Writes the columns of a row, with the substitutes for values that are missing or that a schema cannot hold.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tidewire_shared::spec::DecimalMode;
+
+use super::connect::{Schema, Type};
+use super::kind::Kind;
+use super::profile::Profile;
+use super::value::Scratch;
+use crate::cdc::batch::Image;
+use crate::cdc::change::Value;
+use crate::cdc::encode::format::InvalidValue;
+use crate::cdc::encode::json;
+use crate::cdc::encode::rejection::Rejection;
+use crate::cdc::schema::{Relation, RelationColumn};
+use crate::cdc::transform::ColumnMask;
+
+const NULL: &[u8] = b"null";
+
+/// An output column.
+#[derive(Debug)]
+pub(super) struct Column {
+    /// The column's index in row images.
+    pub(super) index: usize,
+    /// The field name.
+    pub(super) field: String,
+    /// `"name":`
+    pub(super) name: Vec<u8>,
+    pub(super) kind: Kind,
+    pub(super) schema: Schema,
+    /// What NULL is written as.
+    null: Vec<u8>,
+    /// The substitute for an unchanged TOAST value that was not sent, if the schema allows one.
+    unavailable: Option<Vec<u8>>,
+    /// The substitute for a value absent from a partial old row.
+    absent: Vec<u8>,
+    /// Whether some values of its type need [`Self::substitute`].
+    has_substitutes: bool,
+    /// Its type was dropped and `unknownTypes` is off: composite and range values are left out.
+    omit_unknown: bool,
+    /// `SCHEMA.TABLE.COLUMN`, and whether a lost value has been reported.
+    loss: (String, AtomicBool),
+}
+
+/// Why a row image lacks a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Missing {
+    /// It is an unchanged TOAST value.
+    Unavailable,
+    /// The image has only the replica identity.
+    Absent,
+}
+
+/// Working space, and the warnings for the task's log.
+#[derive(Debug, Default)]
+pub(super) struct Values {
+    scratch: Scratch,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Column {
+    /// Returns `None` if the column is omitted from records.
+    pub(super) fn new(relation: &Relation, index: usize, profile: &Profile) -> Option<Self> {
+        Some(Self::of_kind(
+            relation,
+            index,
+            Kind::of(relation.columns.get(index)?, profile)?,
+            profile,
+        ))
+    }
+
+    /// Like [`Self::new`], but writes a column that would be omitted as text.
+    pub(super) fn required(relation: &Relation, index: usize, profile: &Profile) -> Self {
+        Self::new(relation, index, profile)
+            .unwrap_or_else(|| Self::of_kind(relation, index, Kind::Text(""), profile))
+    }
+
+    fn of_kind(relation: &Relation, index: usize, kind: Kind, profile: &Profile) -> Self {
+        let column = &relation.columns[index];
+        let (field, mut name) = (profile.field_name(&column.out_name), Vec::new());
+        json::name(&mut name, &field);
+        let mut schema = kind.schema(profile);
+        schema.is_optional |= !column.detail.not_null;
+        schema.default = kind.default(column, profile);
+        let null = schema
+            .default
+            .clone()
+            .filter(|_| profile.null_as_default())
+            .unwrap_or_else(|| NULL.to_vec());
+        let mut absent = match column.detail.not_null {
+            true => schema.default.clone().unwrap_or_else(|| kind.absent()),
+            false => null.clone(),
+        };
+        let mut unavailable = match (profile.is_typed(), profile.is_exact()) {
+            (false, _) => Some(kind.unavailable()),
+            (true, false) => kind.typed_unavailable(&schema),
+            (true, true) => kind.typed_unavailable(&schema).filter(|it| *it == kind.unavailable()),
+        };
+        if let Some(mask) = column.detail.mask.as_deref().filter(|_| profile.is_exact()) {
+            schema = match mask {
+                ColumnMask::Truncate(length) => schema.with("truncateLength", length),
+                _ => schema.with("masked", true),
+            };
+            if schema.kind == Type::String {
+                unavailable
+                    .iter_mut()
+                    .chain(column.detail.not_null.then_some(&mut absent))
+                    .for_each(|it| mask_json(it, mask, column));
+            }
+        }
+        let has_substitutes = profile.is_typed()
+            && matches!(
+                kind,
+                Kind::Decimal(DecimalMode::Precise, _) | Kind::Array(_) | Kind::Lost { .. }
+            );
+        let omit_unknown = kind == Kind::Dropped && !profile.options.unknown_types;
+        let loss = (format!("{}.{}", relation.name, column.name), AtomicBool::new(false));
+        Self {
+            index,
+            field,
+            name,
+            kind,
+            schema,
+            null,
+            unavailable,
+            absent,
+            has_substitutes,
+            omit_unknown,
+            loss,
+        }
+    }
+
+    /// Returns the schema of a structure with these columns.
+    pub(super) fn structure<'c>(columns: impl IntoIterator<Item = &'c Self>) -> Schema {
+        Schema::structure(columns.into_iter().map(|it| (&it.field, it.schema.clone())))
+    }
+
+    /// Whether `value` is written as null.
+    pub(super) fn is_null(&self, value: Value<'_>) -> bool {
+        value == Value::Null && self.null == NULL
+    }
+}
+
+/// Debezium also masks its own substitutes.
+fn mask_json(substitute: &mut Vec<u8>, mask: &ColumnMask, column: &RelationColumn) {
+    if let Ok(text) = serde_json::from_slice::<String>(substitute) {
+        let mut masked = Vec::new();
+        mask.apply(column, text.as_bytes(), &mut masked);
+        substitute.clear();
+        json::string(substitute, &masked);
+    }
+}
+
+impl Values {
+    /// Writes the columns as the members of an object, without its closing brace.
+    #[inline]
+    pub(super) fn open_row<'c>(
+        &mut self,
+        out: &mut Vec<u8>,
+        columns: impl IntoIterator<Item = &'c Column>,
+        image: Image<'_>,
+        missing: Missing,
+    ) -> Result<(), Rejection> {
+        out.push(b'{');
+        let start = out.len();
+        for column in columns {
+            let value = image.value(column.index);
+            if column.omit_unknown && matches!(value, Value::Text([b'(' | b'[', ..])) {
+                continue;
+            }
+            if out.len() > start {
+                out.push(b',');
+            }
+            out.extend_from_slice(&column.name);
+            match (value, missing) {
+                (Value::Missing, Missing::Absent) => out.extend_from_slice(&column.absent),
+                _ => self.write(out, column, value)?,
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn write(
+        &mut self,
+        out: &mut Vec<u8>,
+        column: &Column,
+        value: Value<'_>,
+    ) -> Result<(), Rejection> {
+        match (value, &column.unavailable) {
+            (Value::Null, _) => out.extend_from_slice(&column.null),
+            (Value::Missing, Some(unavailable)) => out.extend_from_slice(unavailable),
+            (Value::Missing, None) => return self.lose(out, column, "an unchanged TOASTed value"),
+            (Value::Text(text), _)
+                if column.has_substitutes && self.substitute(out, column, text)? => {}
+            (Value::Text(text), _) => {
+                let invalid = InvalidValue { index: column.index, expected: "a value of its type" };
+                column.kind.write(out, text, &mut self.scratch).ok_or(invalid)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a value that the column's schema cannot hold. Returns whether it wrote a substitute.
+    fn substitute(
+        &mut self,
+        out: &mut Vec<u8>,
+        column: &Column,
+        text: &[u8],
+    ) -> Result<bool, Rejection> {
+        let (scalar, is_array) = match &column.kind {
+            Kind::Array(element) => (&**element, true),
+            kind => (kind, false),
+        };
+        match scalar {
+            Kind::Decimal(DecimalMode::Precise, _)
+                if memchr::memchr2(b'a', b'I', text).is_some() =>
+            {
+                return self.lose(out, column, "NaN or an infinity").map(|()| true);
+            }
+            Kind::Lost { .. } => {
+                self.warn(column, "Debezium does not deliver the values of its type")
+            }
+            _ if is_array && text.starts_with(b"{{") => {
+                self.warn(column, "its schema cannot describe an array with several dimensions")
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
+    /// Writes NULL in place of `what`.
+    #[cold]
+    fn lose(
+        &mut self,
+        out: &mut Vec<u8>,
+        column: &Column,
+        what: &'static str,
+    ) -> Result<(), Rejection> {
+        if !column.schema.is_optional && column.null == NULL {
+            return Err(Rejection::Unrepresentable(column.index, what));
+        }
+        self.warn(column, &format!("its schema cannot hold {what}, which is delivered as NULL"));
+        out.extend_from_slice(&column.null);
+        Ok(())
+    }
+
+    fn warn(&mut self, Column { loss: (name, is_reported), .. }: &Column, cause: &str) {
+        if !is_reported.swap(true, Ordering::Relaxed) {
+            self.warnings.push(format!("consumers lose a value of column {name}: {cause}"));
+        }
+    }
+}

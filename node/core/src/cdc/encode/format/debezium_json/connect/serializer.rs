@@ -1,0 +1,147 @@
+//! Turns a JSON payload into a key or value in the task's encoding.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use tidewire_shared::spec::Encoding;
+
+use super::text::{self, Style};
+use super::{Scanner, Schema, avro, avro_schema};
+use crate::cdc::encode::error::Need;
+use crate::cdc::encode::json;
+use crate::cdc::encode::rejection::Rejection;
+
+/// The schema IDs that are remembered. Expanded outbox payloads can have any number of schemas.
+const IDS_MAX: usize = 200_000;
+
+/// The keys or the values of one topic, which a registry keeps the schemas of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Subject {
+    /// Index of the topic in [`crate::cdc::schema::TaskTables::topics`].
+    pub topic: u16,
+    /// Whether these are the keys.
+    pub is_key: bool,
+}
+
+/// An Avro schema whose ID the encoder needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaRequest {
+    /// Where the schema is used.
+    pub subject: Subject,
+    /// The schema as JSON.
+    pub schema: Arc<str>,
+    hash: u64,
+}
+
+/// The precomputed encoding of one schema.
+#[derive(Debug)]
+pub(crate) enum Serializer {
+    Json,
+    /// Holds the text before the payload.
+    JsonWithSchema(Vec<u8>),
+    Avro {
+        schema: Schema,
+        text: Arc<str>,
+        hash: u64,
+    },
+    String(Schema),
+}
+
+impl Serializer {
+    pub(crate) fn new(encoding: Encoding, schema: impl FnOnce() -> Schema) -> Self {
+        match encoding {
+            Encoding::Json => Self::Json,
+            Encoding::JsonWithSchema => {
+                let mut prefix = b"{\"schema\":".to_vec();
+                schema().write_json(&mut prefix, None);
+                json::member(&mut prefix, "payload");
+                Self::JsonWithSchema(prefix)
+            }
+            Encoding::Avro => {
+                let (schema, mut hasher) = (schema(), DefaultHasher::new());
+                let text = avro_schema::text(&schema);
+                text.hash(&mut hasher);
+                Self::Avro { schema, text: text.into(), hash: hasher.finish() }
+            }
+            Encoding::String => Self::String(schema()),
+        }
+    }
+
+    /// Whether a null payload is written as JSON. Otherwise the key or value itself is null.
+    pub(crate) fn writes_null(&self) -> bool {
+        matches!(self, Self::Json | Self::JsonWithSchema(_))
+    }
+
+    /// Writes what precedes the payload, and returns the marks for [`Serializers::finish`].
+    #[inline]
+    pub(crate) fn begin(&self, out: &mut Vec<u8>) -> usize {
+        let start = out.len();
+        if let Self::JsonWithSchema(prefix) = self {
+            out.extend_from_slice(prefix);
+        }
+        start
+    }
+}
+
+/// The state that all serializers of an encoder share.
+#[derive(Debug, Default)]
+pub(crate) struct Serializers {
+    /// Whether JSON keys get the escapes of Java's JsonConverter.
+    pub(crate) java_keys: bool,
+    ids: HashMap<(Subject, u64), u32>,
+    payload: Vec<u8>,
+}
+
+impl Serializers {
+    pub(crate) fn provide(&mut self, request: &SchemaRequest, id: u32) {
+        if self.ids.len() >= IDS_MAX {
+            self.ids.clear();
+        }
+        self.ids.insert((request.subject, request.hash), id);
+    }
+
+    /// Completes the key or value that began at `start`, now that its payload follows.
+    #[inline]
+    pub(crate) fn finish(
+        &mut self,
+        out: &mut Vec<u8>,
+        serializer: &Serializer,
+        start: usize,
+        subject: Subject,
+    ) -> Result<(), Rejection> {
+        if let Serializer::JsonWithSchema(_) = serializer {
+            out.push(b'}');
+        }
+        let has_java_escapes = || {
+            self.java_keys
+                && subject.is_key
+                && (!out[start..].is_ascii() || memchr::memchr(b'\\', &out[start..]).is_some())
+        };
+        if serializer.writes_null() && !has_java_escapes() {
+            return Ok(());
+        }
+        self.payload.clear();
+        self.payload.extend_from_slice(&out[start..]);
+        out.truncate(start);
+        let mut payload = Scanner(&self.payload);
+        let converted = match serializer {
+            Serializer::Json | Serializer::JsonWithSchema(_) => {
+                json::with_java_escapes(out, &self.payload);
+                Some(())
+            }
+            Serializer::String(schema) => text::write(out, schema, &mut payload, Style::Java),
+            Serializer::Avro { schema, text, hash } => {
+                let request = || SchemaRequest { subject, schema: Arc::clone(text), hash: *hash };
+                let id = self
+                    .ids
+                    .get(&(subject, *hash))
+                    .ok_or_else(|| Rejection::Needs(Box::new(Need::Schema(request()))))?;
+                out.push(0);
+                out.extend(id.to_be_bytes());
+                avro::write(out, schema, &mut payload)
+            }
+        };
+        converted.ok_or(Rejection::OutsideSchema)
+    }
+}

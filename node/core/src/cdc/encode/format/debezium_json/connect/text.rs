@@ -1,0 +1,163 @@
+//! Converts a JSON payload to the text that Connect's StringConverter and header converter write.
+
+use super::scanner::{self, Scanner, Token};
+use super::{Schema, Type};
+use crate::cdc::data_type::temporal::DAY_US;
+use crate::cdc::encode::text::{civil_date, iso_date, iso_time, number};
+
+const DAY_MS: i64 = DAY_US / 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Style {
+    /// Java's `toString`, as in `Struct{id=1,tags=[a, b]}`.
+    Java,
+    /// A header's whole value, in which a string has no quotes.
+    Header,
+    /// A part of a header's value, as in `{"id":1,"tags":["a","b"]}`.
+    InHeader,
+}
+
+/// Appends the next value of `json`. Returns `None` if it does not fit `schema`.
+pub(crate) fn write(
+    out: &mut Vec<u8>,
+    schema: &Schema,
+    json: &mut Scanner<'_>,
+    style: Style,
+) -> Option<()> {
+    let inner = if style == Style::Java { style } else { Style::InHeader };
+    let (comma, colon): (&[u8], u8) =
+        if style == Style::Java { (b", ", b'=') } else { (b",", b':') };
+    match (&schema.kind, json.next()?) {
+        (_, Token::Null) => out.extend_from_slice(b"null"),
+        (_, Token::Boolean(value)) => out.extend_from_slice(if value { b"true" } else { b"false" }),
+        (_, Token::Number(text)) if schema.is(Schema::DATE) => {
+            date(out, scanner::parse::<i64>(text)? * DAY_MS, style)
+        }
+        (_, Token::Number(text)) if schema.is(Schema::TIME) || schema.is(Schema::TIMESTAMP) => {
+            date(out, scanner::parse(text)?, style)
+        }
+        (_, Token::Number(text)) | (Type::Float | Type::Double, Token::String(text)) => {
+            out.extend_from_slice(text)
+        }
+        (_, Token::String(text)) if schema.is(Schema::DECIMAL) => {
+            decimal(out, text, schema.parameter("scale")?.parse().ok()?)?
+        }
+        (_, Token::String(text)) => string(out, style, |out| scanner::unescape(out, text))?,
+        (Type::Array(items), Token::Array) => {
+            list(out, json, (b"[]", comma), |out, json| write(out, items, json, inner))?
+        }
+        (Type::Map(parts), _) => list(out, json, (b"{}", comma), |out, json| {
+            let is_pair = json.accept(Token::Array);
+            write(out, &parts[0], json, inner)?;
+            out.push(colon);
+            write(out, &parts[1], json, inner)?;
+            (!is_pair || json.accept(Token::End)).then_some(())
+        })?,
+        (Type::Struct(fields), Token::Object) => {
+            out.extend_from_slice(if style == Style::Java { b"Struct{" } else { b"{" });
+            let start = out.len();
+            for (name, field) in fields {
+                json.next()?;
+                if style == Style::Java && json.accept(Token::Null) {
+                    continue;
+                }
+                out.extend((out.len() > start).then_some(b','));
+                string(out, inner, |out| {
+                    out.extend_from_slice(name.as_bytes());
+                    Some(())
+                })?;
+                out.push(colon);
+                write(out, field, json, inner)?;
+            }
+            out.push(b'}');
+            json.accept(Token::End).then_some(())?;
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+fn string(
+    out: &mut Vec<u8>,
+    style: Style,
+    write: impl FnOnce(&mut Vec<u8>) -> Option<()>,
+) -> Option<()> {
+    let start = out.len();
+    write(out)?;
+    if style == Style::InHeader {
+        let text = out.split_off(start);
+        out.push(b'"');
+        for byte in text {
+            out.extend(matches!(byte, b'"' | b'\\').then_some(b'\\').into_iter().chain([byte]));
+        }
+        out.push(b'"');
+    }
+    Some(())
+}
+
+fn list(
+    out: &mut Vec<u8>,
+    json: &mut Scanner<'_>,
+    (brackets, comma): (&[u8; 2], &[u8]),
+    item: impl Fn(&mut Vec<u8>, &mut Scanner<'_>) -> Option<()>,
+) -> Option<()> {
+    out.push(brackets[0]);
+    let mut separator: &[u8] = b"";
+    while !json.accept(Token::End) {
+        out.extend_from_slice(std::mem::replace(&mut separator, comma));
+        item(out, json)?;
+    }
+    out.push(brackets[1]);
+    Some(())
+}
+
+/// Writes a `java.util.Date` for a JVM that runs in UTC.
+fn date(out: &mut Vec<u8>, unix_ms: i64, style: Style) {
+    let (day, time_us) = (unix_ms.div_euclid(DAY_MS), unix_ms.rem_euclid(DAY_MS) * 1_000);
+    if style == Style::Java {
+        let name = |names: &'static str, index: i64| {
+            names.split(' ').nth(index.try_into().unwrap_or(0)).unwrap_or_default()
+        };
+        let (year, month, of_month) = civil_date(day);
+        let weekday = name("Thu Fri Sat Sun Mon Tue Wed", day.rem_euclid(7));
+        let month = name("Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec", month - 1);
+        out.extend(format!("{weekday} {month} {of_month:02} ").bytes());
+        iso_time(out, time_us - time_us % 1_000_000, 0);
+        out.extend_from_slice(b" UTC ");
+        return number(out, year);
+    }
+    // The header converter guesses the type from the value.
+    if unix_ms >= DAY_MS {
+        iso_date(out, day);
+        if time_us == 0 {
+            return;
+        }
+        out.push(b'T');
+    }
+    iso_time(out, time_us, 3);
+    out.push(b'Z');
+}
+
+/// Writes an unscaled value in Base64 like `BigDecimal.toString`.
+fn decimal(out: &mut Vec<u8>, text: &[u8], scale: i64) -> Option<()> {
+    let mut bytes = Vec::new();
+    scanner::bytes(&mut bytes, text)?;
+    let digits = num_bigint::BigInt::from_signed_bytes_be(&bytes).to_string();
+    let (sign, digits) =
+        digits.strip_prefix('-').map_or(("", digits.as_str()), |digits| ("-", digits));
+    let exponent = i64::try_from(digits.len()).ok()? - 1 - scale;
+    let text = match usize::try_from(scale) {
+        Ok(0) => digits.to_owned(),
+        Ok(scale) if exponent >= -6 => {
+            let mut padded = format!("{digits:0>width$}", width = scale + 1);
+            padded.insert(padded.len() - scale, '.');
+            padded
+        }
+        _ => {
+            let (first, rest) = digits.split_at(1);
+            format!("{first}{}{rest}E{exponent:+}", if rest.is_empty() { "" } else { "." })
+        }
+    };
+    out.extend(sign.bytes().chain(text.bytes()));
+    Some(())
+}

@@ -1,0 +1,329 @@
+//! The fields of a change event besides its rows: their schemas and their values.
+
+use tidewire_shared::Lsn;
+use tidewire_shared::spec::AddedField;
+
+use super::connect::{Schema, Type};
+use super::profile::{Profile, Since};
+use super::schema::enumeration;
+use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
+use crate::cdc::encode::columns::quoted;
+use crate::cdc::encode::row::Row;
+use crate::cdc::encode::{json, text};
+use crate::cdc::schema::Relation;
+
+/// In the order of [`AddedField::PATHS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
+pub(super) enum Field {
+    Op,
+    NowMs,
+    NowUs,
+    NowNs,
+    Version,
+    Connector,
+    Name,
+    CommitMs,
+    Snapshot,
+    Database,
+    Sequence,
+    CommitUs,
+    CommitNs,
+    SchemaName,
+    Table,
+    Xid,
+    Lsn,
+    Xmin,
+    Origin,
+    OriginLsn,
+    TransactionId,
+    TotalOrder,
+    TableOrder,
+}
+
+impl Field {
+    /// Returns the fields that records have, with their paths.
+    pub(super) fn all(profile: &Profile) -> impl Iterator<Item = (&'static str, Self)> {
+        let all = AddedField::PATHS
+            .into_iter()
+            .zip(<Self as strum::VariantArray>::VARIANTS.iter().copied());
+        all.filter(|(_, field)| {
+            profile.has(Since::Origin) || !matches!(field, Self::Origin | Self::OriginLsn)
+        })
+    }
+
+    pub(super) fn schema(self, profile: &Profile) -> Schema {
+        match self {
+            Self::Op
+            | Self::Version
+            | Self::Connector
+            | Self::Name
+            | Self::Database
+            | Self::SchemaName
+            | Self::Table
+            | Self::TransactionId => Type::String.required(),
+            Self::CommitMs | Self::TotalOrder | Self::TableOrder => Type::Int64.required(),
+            Self::Sequence | Self::Origin => Type::String.optional(),
+            Self::Snapshot => {
+                let labels = match profile.has(Since::AllSnapshotMarks) {
+                    true => {
+                        "true,first,first_in_data_collection,last_in_data_collection,last,false,incremental"
+                    }
+                    false => "true,last,false,incremental",
+                };
+                Schema { default: Some(quoted("false")), ..enumeration(labels).optional_if(true) }
+            }
+            _ => Type::Int64.optional(),
+        }
+    }
+}
+
+/// The members of an object, each with the text that precedes its value.
+#[derive(Debug, Default)]
+struct Members(Vec<(Vec<u8>, Field)>);
+
+fn members<'p>(
+    profile: &'p Profile,
+    parent: &'p str,
+) -> impl Iterator<Item = (&'static str, Field)> + 'p {
+    Field::all(profile).filter_map(move |(path, field)| Some((path.strip_prefix(parent)?, field)))
+}
+
+impl Members {
+    fn new(profile: &Profile, parent: &str) -> Self {
+        let prefix = |index: usize, name| {
+            [if index == 0 { b"{".as_slice() } else { b"," }, &quoted(name), b":"].concat()
+        };
+        Self(
+            members(profile, parent)
+                .enumerate()
+                .map(|(index, (name, field))| (prefix(index, name), field))
+                .collect(),
+        )
+    }
+}
+
+fn structure(profile: &Profile, parent: &str) -> Schema {
+    Schema::structure(members(profile, parent).map(|(name, field)| (name, field.schema(profile))))
+}
+
+pub(super) fn source_schema(profile: &Profile) -> Schema {
+    let source = structure(profile, "source.").named("io.debezium.connector.postgresql.Source");
+    Schema { version: profile.has(Since::VersionedSource).then_some(1), ..source }
+}
+
+pub(super) fn transaction_schema(profile: &Profile) -> Schema {
+    structure(profile, "transaction.").named("event.block").version(1).optional_if(true)
+}
+
+/// The quoted names of a table.
+#[derive(Debug)]
+pub(super) struct Names {
+    database: Vec<u8>,
+    schema: Vec<u8>,
+    table: Vec<u8>,
+}
+
+impl Names {
+    pub(super) fn new(database: &str, relation: &Relation) -> Self {
+        let name = &relation.out_name;
+        Self {
+            database: quoted(relation.database(database)),
+            schema: quoted(&name.schema),
+            table: quoted(&name.table),
+        }
+    }
+}
+
+/// A time in milliseconds, microseconds and nanoseconds.
+#[derive(Debug, Default)]
+struct Time([Vec<u8>; 3]);
+
+impl Time {
+    fn set(&mut self, micros: i64) {
+        let units = [micros.div_euclid(1_000).into(), micros.into(), i128::from(micros) * 1_000];
+        for (out, number) in self.0.iter_mut().zip(units) {
+            out.clear();
+            text::number(out, number);
+        }
+    }
+}
+
+/// Writes the fields, caching the values that a batch or transaction shares.
+#[derive(Debug, Default)]
+pub(super) struct Envelope {
+    is_exact: bool,
+    /// Whether a change has `snapshot: null`, because Debezium leaves it to the default.
+    omits_snapshot: bool,
+    version: Vec<u8>,
+    name: Vec<u8>,
+    source: Members,
+    transaction: Members,
+    now: Time,
+    commit: Time,
+}
+
+impl Envelope {
+    pub(super) fn new(profile: &Profile) -> Self {
+        let version = profile
+            .options
+            .debezium_version
+            .map_or_else(|| env!("CARGO_PKG_VERSION").to_owned(), String::from);
+        Self {
+            is_exact: profile.is_exact(),
+            omits_snapshot: profile.is_exact() && !profile.null_as_default(),
+            version: quoted(&version),
+            name: quoted(profile.prefix()),
+            source: Members::new(profile, "source."),
+            transaction: Members::new(profile, "transaction."),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn begin_batch(&mut self, now_us: i64) {
+        self.now.set(now_us);
+    }
+
+    pub(super) fn begin_transaction(&mut self, transaction: &Transaction) {
+        self.commit.set(transaction.commit_time_us);
+    }
+
+    pub(super) fn now_ms(&self) -> &[u8] {
+        &self.now.0[0]
+    }
+
+    /// Writes the members `source` and `transaction`, after a comma.
+    #[inline]
+    pub(super) fn write_origin(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
+        out.extend_from_slice(b",\"source\":");
+        self.write_object(out, &self.source, names, row);
+        out.extend_from_slice(b",\"transaction\":");
+        match row.order {
+            Some(_) => self.write_object(out, &self.transaction, names, row),
+            None => out.extend_from_slice(b"null"),
+        }
+    }
+
+    /// Writes the members that end a change event, and its closing brace.
+    #[inline]
+    pub(super) fn write_end(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
+        let members: [(&[u8], _); 4] = [
+            (b",\"op\":", Field::Op),
+            (b",\"ts_ms\":", Field::NowMs),
+            (b",\"ts_us\":", Field::NowUs),
+            (b",\"ts_ns\":", Field::NowNs),
+        ];
+        for (prefix, field) in members {
+            out.extend_from_slice(prefix);
+            self.write(out, field, names, row);
+        }
+        out.push(b'}');
+    }
+
+    #[inline]
+    fn write_object(&self, out: &mut Vec<u8>, members: &Members, names: &Names, row: &Row<'_>) {
+        for (prefix, field) in &members.0 {
+            out.extend_from_slice(prefix);
+            self.write(out, *field, names, row);
+        }
+        out.push(b'}');
+    }
+
+    /// Writes the value of one field.
+    #[inline]
+    pub(super) fn write(&self, out: &mut Vec<u8>, field: Field, names: &Names, row: &Row<'_>) {
+        let transaction = row.transaction;
+        let origin = transaction.origin.as_ref().filter(|_| self.is_exact);
+        let is_incremental = transaction.is_snapshot()
+            && (!self.is_exact || row.change.place == SnapshotPlace::Incremental);
+        let text: &[u8] = match field {
+            Field::Op => operation(row),
+            Field::NowMs => &self.now.0[0],
+            Field::NowUs => &self.now.0[1],
+            Field::NowNs => &self.now.0[2],
+            Field::Version => &self.version,
+            Field::Connector => b"\"postgresql\"",
+            Field::Name => &self.name,
+            Field::CommitMs => &self.commit.0[0],
+            Field::CommitUs => &self.commit.0[1],
+            Field::CommitNs => &self.commit.0[2],
+            Field::Snapshot if is_incremental => b"\"incremental\"",
+            Field::Snapshot if transaction.is_snapshot() => {
+                return json::string(out, <&str>::from(row.change.place).as_bytes());
+            }
+            Field::Snapshot if self.omits_snapshot => b"null",
+            Field::Snapshot => b"\"false\"",
+            Field::Database => &names.database,
+            Field::SchemaName => &names.schema,
+            Field::Table => &names.table,
+            Field::Sequence => return self.write_sequence(out, row, is_incremental),
+            Field::Xid | Field::Lsn if is_incremental => b"null",
+            Field::Xid => match transaction.kind {
+                TransactionKind::Committed => return text::number(out, transaction.xid),
+                TransactionKind::Snapshot { xid } => return text::number(out, xid),
+                TransactionKind::Message => b"null",
+            },
+            Field::Lsn => {
+                return text::number(
+                    out,
+                    if self.is_exact { row.change.lsn } else { transaction.final_lsn }.0,
+                );
+            }
+            Field::Xmin => b"null",
+            Field::Origin | Field::OriginLsn => match (origin, field) {
+                (Some(origin), Field::Origin) => return json::string(out, origin.name.as_bytes()),
+                (Some(origin), _) => return text::number(out, origin.lsn.0),
+                (None, _) => b"null",
+            },
+            Field::TransactionId | Field::TotalOrder | Field::TableOrder => {
+                match (row.order, field) {
+                    (Some(_), Field::TransactionId) => {
+                        return transaction_id(out, transaction, row.change.lsn);
+                    }
+                    (Some(order), Field::TotalOrder) => return text::number(out, order.total),
+                    (Some(order), _) => return text::number(out, order.in_table),
+                    (None, _) => b"null",
+                }
+            }
+        };
+        out.extend_from_slice(text);
+    }
+
+    /// Writes two numbers that order the changes, as a JSON array in a string.
+    fn write_sequence(&self, out: &mut Vec<u8>, row: &Row<'_>, is_incremental: bool) {
+        let transaction = row.transaction;
+        let (first, second) = match self.is_exact {
+            true if transaction.is_snapshot() && !is_incremental => (None, row.change.lsn.0),
+            true => (transaction.previous_commit, row.change.lsn.0),
+            false => (Some(transaction.final_lsn), row.change.sequence),
+        };
+        match first {
+            Some(first) => {
+                out.extend_from_slice(b"\"[\\\"");
+                text::number(out, first.0);
+                out.extend_from_slice(b"\\\",\\\"");
+            }
+            None => out.extend_from_slice(b"\"[null,\\\""),
+        }
+        text::number(out, second);
+        out.extend_from_slice(b"\\\"]\"");
+    }
+}
+
+fn operation(row: &Row<'_>) -> &'static [u8] {
+    match row.operation {
+        _ if row.marked => b"\"r\"",
+        Operation::Insert => b"\"c\"",
+        Operation::Update => b"\"u\"",
+        Operation::Delete => b"\"d\"",
+        Operation::Truncate => b"\"t\"",
+    }
+}
+
+/// Writes `"XID:LSN"`.
+pub(super) fn transaction_id(out: &mut Vec<u8>, transaction: &Transaction, lsn: Lsn) {
+    out.push(b'"');
+    text::number(out, transaction.xid);
+    out.push(b':');
+    text::number(out, lsn.0);
+    out.push(b'"');
+}

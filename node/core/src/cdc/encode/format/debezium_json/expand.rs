@@ -1,0 +1,132 @@
+//! Turns an outbox payload that is a JSON object into a structure, with a schema inferred from the value.
+//!
+//! As in Debezium, members that are null or empty arrays are left out, and a payload with an array of mixed
+//! types stays a string.
+
+use super::connect::{Scanner, Schema, Token, Type};
+use super::number::double_of;
+use crate::cdc::encode::json;
+
+enum Node<'a> {
+    Scalar(Token<'a>),
+    Array(Vec<Node<'a>>),
+    Object(Vec<(String, Node<'a>)>),
+}
+
+/// Writes the structure and returns its schema, or writes nothing if `payload` cannot be expanded.
+pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<Schema> {
+    // This also limits the depth.
+    serde_json::from_slice::<serde_json::Map<_, _>>(payload)
+        .ok()
+        .filter(|_| payload.starts_with(b"{"))?;
+    let node = parse(&mut Scanner(payload))?;
+    let (schema, start) = (infer(name, &node)??, out.len());
+    if write_node(out, &schema, &node).is_none() {
+        out.truncate(start);
+        return None;
+    }
+    Some(schema)
+}
+
+fn parse<'a>(json: &mut Scanner<'a>) -> Option<Node<'a>> {
+    Some(match json.next()? {
+        Token::Array => {
+            let mut items = Vec::new();
+            while !json.accept(Token::End) {
+                items.push(parse(json)?);
+            }
+            Node::Array(items)
+        }
+        Token::Object => {
+            let mut members: Vec<(String, Node<'a>)> = Vec::new();
+            while let Token::String(name) = json.next()? {
+                members.push((
+                    serde_json::from_slice(&[b"\"", name, b"\""].concat()).ok()?,
+                    parse(json)?,
+                ));
+            }
+            Node::Object(members)
+        }
+        scalar => Node::Scalar(scalar),
+    })
+}
+
+/// The outer `None` means that the payload cannot be expanded, and the inner one that the value is left out.
+fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
+    let schema = match node {
+        Node::Scalar(Token::String(_)) => Type::String.required(),
+        Node::Scalar(Token::Boolean(_)) => Type::Boolean.required(),
+        Node::Scalar(Token::Number(text)) => match str::from_utf8(text).ok()?.parse::<i64>() {
+            Ok(number) if i32::try_from(number).is_ok() => Type::Int32.required(),
+            Ok(_) => Type::Int64.required(),
+            // A larger integer would lose digits.
+            Err(_) => text
+                .iter()
+                .any(|it| matches!(it, b'.' | b'e' | b'E'))
+                .then(|| Type::Double.required())?,
+        },
+        Node::Scalar(_) => return Some(None),
+        Node::Array(items) if items.is_empty() => return Some(None),
+        Node::Array(items) => {
+            let schemas: Option<Vec<_>> = items.iter().map(|item| infer(name, item)).collect();
+            let mut schemas = schemas?.into_iter().flatten();
+            let first = schemas.next()?;
+            schemas.try_fold(first, merge)?.array()
+        }
+        Node::Object(members) => {
+            let mut fields: Vec<(String, Schema)> = Vec::new();
+            for (member, value) in members {
+                if fields.iter().any(|(other, _)| other == member) {
+                    return None;
+                }
+                fields.extend(
+                    infer(&format!("{name}.{member}"), value)?.map(|it| (member.clone(), it)),
+                );
+            }
+            Schema::structure(fields).named(name)
+        }
+    };
+    Some(Some(schema.optional_if(true)))
+}
+
+/// Combines the schemas of two array elements.
+fn merge(mut schema: Schema, other: Schema) -> Option<Schema> {
+    match (&mut schema.kind, other.kind) {
+        (Type::Struct(fields), Type::Struct(others)) => {
+            for (name, other) in others {
+                match fields.iter_mut().find(|(known, _)| *known == name) {
+                    Some((_, field)) => *field = merge(field.clone(), other)?,
+                    None => fields.push((name, other)),
+                }
+            }
+        }
+        (Type::Array(items), Type::Array(others)) => **items = merge((**items).clone(), *others)?,
+        (kind, other) => (*kind == other).then_some(())?,
+    }
+    Some(schema)
+}
+
+fn write_node(out: &mut Vec<u8>, schema: &Schema, node: &Node<'_>) -> Option<()> {
+    let mut fits = Some(());
+    match (&schema.kind, node) {
+        (Type::Struct(fields), Node::Object(members)) => {
+            json::list(out, b"{}", fields, |out, (name, field)| {
+                json::name(out, name);
+                let value =
+                    members.iter().find(|(member, _)| member == name).map(|(_, value)| value);
+                let value = value.unwrap_or(&Node::Scalar(Token::Null));
+                fits = fits.and_then(|()| write_node(out, field, value));
+            })
+        }
+        (Type::Array(items), Node::Array(nodes)) => json::list(out, b"[]", nodes, |out, node| {
+            fits = fits.and_then(|()| write_node(out, items, node))
+        }),
+        (Type::Double, Node::Scalar(Token::Number(text))) => double_of(out, text)?,
+        (_, Node::Scalar(Token::Number(text))) => out.extend_from_slice(text),
+        (_, Node::Scalar(Token::String(text))) => out.extend([b"\"", *text, b"\""].concat()),
+        (_, Node::Scalar(Token::Boolean(value))) => out.extend(value.to_string().bytes()),
+        (_, Node::Scalar(_)) => out.extend_from_slice(b"null"),
+        _ => return None,
+    }
+    fits
+}

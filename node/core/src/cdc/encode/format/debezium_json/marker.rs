@@ -1,0 +1,108 @@
+//! Writes heartbeat records, and the records that begin and end a transaction.
+
+use super::connect::{Schema, Serializer, Type};
+use super::envelope::transaction_id;
+use super::profile::Profile;
+use crate::cdc::encode::marker::{EventCounts, Marker};
+use crate::cdc::encode::partition::JavaHash;
+use crate::cdc::encode::{json, text};
+
+/// The serializers for the keys and values of markers.
+#[derive(Debug)]
+pub(super) struct Markers {
+    heartbeat: [Serializer; 2],
+    transaction: [Serializer; 2],
+    server_name: String,
+}
+
+impl Markers {
+    pub(super) fn new(profile: &Profile) -> Self {
+        let named = |name: &str, fields: Vec<(&str, Schema)>| {
+            Schema::structure(fields)
+                .named(&format!("io.debezium.connector.common.{name}"))
+                .version(1)
+        };
+        let [keys, values] = profile.encodings();
+        let serializers =
+            |key, value| [Serializer::new(keys, || key), Serializer::new(values, || value)];
+        let (string, number) = (|| Type::String.required(), || Type::Int64.required());
+        let count = Schema::structure([("data_collection", string()), ("event_count", number())])
+            .named("event.collection")
+            .version(1)
+            .optional_if(true);
+        let boundary = vec![
+            ("status", string()),
+            ("id", string()),
+            ("event_count", Type::Int64.optional()),
+            ("data_collections", count.array().optional_if(true)),
+            ("ts_ms", number()),
+        ];
+        Self {
+            heartbeat: serializers(
+                named("ServerNameKey", vec![("serverName", string())]),
+                named("Heartbeat", vec![("ts_ms", number())]),
+            ),
+            transaction: serializers(
+                named("TransactionMetadataKey", vec![("id", string())]),
+                named("TransactionMetadataValue", boundary),
+            ),
+            server_name: profile.prefix().to_owned(),
+        }
+    }
+
+    pub(super) fn serializer(&self, marker: &Marker<'_>, is_key: bool) -> &Serializer {
+        let pair =
+            if matches!(marker, Marker::Heartbeat) { &self.heartbeat } else { &self.transaction };
+        &pair[usize::from(!is_key)]
+    }
+
+    pub(super) fn write_key(&self, out: &mut Vec<u8>, marker: &Marker<'_>) {
+        match marker {
+            Marker::Heartbeat => {
+                out.extend_from_slice(b"{\"serverName\":");
+                json::string(out, self.server_name.as_bytes());
+            }
+            Marker::Boundary { transaction, lsn, .. } => {
+                out.extend_from_slice(b"{\"id\":");
+                transaction_id(out, transaction, *lsn);
+            }
+        }
+        out.push(b'}');
+    }
+}
+
+pub(super) fn write_value(out: &mut Vec<u8>, marker: &Marker<'_>, now_ms: &[u8]) {
+    let Marker::Boundary { transaction, lsn, counts } = marker else {
+        return out.extend([b"{\"ts_ms\":", now_ms, b"}"].into_iter().flatten());
+    };
+    out.extend_from_slice(if counts.is_some() {
+        b"{\"status\":\"END\""
+    } else {
+        b"{\"status\":\"BEGIN\""
+    });
+    transaction_id(json::member(out, "id"), transaction, *lsn);
+    match counts {
+        Some(counts) => write_counts(out, counts),
+        None => out.extend_from_slice(b",\"event_count\":null,\"data_collections\":null"),
+    }
+    text::number(json::member(out, "ts_ms"), transaction.commit_time_us.div_euclid(1_000));
+    out.push(b'}');
+}
+
+/// Lists the tables in the order of a Java `HashMap`, as Debezium does.
+fn write_counts(out: &mut Vec<u8>, counts: &EventCounts) {
+    let mut tables: Vec<_> = counts.tables.iter().collect();
+    let buckets = u32::try_from((tables.len() * 4).div_ceil(3).next_power_of_two().max(16))
+        .unwrap_or(u32::MAX);
+    tables.sort_by_key(|table| {
+        let hash = JavaHash::of(&table.name).cast_unsigned();
+        (hash ^ (hash >> 16)) % buckets
+    });
+    text::number(json::member(out, "event_count"), counts.total);
+    json::list(json::member(out, "data_collections"), b"[]", tables, |out, table| {
+        out.extend_from_slice(b"{\"data_collection\":");
+        json::string(out, table.name.as_bytes());
+        text::number(json::member(out, "event_count"), table.events);
+        out.push(b'}');
+    });
+}

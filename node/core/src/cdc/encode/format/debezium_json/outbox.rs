@@ -1,0 +1,104 @@
+//! Writes the rows of an outbox table as events, like Debezium's EventRouter.
+
+use tidewire_shared::spec::{Encoding, Outbox};
+
+use super::column::{Column, Values};
+use super::connect::{Schema, Serializer};
+use super::expand;
+use super::profile::Profile;
+use crate::cdc::batch::Image;
+use crate::cdc::change::Value;
+use crate::cdc::encode::json;
+use crate::cdc::encode::rejection::Rejection;
+use crate::cdc::schema::Relation;
+
+/// The columns of an event.
+#[derive(Debug)]
+pub(super) struct OutboxPlan {
+    pub(super) key: Column,
+    pub(super) payload: Column,
+    /// Starts with the event's ID.
+    pub(super) headers: Vec<(String, Column)>,
+    fields: Vec<(String, Column)>,
+    route: usize,
+    /// The namespace of the table's schemas.
+    table: String,
+    encoding: Encoding,
+    expands: bool,
+    tombstone_if_empty: bool,
+}
+
+impl OutboxPlan {
+    /// `relation` has all columns of `outbox`.
+    pub(super) fn new(
+        relation: &Relation,
+        outbox: &Outbox,
+        table: &str,
+        profile: &Profile,
+    ) -> Self {
+        let index =
+            |name: &str| relation.columns.iter().position(|it| it.name == name).unwrap_or(0);
+        let column = |name: &str| Column::required(relation, index(name), profile);
+        let named =
+            |it: &tidewire_shared::spec::OutboxColumn| (it.name.clone(), column(&it.column));
+        let id = ("id".to_owned(), column(&outbox.id));
+        Self {
+            key: column(&outbox.key),
+            payload: column(&outbox.payload),
+            headers: [id].into_iter().chain(outbox.headers.iter().map(named)).collect(),
+            fields: outbox.fields.iter().map(named).collect(),
+            route: index(&outbox.route),
+            table: table.to_owned(),
+            encoding: profile.encodings()[1],
+            expands: outbox.expand_payload,
+            tombstone_if_empty: outbox.tombstone_if_empty,
+        }
+    }
+
+    /// Whether the event is a tombstone. `serializer` is that of a plain payload.
+    pub(super) fn is_tombstone(&self, image: Image<'_>, serializer: &Serializer) -> bool {
+        let payload = image.value(self.payload.index);
+        let is_null = self.payload.is_null(payload);
+        let is_blank = matches!(payload, Value::Text(text) if text.trim_ascii().is_empty());
+        (self.tombstone_if_empty && (is_null || is_blank))
+            || (is_null && self.fields.is_empty() && !serializer.writes_null())
+    }
+
+    /// Writes the value as JSON. Returns its serializer if the schema depends on the row.
+    pub(super) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        image: Image<'_>,
+        values: &mut Values,
+    ) -> Result<Option<Serializer>, Rejection> {
+        let is_wrapped = !self.fields.is_empty();
+        if is_wrapped {
+            out.extend_from_slice(b"{\"payload\":");
+        }
+        let expanded = match image.value(self.payload.index) {
+            Value::Text(text) if self.expands => expand::write(out, &self.payload.field, text),
+            _ => None,
+        };
+        if expanded.is_none() {
+            values.write(out, &self.payload, image.value(self.payload.index))?;
+        }
+        if !is_wrapped {
+            return Ok(expanded.map(|schema| Serializer::new(self.encoding, || schema)));
+        }
+        for (name, column) in &self.fields {
+            values.write(json::member(out, name), column, image.value(column.index))?;
+        }
+        out.push(b'}');
+        Ok(Some(Serializer::new(self.encoding, || {
+            let route = match image.value(self.route) {
+                Value::Text(text) => String::from_utf8_lossy(text),
+                Value::Null | Value::Missing => "".into(),
+            };
+            let payload = ("payload", expanded.unwrap_or_else(|| self.payload.schema.clone()));
+            let fields =
+                self.fields.iter().map(|(name, column)| (name.as_str(), column.schema.clone()));
+            Schema::structure([payload].into_iter().chain(fields))
+                .named(&format!("{}.{route}.Value", self.table))
+        })))
+    }
+}

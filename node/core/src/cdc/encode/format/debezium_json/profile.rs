@@ -1,0 +1,115 @@
+//! What a task's options and the Debezium release that it reproduces mean for its records.
+
+use std::fmt::Write as _;
+
+use tidewire_shared::spec::{DebeziumOptions, Encoding, NameAdjustment};
+
+/// A behaviour that a release of Debezium introduced. `cargo x parity --debezium` confirms each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Since {
+    PgVector,
+    VersionedSource,
+    AllSnapshotMarks,
+    TsVector,
+    ContextHeaders,
+    RunIdHeader,
+    Origin,
+    GeometryExtensions,
+    GeometricTypes,
+    UnescapedDefaults,
+}
+
+impl Since {
+    fn release(self) -> (u16, u16) {
+        match self {
+            Self::PgVector => (3, 0),
+            Self::VersionedSource | Self::AllSnapshotMarks => (3, 1),
+            Self::TsVector | Self::ContextHeaders => (3, 3),
+            Self::RunIdHeader | Self::GeometryExtensions => (3, 4),
+            Self::Origin => (3, 5),
+            Self::GeometricTypes | Self::UnescapedDefaults => (3, 7),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Profile {
+    pub(super) options: DebeziumOptions,
+    /// Whether values are kept even where Debezium or a schema loses them, so that a verification
+    /// notices the loss.
+    pub(super) keeps_values: bool,
+}
+
+impl Profile {
+    /// Whether records are those of a Debezium release, including its losses.
+    pub(super) fn is_exact(&self) -> bool {
+        self.options.debezium_version.is_some()
+    }
+
+    /// Whether records have this behaviour. Without a release to reproduce, they follow the newest.
+    pub(super) fn has(&self, behaviour: Since) -> bool {
+        let (major, minor) = behaviour.release();
+        !self.is_exact() || self.options.is_at_least(major, minor)
+    }
+
+    /// The encodings of keys and of values.
+    pub(super) fn encodings(&self) -> [Encoding; 2] {
+        if self.keeps_values { [Encoding::Json; 2] } else { self.options.encodings() }
+    }
+
+    /// Whether every value must fit its column's schema.
+    pub(super) fn is_typed(&self) -> bool {
+        let has_schema =
+            matches!(self.options.encodings()[1], Encoding::JsonWithSchema | Encoding::Avro);
+        !self.keeps_values && (self.is_exact() || has_schema)
+    }
+
+    /// Avro could not hold a NULL element of such an array.
+    pub(super) fn has_required_elements(&self) -> bool {
+        self.is_exact() || !self.uses_avro()
+    }
+
+    pub(super) fn null_as_default(&self) -> bool {
+        self.options.null_as_default.unwrap_or_else(|| self.is_exact())
+    }
+
+    pub(super) fn prefix(&self) -> &str {
+        self.options.topic_prefix.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn uses_avro(&self) -> bool {
+        self.options.encodings().contains(&Encoding::Avro)
+    }
+
+    pub(super) fn schema_name(&self, name: &str) -> String {
+        self.adjust(name, self.options.schema_names, true)
+    }
+
+    pub(super) fn field_name(&self, name: &str) -> String {
+        self.adjust(name, self.options.field_names, false)
+    }
+
+    fn adjust(&self, name: &str, mode: NameAdjustment, allows_dots: bool) -> String {
+        let is_unicode = match mode {
+            NameAdjustment::Auto if self.uses_avro() && !self.is_exact() => false,
+            NameAdjustment::Auto | NameAdjustment::None => return name.to_owned(),
+            mode => mode == NameAdjustment::AvroUnicode,
+        };
+        let mut adjusted = String::new();
+        for unit in name.encode_utf16() {
+            let character = u8::try_from(unit).map_or('?', char::from);
+            // Avro also rejects a digit after a dot, which Debezium keeps.
+            let is_first = adjusted.is_empty() || (adjusted.ends_with('.') && !self.is_exact());
+            match character {
+                'a'..='z' | 'A'..='Z' => adjusted.push(character),
+                '0'..='9' | '.' if !is_first && (allows_dots || character != '.') => {
+                    adjusted.push(character)
+                }
+                _ if is_unicode => drop(write!(adjusted, "_u{unit:04x}")),
+                '0'..='9' => adjusted.extend(['_', character]),
+                _ => adjusted.push('_'),
+            }
+        }
+        adjusted
+    }
+}

@@ -1,0 +1,50 @@
+//! Encodes the vector types of PostgreSQL and pgvector.
+
+use super::number::float;
+use crate::cdc::encode::text;
+
+/// Writes an `oidvector` or `int2vector` such as `1 2 3`.
+pub(super) fn spaced(out: &mut Vec<u8>, text: &[u8]) {
+    out.push(b'[');
+    out.extend(text.iter().map(|byte| if *byte == b' ' { b',' } else { *byte }));
+    out.push(b']');
+}
+
+/// Writes a vector such as `[1,2.5]`.
+pub(super) fn dense(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
+    elements(out, text.strip_prefix(b"[")?.strip_suffix(b"]")?, float)
+}
+
+/// Writes a sparse vector such as `{1:1.5,3:2}/5`.
+pub(super) fn sparse(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
+    let (entries, dimensions) = str::from_utf8(text).ok()?.strip_prefix('{')?.split_once("}/")?;
+    out.extend_from_slice(b"{\"dimensions\":");
+    text::number(out, dimensions.parse::<i16>().ok()?);
+    out.extend_from_slice(b",\"vector\":");
+    elements(out, entries.as_bytes(), |out, entry| {
+        let (index, value) = entry.split_at(memchr::memchr(b':', entry)?);
+        out.push(b'[');
+        out.extend_from_slice(index);
+        out.push(b',');
+        float(out, &value[1..])?;
+        out.push(b']');
+        Some(())
+    })?;
+    out.push(b'}');
+    Some(())
+}
+
+fn elements(
+    out: &mut Vec<u8>,
+    text: &[u8],
+    write: impl Fn(&mut Vec<u8>, &[u8]) -> Option<()>,
+) -> Option<()> {
+    out.push(b'[');
+    for (index, element) in text.split(|byte| *byte == b',').filter(|it| !it.is_empty()).enumerate()
+    {
+        out.extend((index > 0).then_some(b','));
+        write(out, element)?;
+    }
+    out.push(b']');
+    Some(())
+}

@@ -1,0 +1,10 @@
+//! What happens to a row between decoding and encoding: masks change its values, and an outbox row chooses
+//! its topic. Changes, snapshots and verifications all pass through the same functions.
+
+mod mask;
+mod route;
+
+pub use mask::ColumnMask;
+pub(crate) use mask::{bind as bind_mask, mask_row, refusal as mask_refusal};
+pub use route::OutboxRoute;
+pub(crate) use route::{RouteError, Router};

@@ -1,0 +1,184 @@
+//! Replaces, hashes or truncates column values.
+
+use std::sync::Arc;
+
+use sha2::Digest;
+use tidewire_shared::Secret;
+use tidewire_shared::SecretRef;
+use tidewire_shared::spec::{HashAlgorithm, Mask};
+
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Column, ColumnKind};
+use crate::cdc::data_type::LogicalType;
+use crate::cdc::decode::text_column;
+use crate::cdc::schema::{Relation, RelationColumn};
+
+/// The mask of one column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ColumnMask {
+    /// Replaces every value, including NULL and one that was not sent.
+    Replace(String),
+    /// Replaces a value with a digest in hexadecimal, cut to the column's declared length.
+    Hash {
+        /// The hash function.
+        algorithm: HashAlgorithm,
+        /// The bytes that precede the value.
+        salt: Secret,
+        /// Whether the value is first serialized as a Java string.
+        is_serialized: bool,
+    },
+    /// Keeps this many characters, or bytes of a `bytea`.
+    Truncate(usize),
+}
+
+fn is_text(logical_type: LogicalType) -> bool {
+    matches!(logical_type, LogicalType::Text | LogicalType::PaddedText | LogicalType::Citext)
+}
+
+/// Whether `mask` would change the values of a column. Truncation ignores types without a length.
+fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {
+    use LogicalType::{Bytea, Json, Jsonb, Xml};
+
+    mask.truncate.is_none_or(|length| {
+        let can_be_longer =
+            declared_length(modifier).is_none_or(|declared| declared > length as usize);
+        (is_text(logical_type) && can_be_longer)
+            || matches!(logical_type, Bytea | Json | Jsonb | Xml)
+    })
+}
+
+/// Explains why `mask` cannot be applied to a column. `locates_rows` is whether the column is in the key or
+/// replica identity, or decides the partition.
+pub(crate) fn refusal(
+    mask: &Mask,
+    (logical_type, modifier): (LogicalType, i32),
+    locates_rows: bool,
+) -> Option<&'static str> {
+    match applies(mask, logical_type, modifier) {
+        true if locates_rows => Some("identifies rows, so it cannot be masked"),
+        true if mask.truncate.is_none() && !is_text(logical_type) => {
+            Some("is not text, so it can be excluded but not masked")
+        }
+        _ => None,
+    }
+}
+
+/// Returns the mask for `column`, if `mask` changes its values. The node has resolved any salt.
+pub(crate) fn bind(
+    mask: &Mask,
+    column: &RelationColumn,
+    locates_rows: bool,
+) -> Result<Option<Arc<ColumnMask>>, String> {
+    let (logical_type, modifier) = (column.logical_type(), column.detail.type_modifier);
+    if let Some(reason) = refusal(mask, (logical_type, modifier), locates_rows) {
+        return Err(format!("column {} {reason}", column.name));
+    }
+    let bound = match (&mask.replace, &mask.hash, mask.truncate) {
+        _ if !applies(mask, logical_type, modifier) => return Ok(None),
+        (_, _, Some(length)) => ColumnMask::Truncate(length as usize),
+        (_, Some(hash), _) => {
+            let SecretRef::Value(salt) = &hash.salt else {
+                return Err(format!("the salt for column {} is not available", column.name));
+            };
+            ColumnMask::Hash {
+                algorithm: hash.algorithm,
+                salt: Secret::new(salt.clone()),
+                is_serialized: hash.java_serialization,
+            }
+        }
+        (text, ..) => ColumnMask::Replace(text.clone().unwrap_or_default()),
+    };
+    Ok(Some(Arc::new(bound)))
+}
+
+/// The `n` of `varchar(n)` or `char(n)`.
+fn declared_length(modifier: i32) -> Option<usize> {
+    usize::try_from(modifier.checked_sub(4)?).ok()
+}
+
+impl ColumnMask {
+    /// Appends the masked form of a value of `column`.
+    pub(crate) fn apply(&self, column: &RelationColumn, value: &[u8], out: &mut Vec<u8>) {
+        match self {
+            Self::Replace(text) => out.extend_from_slice(text.as_bytes()),
+            Self::Truncate(length) => out.extend_from_slice(truncated(column, value, *length)),
+            Self::Hash { algorithm, salt, is_serialized } => {
+                let (start, serialized) =
+                    (out.len(), is_serialized.then(|| java_serialization(value)));
+                let digest = match algorithm {
+                    HashAlgorithm::Md5 => digest::<md5::Md5>,
+                    HashAlgorithm::Sha1 => digest::<sha1::Sha1>,
+                    HashAlgorithm::Sha256 => digest::<sha2::Sha256>,
+                    HashAlgorithm::Sha384 => digest::<sha2::Sha384>,
+                    HashAlgorithm::Sha512 => digest::<sha2::Sha512>,
+                };
+                digest(salt, serialized.as_deref().unwrap_or(value), out);
+                out.truncate(
+                    declared_length(column.detail.type_modifier)
+                        .map_or(usize::MAX, |length| start + length),
+                );
+            }
+        }
+    }
+}
+
+fn digest<D: Digest>(salt: &Secret, value: &[u8], out: &mut Vec<u8>) {
+    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble & 15)];
+    let digest = D::new().chain_update(salt.expose()).chain_update(value).finalize();
+    out.extend(digest.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
+}
+
+/// Counts UTF-16 code units, as Debezium does, but never splits a character.
+fn truncated<'v>(column: &RelationColumn, value: &'v [u8], length: usize) -> &'v [u8] {
+    if column.logical_type() == LogicalType::Bytea {
+        return &value[..value.len().min(length.saturating_mul(2).saturating_add(2))];
+    }
+    let mut units = 0;
+    let end = value.iter().position(|byte| {
+        units += match byte {
+            0x80..0xC0 => 0,
+            0xF0.. => 2,
+            _ => 1,
+        };
+        units > length
+    });
+    &value[..end.unwrap_or(value.len())]
+}
+
+/// Source: "Object Serialization Stream Protocol" and `java.io.DataInput`, modified UTF-8.
+fn java_serialization(value: &[u8]) -> Vec<u8> {
+    let mut text = Vec::new();
+    for unit in String::from_utf8_lossy(value).encode_utf16() {
+        let [high, middle, low] =
+            [unit >> 12, unit >> 6, unit].map(|bits| bits.to_le_bytes()[0] & 0x3F);
+        match unit {
+            1..0x80 => text.push(unit.to_le_bytes()[0]),
+            0..0x800 => text.extend([0xC0 | middle, 0x80 | low]),
+            _ => text.extend([0xE0 | high, 0x80 | middle, 0x80 | low]),
+        }
+    }
+    let head = match u16::try_from(text.len()) {
+        Ok(length) => [&[0x74], &length.to_be_bytes()[..]].concat(),
+        Err(_) => [&[0x7C], &(text.len() as u64).to_be_bytes()[..]].concat(),
+    };
+    [&[0xAC, 0xED, 0, 5], &*head, &text].concat()
+}
+
+/// Masks the images of the batch's last row, which start at its column `first`.
+pub(crate) fn mask_row(relation: &Relation, first: usize, batch: &mut ChangeBatch) {
+    let mut masked = Vec::new();
+    for (value, column) in batch.columns.iter_mut().skip(first).zip(relation.columns.iter().cycle())
+    {
+        let Some(mask) = column.detail.mask.as_deref() else { continue };
+        if value.kind == ColumnKind::Text || matches!(mask, ColumnMask::Replace(_)) {
+            masked.clear();
+            mask.apply(
+                column,
+                &batch.bytes[value.offset as usize..][..value.len as usize],
+                &mut masked,
+            );
+            *value = text_column(batch.bytes.len(), masked.len()).unwrap_or(Column::MISSING);
+            batch.bytes.extend_from_slice(&masked);
+        }
+    }
+}

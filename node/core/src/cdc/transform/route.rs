@@ -1,0 +1,71 @@
+//! Chooses the topic of an outbox row.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tidewire_shared::spec::{Outbox, TopicRewrite};
+use tidewire_shared::topic_name::{self, InvalidName};
+
+use crate::cdc::batch::Image;
+use crate::cdc::change::Value;
+use crate::cdc::schema::{Purpose, Relation, TaskTables};
+
+/// The columns and the topics of one outbox table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutboxRoute {
+    /// The columns of an event.
+    pub columns: Outbox,
+    /// The topic with `{route}` in it, or `None` if all rows go to the table's topic.
+    pub template: Option<String>,
+    /// Renames applied to the resulting topic.
+    pub rewrites: Vec<TopicRewrite>,
+}
+
+/// Why a row has no topic.
+pub(crate) enum RouteError {
+    /// The route column is NULL.
+    Null,
+    Invalid(InvalidName),
+    /// The topic does not exist, and the task could not create it.
+    Missing(String),
+    /// The task has not looked for the topic yet.
+    New(String),
+}
+
+/// The topics that a task has resolved.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Router {
+    indexes: HashMap<String, u16>,
+    missing: BTreeSet<String>,
+}
+
+impl Router {
+    pub(crate) fn new(tables: &TaskTables) -> Self {
+        Self {
+            indexes: tables.topics().iter().cloned().zip(0..).collect(),
+            missing: tables.missing_topics().clone(),
+        }
+    }
+
+    /// Returns the index of the topic for a row of `relation`.
+    #[inline]
+    pub(crate) fn topic(&self, relation: &Relation, image: Image<'_>) -> Result<u16, RouteError> {
+        let Purpose::Outbox(route) = &relation.purpose else { return Ok(relation.topic) };
+        let Some(template) = &route.template else { return Ok(relation.topic) };
+        let column = relation.columns.iter().position(|it| it.name == route.columns.route);
+        let Some(Value::Text(value)) = column.map(|index| image.value(index)) else {
+            return Err(RouteError::Null);
+        };
+        let topic = TopicRewrite::apply_all(
+            &route.rewrites,
+            template.replace(Outbox::ROUTE, &String::from_utf8_lossy(value)),
+        );
+        match self.indexes.get(&topic) {
+            Some(index) => Ok(*index),
+            None => Err(match topic_name::check_target(&topic) {
+                Err(reason) => RouteError::Invalid(reason),
+                Ok(()) if self.missing.contains(&topic) => RouteError::Missing(topic),
+                Ok(()) => RouteError::New(topic),
+            }),
+        }
+    }
+}

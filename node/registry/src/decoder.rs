@@ -1,0 +1,51 @@
+//! Reads delivered Avro keys and values as JSON, fetching each schema once.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use tidewire_node_core::cdc::encode::AvroReader;
+use tidewire_shared::Fault;
+use tidewire_shared::spec::Format;
+
+use crate::Registry;
+
+/// Converts the Avro keys and values of a task to JSON, and leaves all others as they are.
+#[derive(Debug)]
+pub struct AvroDecoder {
+    registry: Option<Registry>,
+    /// `None` for an ID that has no Avro schema.
+    readers: HashMap<u32, Option<AvroReader>>,
+}
+
+impl AvroDecoder {
+    /// Creates a decoder for the records of `format`.
+    ///
+    /// # Errors
+    /// See [`Registry::new`].
+    pub fn new(format: &Format) -> Result<Self, Fault> {
+        let registry = format.debezium.schema_registry.as_deref().map(Registry::new).transpose()?;
+        Ok(Self { registry, readers: HashMap::new() })
+    }
+
+    /// Returns a key or value as JSON if it is Avro, and otherwise unchanged.
+    ///
+    /// # Errors
+    /// See [`Registry::schema`].
+    pub fn decode<'b>(&mut self, bytes: &'b [u8]) -> Result<Cow<'b, [u8]>, Fault> {
+        let Some((registry, (id, body))) = self.registry.as_ref().zip(AvroReader::split(bytes))
+        else {
+            return Ok(bytes.into());
+        };
+        let reader = match self.readers.entry(id) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(registry.schema(id)?.and_then(|it| AvroReader::new(&it)))
+            }
+        };
+        Ok(reader
+            .as_ref()
+            .and_then(|it| it.json(body))
+            .map_or_else(|| bytes.into(), |json| json.into_bytes().into()))
+    }
+}

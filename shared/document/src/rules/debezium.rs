@@ -1,0 +1,91 @@
+//! The options of `debezium_json` that choose encodings, flatten rows and add records.
+
+use std::collections::BTreeSet;
+
+use tidewire_shared::channel::origin;
+use tidewire_shared::schema::RegistryUrl;
+use tidewire_shared::spec::{
+    AddedField, DebeziumVersion, Encoding, Flatten, PostgresTask, SchemaRegistry,
+};
+
+use crate::Problem;
+use crate::cursor::Cursor;
+use crate::problem::suggestion;
+use crate::registry::Registry;
+
+pub(super) fn register(types: &mut Registry) {
+    types.of::<DebeziumVersion>().parse(|text| {
+        text.parse::<DebeziumVersion>().map_err(|problem| {
+            Problem::new(format!("`{text}` {problem}"), "use a version such as 3.7 or 2.7.4.Final")
+        })
+    });
+    types.of::<RegistryUrl>().syntax(|urls| urls.split(',').map(str::trim).try_for_each(url));
+    types.of::<SchemaRegistry>().check(registry);
+    types.of::<AddedField>().check(|at, AddedField { from, .. }| {
+        if !AddedField::PATHS.contains(&from.as_str()) {
+            at.key("from").error(
+                format!("the envelope has no field `{from}`"),
+                suggestion(from, &AddedField::PATHS),
+            );
+        }
+    });
+    types.of::<Flatten>().check(|at, flatten: &mut Flatten| {
+        let mut names = BTreeSet::new();
+        if let Some(field) = flatten.fields.iter().find(|it| !names.insert(&it.name)) {
+            at.key("fields")
+                .error(format!("has two fields named {}", field.name), "rename one of them");
+        }
+    });
+}
+
+/// Does not quote the URL, which may contain a password.
+fn url(text: &str) -> Result<(), Problem> {
+    match origin(text) {
+        _ if text.contains('@') => {
+            Err(Problem::new("contains credentials", "move them to `user` and `password`"))
+        }
+        None => Err(Problem::new("is not a valid URL", "use the form https://host:8081")),
+        Some(_) => Ok(()),
+    }
+}
+
+fn registry(at: &Cursor<'_>, registry: &mut SchemaRegistry) {
+    if registry.password.is_some() && registry.token.is_some() {
+        at.error("has both a password and a token", "keep one of them");
+    }
+    let is_plain = registry.url.to_ascii_lowercase().contains("http://");
+    if is_plain && (registry.ca.is_some() || registry.cert.is_some()) {
+        at.key("url")
+            .error("is not encrypted, so the certificates would not be used", "use https://");
+    } else if is_plain && (registry.password.is_some() || registry.token.is_some()) {
+        at.key("url").warn("is not encrypted, so the credentials are sent in plain text");
+    }
+}
+
+/// Checks the options against each other and against the task's topics.
+pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
+    let options = &task.format.debezium;
+    match (options.encodings().contains(&Encoding::Avro), &options.schema_registry) {
+        (true, None) => {
+            at.error("has the encoding avro, but no registry", "add schemaRegistry: {url: …}")
+        }
+        (false, Some(_)) => at
+            .key("schemaRegistry")
+            .error("has no effect", "set keyEncoding or valueEncoding to avro"),
+        _ => {}
+    }
+    let topics = [
+        ("heartbeats", options.heartbeats.as_ref().map(|it| &it.topic)),
+        ("transactions", options.transactions.as_ref().map(|it| &it.topic)),
+        ("messages", options.messages.as_ref().map(|it| &it.topic)),
+    ];
+    for (key, topic) in topics {
+        let all =
+            task.objects.iter().map(|rule| rule.topic.as_str()).chain(task.auxiliary_topics());
+        if all.filter(|other| topic.is_some_and(|it| it == other)).count() > 1 {
+            at.key(key)
+                .key("topic")
+                .error("is also used for other records", "use a separate topic");
+        }
+    }
+}
