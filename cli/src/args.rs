@@ -7,6 +7,7 @@ pub(crate) mod connection;
 pub(crate) mod console;
 pub(crate) mod drill;
 pub(crate) mod goal;
+pub(crate) mod import;
 pub(crate) mod membership;
 pub(crate) mod profile;
 #[cfg(test)]
@@ -107,6 +108,13 @@ pub(crate) enum Command {
   tidewire apply -f examples/shop --dry-run
   tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
     Apply(apply::ApplyArgs),
+    /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and records.
+    ///
+    /// Exits with 2 if a property cannot be reproduced. Connects to nothing unless a flag asks for it.
+    #[command(after_help = "Examples:
+  tidewire import connector.json --worker connect-distributed.properties --from-version 2.7.4 > orders.yaml
+  tidewire import mm2.properties --take-over --store-secrets | tidewire apply -f - --start")]
+    Import(import::ImportArgs),
     /// Print the JSON Schema of documents, for editors and linters.
     #[command(after_help = "Example:
   tidewire schema > tidewire.schema.json")]

@@ -18,8 +18,8 @@ use tidewire_proto::caller::v1::{Caller, GetCallerRequest};
 use crate::context::{App, Context, Page};
 use crate::guard::{AllowedHosts, guard};
 use crate::pages::{
-    alerts, audit, cluster, connections, drills, editor, secrets, sign_in, task, tasks, tokens,
-    wizard,
+    alerts, audit, cluster, connections, drills, editor, import, secrets, sign_in, task, tasks,
+    tokens, wizard,
 };
 use crate::params::{Params, encode};
 
@@ -43,6 +43,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         (sign_in::PATH, form(sign_in::sign_in)),
         (sign_in::SIGN_OUT_PATH, post(sign_in::sign_out)),
         ("/new", form(wizard::create)),
+        ("/import", form(import::import)),
         ("/drafts/{name}/{step}", form(wizard::step)),
         ("/drafts/{name}/{step}/{rule}", form(wizard::step)),
         ("/drafts/{name}/download", get(wizard::download)),

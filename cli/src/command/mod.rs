@@ -10,6 +10,7 @@ mod connection;
 mod console;
 mod dev;
 mod drill;
+mod import;
 mod man;
 mod membership;
 mod nodes;
@@ -44,6 +45,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Console(args) => console::run(args, common),
         Command::Dev(args) => block_on(dev::run(args)),
         Command::Apply(args) => with_client(apply::run, args, common),
+        Command::Import(args) => block_on(import::run(args, common)),
         Command::Schema { kind } => schema(kind.as_deref(), format),
         // Works offline, so it must not fail on an invalid endpoint.
         Command::Task(TaskCommand::Explain { file }) => task::explain(&file, format),

@@ -8,4 +8,5 @@ mod console;
 mod control;
 mod copy;
 mod deployment;
+mod migration;
 mod security;

@@ -7,6 +7,7 @@ mod confirm;
 pub(crate) mod connections;
 pub(crate) mod drills;
 pub(crate) mod editor;
+pub(crate) mod import;
 mod precheck;
 pub(crate) mod secrets;
 pub(crate) mod sign_in;

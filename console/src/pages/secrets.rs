@@ -21,21 +21,19 @@ struct List<'a> {
     failure: Option<Failure>,
 }
 
-impl List<'_> {
-    fn users(secret: &pb::StoredSecret) -> String {
-        let kinds = [
-            ("task", &secret.tasks),
-            ("connection", &secret.connections),
-            ("channel", &secret.channels),
-        ];
-        let users = kinds
-            .iter()
-            .flat_map(|(kind, names)| names.iter().map(move |it| format!("{kind} {it}")));
-        users.collect::<Vec<_>>().join(", ")
-    }
+/// Lists the objects that refer to a secret.
+pub(super) fn users(secret: &pb::StoredSecret) -> String {
+    let kinds = [
+        ("task", &secret.tasks),
+        ("connection", &secret.connections),
+        ("channel", &secret.channels),
+    ];
+    let users =
+        kinds.iter().flat_map(|(kind, names)| names.iter().map(move |it| format!("{kind} {it}")));
+    users.collect::<Vec<_>>().join(", ")
 }
 
-async fn fetch(cx: &Context) -> Result<Vec<pb::StoredSecret>, Failure> {
+pub(super) async fn fetch(cx: &Context) -> Result<Vec<pb::StoredSecret>, Failure> {
     Ok(cx.reader().call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets).await?.secrets)
 }
 

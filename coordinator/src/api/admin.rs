@@ -26,6 +26,8 @@ leader_service! {
     unary {
         Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;
+        Read import_configuration(pb::ImportConfigurationRequest) -> pb::ImportConfigurationResponse =
+            document::import;
         Write apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = control::apply;
         Read precheck_task(pb::PrecheckTaskRequest) -> pb::PrecheckTaskResponse = inspect::precheck;
         Write start_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Start;

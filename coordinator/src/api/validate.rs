@@ -5,6 +5,7 @@
 
 use prost::Message;
 use tidewire_document::{Parsed, Problems, validate_channel, validate_connection, validate_task};
+use tidewire_import::Import;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, Decoder, Mapped, invalid_spec};
 use tidewire_proto::{alert, connection, task};
@@ -66,6 +67,24 @@ pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
         .await
 }
 
+/// Translates another tool's configuration. Placeholders are not resolved: they would read this server's files.
+pub(crate) async fn import(
+    request: tidewire_proto::admin::v1::ImportConfigurationRequest,
+) -> Result<Import, Status> {
+    in_background(move || {
+        let [worker, version] = [&request.worker, &request.from_version]
+            .map(|it| Some(it.as_str()).filter(|it| !it.is_empty()));
+        let request = tidewire_import::Request {
+            configuration: &request.configuration,
+            worker,
+            version,
+            resolver: None,
+        };
+        tidewire_import::import(request).map_err(|it| wire_problems(&it))
+    })
+    .await
+}
+
 /// Rejects redacted secrets, for requests that cannot restore them from a stored document.
 pub(crate) fn unredacted(object: &str, secrets: &[Option<&mut SecretRef>]) -> Result<(), Status> {
     if secrets.iter().flatten().any(|secret| secret.is_redacted()) {
@@ -108,7 +127,7 @@ async fn in_background<T: Send + 'static>(
     checked.map_err(|_| Status::internal("validation did not finish; see the coordinator's log"))?
 }
 
-fn wire_problems(problems: &Problems) -> Vec<pb::Problem> {
+fn wire_problems(problems: &[tidewire_document::Problem]) -> Vec<pb::Problem> {
     let convert = |tidewire_document::Problem { line, column, path, problem, remedy }| {
         pb::Problem { path, message: problem, remedy, line, column }
     };

@@ -36,6 +36,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "DeleteTask", "RewindTask", "SnapshotTask", "RepairTask", "MoveTask", "ForgetLeftovers",
         "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
         "DeleteChannel", "DrainNode", "ResumeNode", "PauseTopics", "ResumeTopics", "CutOverTask",
+        "ImportConfiguration",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
         "VerifyTask", "DiscoverColumns",

@@ -117,6 +117,14 @@ pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
     Ok(documents)
 }
 
+/// Parses YAML or JSON documents of any structure, with the limits and messages of [`parse_all`].
+///
+/// # Errors
+/// If the text is too large or has a syntax error.
+pub fn parse_values(text: &str) -> Result<Vec<serde_json::Value>, Problem> {
+    Ok(yaml::parse(text)?.iter().map(|node| serde_json::json!(node)).collect())
+}
+
 fn parse_one(text: &str, family: Family, report: &Report) -> Result<Option<Resource>, Problem> {
     let documents = yaml::parse(text)?;
     if let Some(second) = documents.get(1) {

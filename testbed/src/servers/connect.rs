@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::json;
 
 use super::cache::Cache;
 use super::java::log4j;
 use super::postgres::PostgresAddress;
-use super::{Kafka, free_port, maven};
+use super::{Kafka, free_port, http, maven};
 use crate::guard::Scratch;
-use crate::process::{self, Process};
+use crate::process::{self, Process, Signal};
 use crate::wait;
 
 /// One Debezium connector.
@@ -34,11 +34,29 @@ pub struct DebeziumConnector<'a> {
 /// How long to wait for a worker to accept a connector.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// How a worker runs.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkerOptions<'a> {
+    /// Which of Debezium's connectors it has, and the version.
+    pub plugin: (&'a str, &'a str),
+    /// The group of a distributed worker. A standalone worker has none.
+    pub group: Option<&'a str>,
+    /// Lines that override the testbed's settings.
+    pub settings: &'a str,
+}
+
+impl Default for WorkerOptions<'_> {
+    fn default() -> Self {
+        Self { plugin: ("postgres", maven::DEBEZIUM_VERSION), group: None, settings: "" }
+    }
+}
+
 /// A worker and its connectors. Stops on drop.
 #[derive(Debug)]
 pub struct Connect {
     // Declared first so that the process stops before its directory is removed.
     process: Process,
+    port: u16,
     folder: Scratch,
 }
 
@@ -49,16 +67,8 @@ impl Connect {
     /// # Errors
     /// Fails if Java or the jars are unavailable.
     pub fn start(kafka: &Kafka, connectors: &[DebeziumConnector<'_>]) -> Result<Self> {
-        let folder = Scratch::new("tidewire-connect-")?;
-        let mut files = Vec::new();
-        for connector in connectors {
-            files.push(write(folder.path(), connector.name, &connector.text())?);
-        }
-        let properties = standalone(kafka, folder.path())?;
-        let mut command = worker("ConnectStandalone", &properties, folder.path())?;
-        command.args(files);
-        let process = Process::spawn("Kafka Connect", &mut command, &log(folder.path()))?;
-        Ok(Self { process, folder })
+        let texts: Vec<_> = connectors.iter().map(DebeziumConnector::text).collect();
+        Self::with(kafka, WorkerOptions::default(), &texts)
     }
 
     /// Starts `connector` with exactly-once delivery, which requires a distributed worker. Returns
@@ -67,17 +77,68 @@ impl Connect {
     /// # Errors
     /// Fails if Java or the jars are unavailable, or the worker rejects the connector.
     pub fn start_exactly_once(kafka: &Kafka, connector: &DebeziumConnector<'_>) -> Result<Self> {
-        let folder = Scratch::new("tidewire-connect-")?;
-        let port = free_port()?;
-        let properties = distributed(kafka, connector.name, port);
-        let mut command = worker("ConnectDistributed", &properties, folder.path())?;
+        let settings = "exactly.once.source.support=enabled";
+        let options =
+            WorkerOptions { group: Some(connector.name), settings, ..WorkerOptions::default() };
+        Self::with(kafka, options, &[connector.text()])
+    }
+
+    /// Starts a worker with connectors that are given as the texts of properties files.
+    ///
+    /// # Errors
+    /// As [`Self::start_exactly_once`].
+    pub fn with(kafka: &Kafka, options: WorkerOptions<'_>, connectors: &[String]) -> Result<Self> {
+        let (folder, port) = (Scratch::new("tidewire-connect-")?, free_port()?);
+        let mut command = worker(options, folder.path())?;
+        command.arg(write(
+            folder.path(),
+            "worker",
+            &settings(kafka, options, port, folder.path()),
+        )?);
+        let (standalone, submitted) =
+            connectors.split_at(if options.group.is_some() { 0 } else { connectors.len() });
+        for (number, text) in standalone.iter().enumerate() {
+            command.arg(write(folder.path(), &format!("connector-{number}"), text)?);
+        }
         let process = Process::spawn("Kafka Connect", &mut command, &log(folder.path()))?;
-        let connect = Self { process, folder };
-        wait::within(START_TIMEOUT, "the connector is accepted", || {
-            submit(port, connector).map(Some)
-        })
-        .with_context(|| connect.log())?;
+        let connect = Self { process, port, folder };
+        for text in submitted {
+            let lines = text.lines().filter_map(|line| line.split_once('='));
+            // Undo the backslash escaping of the properties format.
+            let config: BTreeMap<_, _> =
+                lines.map(|(name, value)| (name, value.replace(r"\\", r"\"))).collect();
+            connect.submit(&json!({"name": config.get("name"), "config": config}).to_string())?;
+        }
         Ok(connect)
+    }
+
+    /// Creates a connector from its JSON, once the worker answers.
+    ///
+    /// # Errors
+    /// Fails if the worker rejects it.
+    pub fn submit(&self, connector: &str) -> Result<()> {
+        let url = format!("{}/connectors", self.url());
+        wait::within(START_TIMEOUT, "the connector is accepted", || {
+            http("POST", &url, connector).map(|_| true)
+        })
+        .with_context(|| self.log())
+    }
+
+    /// Returns the base URL of the REST API.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// Returns the path of the worker's settings.
+    #[must_use]
+    pub fn settings_file(&self) -> PathBuf {
+        self.folder.path().join("worker.properties")
+    }
+
+    /// Ends the worker with `signal`, and keeps its files.
+    pub fn stop(&mut self, signal: Signal) {
+        self.process.stop(signal, wait::TIMEOUT);
     }
 
     /// Returns the worker's PID.
@@ -99,7 +160,9 @@ impl Connect {
 }
 
 impl DebeziumConnector<'_> {
-    fn text(&self) -> String {
+    /// Returns the connector's properties file.
+    #[must_use]
+    pub fn text(&self) -> String {
         let PostgresAddress { host, port, user, password, database, .. } = self.postgres;
         let mut text = format!(
             "name={name}\n\
@@ -131,41 +194,35 @@ impl DebeziumConnector<'_> {
 }
 
 /// Builds the worker command with the heap size that Kafka's scripts use.
-fn worker(class: &str, properties: &str, folder: &Path) -> Result<Command> {
-    let jars = maven::debezium(&Cache::open()?)?;
+fn worker(options: WorkerOptions<'_>, folder: &Path) -> Result<Command> {
+    let (cache, (connector, version)) = (Cache::open()?, options.plugin);
+    let (jars, converter) =
+        (maven::debezium(&cache, connector, version)?, maven::avro_converter(&cache)?);
     let logging = write(folder, "log4j2", &log4j("WARN"))?;
+    let class = if options.group.is_some() { "ConnectDistributed" } else { "ConnectStandalone" };
     let mut command = Command::new("java");
     command
         .current_dir(folder)
         .args(["-XX:+UseG1GC", "-Xms256m", "-Xmx2g", "-Duser.timezone=UTC"])
         .arg(format!("-Dlog4j2.configurationFile={}", logging.display()))
-        .arg("-cp")
-        .arg(format!("{}/*", jars.display()))
-        .arg(format!("org.apache.kafka.connect.cli.{class}"))
-        .arg(write(folder, "worker", properties)?);
+        .args(["-cp", &format!("{}/*:{}/*", jars.display(), converter.display())])
+        .arg(format!("org.apache.kafka.connect.cli.{class}"));
     Ok(command)
 }
 
-fn standalone(kafka: &Kafka, folder: &Path) -> Result<String> {
-    Ok(format!(
-        "{}offset.storage.file.filename={}/offsets\n",
-        common(kafka, free_port()?),
-        folder.display(),
-    ))
-}
-
-fn distributed(kafka: &Kafka, group: &str, port: u16) -> String {
-    let mut text = common(kafka, port);
-    text.push_str(&format!("group.id={group}\nexactly.once.source.support=enabled\n"));
-    for storage in ["config", "offset", "status"] {
-        text.push_str(&format!(
-            "{storage}.storage.topic={group}-{storage}\n{storage}.storage.replication.factor=1\n"
-        ));
-    }
-    text
-}
-
-fn common(kafka: &Kafka, port: u16) -> String {
+fn settings(kafka: &Kafka, options: WorkerOptions<'_>, port: u16, folder: &Path) -> String {
+    let storage = options.group.map_or_else(
+        || format!("offset.storage.file.filename={}/offsets\n", folder.display()),
+        |group| {
+            let topic = |it| {
+                format!("{it}.storage.topic={group}-{it}\n{it}.storage.replication.factor=1\n")
+            };
+            format!(
+                "group.id={group}\noffset.storage.partitions=3\n{}",
+                ["config", "offset", "status"].map(topic).concat()
+            )
+        },
+    );
     let converter = "org.apache.kafka.connect.json.JsonConverter";
     format!(
         "bootstrap.servers={bootstrap}\n\
@@ -175,29 +232,11 @@ fn common(kafka: &Kafka, port: u16) -> String {
          value.converter.schemas.enable=false\n\
          offset.flush.interval.ms=1000\n\
          listeners=http://127.0.0.1:{port}\n\
-         plugin.discovery=only_scan\n",
+         plugin.discovery=service_load\n\
+         {storage}{overrides}\n",
         bootstrap = kafka.inner_bootstrap(),
+        overrides = options.settings,
     )
-}
-
-/// Submits a connector to a distributed worker's REST API.
-fn submit(port: u16, connector: &DebeziumConnector<'_>) -> Result<()> {
-    let text = connector.text();
-    let lines = text.lines().filter_map(|line| line.split_once('='));
-    // Undo the backslash escaping of the properties format.
-    let config: BTreeMap<_, _> =
-        lines.map(|(name, value)| (name, value.replace(r"\\", r"\"))).collect();
-    let body = json!({ "name": connector.name, "config": config }).to_string();
-    let output = Command::new("curl")
-        .args(["--silent", "--show-error", "--fail", "--header", "Content-Type: application/json"])
-        .args(["--data", &body, &format!("http://127.0.0.1:{port}/connectors")])
-        .output()?;
-    ensure!(
-        output.status.success(),
-        "the worker rejected the connector: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> Result<PathBuf> {

@@ -70,19 +70,45 @@ pub fn dts_sdk(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "dts-sdk-2.0.0", &["com.aliyun.dts:dts-new-subscribe-sdk:2.0.0"])
 }
 
-/// Returns the jar directory for Kafka Connect and Debezium's PostgreSQL connector.
+/// Returns the jar directory for Kafka Connect and one of Debezium's connectors, such as `postgres`.
 ///
 /// # Errors
 /// Same as [`kafka`].
-pub fn debezium(cache: &Cache) -> Result<PathBuf> {
+pub fn debezium(cache: &Cache, connector: &str, version: &str) -> Result<PathBuf> {
     // Maven resolves version conflicts in favour of the dependency listed first.
     let connect = ["connect-runtime", "connect-json", "connect-api", "kafka-clients"]
         .map(|name| format!("org.apache.kafka:{name}:{KAFKA_VERSION}"));
-    let connector = format!("io.debezium:debezium-connector-postgres:{DEBEZIUM_VERSION}");
+    let plugin = format!("io.debezium:debezium-connector-{connector}:{version}");
     let logging = "org.apache.logging.log4j:log4j-slf4j-impl:2.24.3";
     let [runtime, json, api, clients] = &connect;
-    let artifacts = [runtime, json, api, clients, connector.as_str(), logging];
-    jars(cache, &format!("debezium-{DEBEZIUM_VERSION}"), &artifacts)
+    let artifacts = [runtime, json, api, clients, plugin.as_str(), logging];
+    jars(cache, &format!("debezium-{connector}-{version}"), &artifacts)
+}
+
+/// Returns the jar directory for Apicurio's Avro converter.
+///
+/// # Errors
+/// Same as [`kafka`].
+pub fn avro_converter(cache: &Cache) -> Result<PathBuf> {
+    jars(
+        cache,
+        "avro-converter-2.6.13",
+        &["io.apicurio:apicurio-registry-utils-converter:2.6.13.Final"],
+    )
+}
+
+/// Returns the executable jar of Apicurio Registry.
+///
+/// # Errors
+/// Same as [`kafka`].
+pub fn registry(cache: &Cache) -> Result<PathBuf> {
+    let folder = cache.entry("registry-2.3.1", |into| {
+        copy("io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all", into)?;
+        let archive = only_file(into, "gz")?;
+        process::run(Command::new("tar").arg("xzf").arg(&archive).current_dir(into))?;
+        Ok(fs::remove_file(archive)?)
+    })?;
+    only_file(&folder, "jar")
 }
 
 /// Returns the jar directory for Kafka Streams.
@@ -141,12 +167,7 @@ pub fn postgres(cache: &Cache, version: &str) -> Result<PathBuf> {
     };
     let artifact = format!("embedded-postgres-binaries-{platform}:{version}");
     cache.entry(&format!("postgres-{version}"), |into| {
-        process::run(
-            maven()?
-                .arg("dependency:copy")
-                .arg(format!("-Dartifact=io.zonky.test.postgres:{artifact}"))
-                .arg(format!("-DoutputDirectory={}", into.display())),
-        )?;
+        copy(&format!("io.zonky.test.postgres:{artifact}"), into)?;
         let jar = only_file(into, "jar")?;
         process::run(Command::new("jar").arg("xf").arg(&jar).current_dir(into))?;
         let archive = only_file(into, "txz")?;
@@ -155,6 +176,12 @@ pub fn postgres(cache: &Cache, version: &str) -> Result<PathBuf> {
         fs::remove_file(archive)?;
         Ok(())
     })
+}
+
+fn copy(artifact: &str, into: &Path) -> Result<()> {
+    let output = format!("-DoutputDirectory={}", into.display());
+    process::run(maven()?.args(["dependency:copy", &format!("-Dartifact={artifact}"), &output]))
+        .map(drop)
 }
 
 fn jars(cache: &Cache, name: &str, artifacts: &[Coordinates<'_>]) -> Result<PathBuf> {

@@ -44,10 +44,18 @@ impl Mirror {
         tuning: MirrorTuning,
         compression: &str,
     ) -> Result<Self> {
+        Self::with(&text(source, target, topics, tuning, compression))
+    }
+
+    /// Starts MirrorMaker with the text of its `mm2.properties`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn with(configuration: &str) -> Result<Self> {
         let jars = maven::mirror(&Cache::open()?)?;
         let folder = Scratch::new("tidewire-mirror-")?;
         let properties = folder.path().join("mm2.properties");
-        fs::write(&properties, text(source, target, topics, tuning, compression))?;
+        fs::write(&properties, configuration)?;
         let logging = folder.path().join("log4j2.properties");
         fs::write(&logging, log4j("INFO"))?;
         let mut command = Command::new("java");
@@ -63,6 +71,11 @@ impl Mirror {
             .arg(&properties);
         let process = Process::spawn("MirrorMaker 2", &mut command, &log(folder.path()))?;
         Ok(Self { process, folder })
+    }
+
+    /// Ends the process with `signal`.
+    pub fn stop(&mut self, signal: process::Signal) {
+        self.process.stop(signal, crate::wait::TIMEOUT);
     }
 
     /// Returns the process ID.

@@ -20,11 +20,35 @@ pub mod mirror;
 pub mod old_kafka;
 pub mod postgres;
 mod postgres_security;
+pub mod registry;
 mod zookeeper;
 
 pub use connect::{Connect, DebeziumConnector};
 pub use kafka::{Kafka, KafkaOptions};
 pub use postgres::{Postgres, PostgresOptions};
+pub use registry::Registry;
+
+/// Sends a JSON request to a server of the testbed, and returns the body of its response.
+///
+/// # Errors
+/// Fails unless the status is a success.
+pub fn http(method: &str, url: &str, body: &str) -> Result<String> {
+    let mut curl = std::process::Command::new("curl");
+    curl.args([
+        "--silent",
+        "--show-error",
+        "--fail-with-body",
+        "--noproxy",
+        "*",
+        "--request",
+        method,
+        url,
+    ]);
+    if !body.is_empty() {
+        curl.args(["--header", "Content-Type: application/json", "--data", body]);
+    }
+    crate::process::run(&mut curl)
+}
 
 /// Returns a shell command that exports `BROKERS` and libpq's connection variables.
 #[must_use]

@@ -20,6 +20,8 @@ use crate::wait;
 
 /// The default server version.
 pub const POSTGRES_VERSION: &str = "17.6.0";
+/// The version that stands for conda-forge's build, with PostGIS and pgvector.
+pub const WITH_EXTENSIONS: &str = "17.extensions";
 /// Selects Debian's PostgreSQL 15, which includes a matching `pg_recvlogical`.
 pub const DEBIAN_15: &str = "debian-15";
 
@@ -411,7 +413,19 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
         ensure!(programs.is_dir(), "Debian's PostgreSQL 15 is missing: install postgresql-15");
         return Ok(programs);
     }
-    let cached = maven::postgres(&Cache::open()?, version)?;
+    let cached = match version {
+        WITH_EXTENSIONS => Cache::open()?
+            .entry("postgres-17-postgis-pgvector", |into| {
+                let mut micromamba =
+                    crate::tools::require("micromamba", "https://mamba.readthedocs.io")?;
+                micromamba
+                    .args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"])
+                    .arg(into.join("env"));
+                process::run(micromamba.args(["postgresql=17", "postgis", "pgvector"])).map(drop)
+            })?
+            .join("env"),
+        _ => maven::postgres(&Cache::open()?, version)?,
+    };
     if !rustix::process::geteuid().is_root() {
         return Ok(cached.join("bin"));
     }

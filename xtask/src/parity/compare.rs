@@ -1,6 +1,5 @@
 //! Diffs Debezium's records against Tidewire's.
 
-use anyhow::Result;
 use tidewire_testbed::reader::Record;
 
 use super::explained;
@@ -25,8 +24,8 @@ pub(super) struct Difference {
 
 impl Difference {
     /// Returns the documented reason for this difference, if any.
-    pub(super) fn reason(&self) -> Option<&'static str> {
-        explained::RULES.iter().find(|rule| (rule.matches)(self)).map(|rule| rule.reason)
+    pub(super) fn reason(&self, rules: &[explained::Rule]) -> Option<&'static str> {
+        rules.iter().find(|rule| (rule.matches)(self)).map(|rule| rule.reason)
     }
 }
 
@@ -44,11 +43,11 @@ pub(super) fn topics(
     theirs: &[Record],
     ours: &[Record],
     into: &mut Vec<Difference>,
-) -> Result<()> {
+) {
     for record in 0..theirs.len().max(ours.len()) {
         let location = RecordLocation { variant, table, record };
         match (theirs.get(record), ours.get(record)) {
-            (Some(theirs), Some(ours)) => location.records(theirs, ours, into)?,
+            (Some(theirs), Some(ours)) => location.records(theirs, ours, into),
             (theirs, ours) => {
                 let text = |record: Option<&Record>| {
                     let value = record?.value.as_deref().unwrap_or(b"tombstone");
@@ -58,16 +57,15 @@ pub(super) fn topics(
             }
         }
     }
-    Ok(())
 }
 
 impl RecordLocation<'_> {
-    fn records(&self, theirs: &Record, ours: &Record, into: &mut Vec<Difference>) -> Result<()> {
+    fn records(&self, theirs: &Record, ours: &Record, into: &mut Vec<Difference>) {
         for (path, theirs, ours) in
             [("key", &theirs.key, &ours.key), ("value", &theirs.value, &ours.value)]
         {
-            let parse = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(Json::parse).transpose();
-            match (parse(theirs)?, parse(ours)?) {
+            let parse = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(Json::parse_or_text);
+            match (parse(theirs), parse(ours)) {
                 (Some(theirs), Some(ours)) => self.values(path, &theirs, &ours, into),
                 (None, None) => {}
                 (theirs, ours) => self.push_difference(path, theirs, ours, into),
@@ -83,7 +81,6 @@ impl RecordLocation<'_> {
             Json::Object(headers.collect())
         };
         self.values("headers", &text(theirs), &text(ours), into);
-        Ok(())
     }
 
     fn values(&self, path: &str, theirs: &Json, ours: &Json, into: &mut Vec<Difference>) {

@@ -119,7 +119,7 @@ pub(super) const RULES: &[Rule] = &[
     },
 ];
 
-fn is_at_path(difference: &Difference, paths: &[&str]) -> bool {
+pub(super) fn is_at_path(difference: &Difference, paths: &[&str]) -> bool {
     let path = difference.path.replacen("value.payload.", "value.", 1);
     paths.contains(&path.as_str())
 }
@@ -136,7 +136,7 @@ fn in_row(difference: &Difference) -> bool {
     row_path(difference).is_some()
 }
 
-fn columns(difference: &Difference, table: &str, names: &[&str]) -> bool {
+pub(super) fn columns(difference: &Difference, table: &str, names: &[&str]) -> bool {
     let column = row_path(difference).and_then(|path| path.split(['.', '[']).next());
     difference.table == table && column.is_some_and(|column| names.contains(&column))
 }

@@ -23,6 +23,11 @@ impl Json {
             .with_context(|| format!("not JSON: {}", String::from_utf8_lossy(bytes)))
     }
 
+    pub(super) fn parse_or_text(bytes: &[u8]) -> Self {
+        Self::parse(bytes)
+            .unwrap_or_else(|_| Self::Text(String::from_utf8_lossy(bytes).into_owned()))
+    }
+
     pub(super) fn is_text(&self, text: &str) -> bool {
         matches!(self, Self::Text(own) if own == text)
     }
@@ -119,5 +124,21 @@ impl<'de> Visitor<'de> for AnyJson {
             object.push(member);
         }
         Ok(Json::Object(object))
+    }
+}
+
+impl serde::Serialize for Json {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Null => serializer.serialize_unit(),
+            Self::Bool(truth) => truth.serialize(serializer),
+            Self::Integer(number) => number.serialize(serializer),
+            Self::Number(number) => number.serialize(serializer),
+            Self::Text(text) => text.serialize(serializer),
+            Self::List(items) => items.serialize(serializer),
+            Self::Object(members) => {
+                serializer.collect_map(members.iter().map(|(name, value)| (name, value)))
+            }
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! their records.
 
 mod compare;
+mod exact;
 mod explained;
 mod fixture;
 mod golden;
@@ -40,6 +41,13 @@ pub(crate) struct ParityArguments {
     /// Regenerate the golden file used by the unit tests
     #[arg(long, conflicts_with = "schemas")]
     golden: bool,
+    /// Compare imported tasks, which must equal this release of Debezium, such as 2.7.4.Final. Repeatable;
+    /// without options, 2.7 and 3.7 are compared
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["schemas", "golden"])]
+    debezium: Vec<String>,
+    /// Add PostGIS and pgvector columns to that comparison. Needs micromamba
+    #[arg(long, conflicts_with_all = ["schemas", "golden"])]
+    extensions: bool,
 }
 
 /// The running servers, connectors and tasks.
@@ -52,6 +60,21 @@ struct Environment {
 }
 
 pub(crate) fn run(arguments: &ParityArguments) -> Result<()> {
+    if arguments.schemas || arguments.golden {
+        return without_version(arguments);
+    }
+    let mut versions: Vec<_> = arguments.debezium.iter().map(String::as_str).collect();
+    if versions.is_empty() {
+        without_version(arguments)?;
+        versions = vec!["2.7.4.Final", tidewire_testbed::servers::maven::DEBEZIUM_VERSION];
+    }
+    versions.into_iter().try_for_each(|version| {
+        report(&exact::compare(version, arguments.extensions)?, exact::RULES)
+    })
+}
+
+/// Compares tasks without `debeziumVersion`, which keep values that Debezium loses.
+fn without_version(arguments: &ParityArguments) -> Result<()> {
     let mut environment = Environment::prepare(arguments.schemas)?;
     let mut client = environment.postgres.connect()?;
     if arguments.golden {
@@ -65,7 +88,7 @@ pub(crate) fn run(arguments: &ParityArguments) -> Result<()> {
         let records = TABLES.iter().copied().zip(records).collect();
         golden::write(&mut client, &records, &differences)?;
     }
-    report(&differences)
+    report(&differences, explained::RULES)
 }
 
 impl Environment {
@@ -90,7 +113,7 @@ impl Environment {
         })?;
         let connect = screen::step("start Debezium", || {
             let mut connect = start_connectors(&postgres, &kafka, schemas)?;
-            until_streaming(&mut postgres.connect()?, &mut connect)?;
+            until_streaming(&mut postgres.connect()?, &mut connect, VARIANTS.len())?;
             Ok(connect)
         })?;
         let cluster = screen::step("start the tasks", || {
@@ -111,7 +134,7 @@ impl Environment {
             let theirs = self.read(|table| variant.their_topic(table))?;
             let ours = self.read(|table| variant.our_topic(table))?;
             for ((table, theirs), ours) in TABLES.iter().zip(theirs).zip(ours) {
-                compare::topics(variant.name, table, &theirs, &ours, &mut differences)?;
+                compare::topics(variant.name, table, &theirs, &ours, &mut differences);
             }
         }
         Ok(differences)
@@ -164,9 +187,9 @@ fn start_connectors(postgres: &Postgres, kafka: &Kafka, schemas: bool) -> Result
     Connect::start(kafka, &connectors)
 }
 
-fn until_streaming(client: &mut Client, connect: &mut Connect) -> Result<()> {
+fn until_streaming(client: &mut Client, connect: &mut Connect, connectors: usize) -> Result<()> {
     let end = Instant::now() + Duration::from_secs(120);
-    let expected = i64::try_from(VARIANTS.len())?;
+    let expected = i64::try_from(connectors)?;
     loop {
         let active = "SELECT count(*) FROM pg_replication_slots WHERE active";
         if client.query_one(active, &[])?.get::<_, i64>(0) >= expected {
@@ -192,11 +215,11 @@ fn document(variant: &Variant, postgres: &Postgres, kafka: &Kafka, schemas: bool
 }
 
 /// Prints the differences. Fails if any is unexplained.
-fn report(differences: &[Difference]) -> Result<()> {
+fn report(differences: &[Difference], rules: &[explained::Rule]) -> Result<()> {
     let mut explained = BTreeMap::<&str, usize>::new();
     let mut unexplained = Vec::new();
     for difference in differences {
-        match difference.reason() {
+        match difference.reason(rules) {
             Some(reason) => *explained.entry(reason).or_default() += 1,
             None => unexplained.push(difference),
         }
@@ -205,7 +228,12 @@ fn report(differences: &[Difference]) -> Result<()> {
     for (reason, count) in &explained {
         screen::result(format!("{count:>7}  {reason}"))?;
     }
-    for difference in unexplained.iter().take(MAX_PRINTED) {
+    let mut seen = std::collections::BTreeSet::new();
+    for difference in unexplained
+        .iter()
+        .filter(|it| seen.insert((&it.variant, &it.table, &it.path)))
+        .take(MAX_PRINTED)
+    {
         screen::result(format_difference(difference))?;
     }
     screen::result(format!("{:>7}  unexplained", unexplained.len()))?;

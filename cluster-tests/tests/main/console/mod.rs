@@ -2,6 +2,7 @@
 
 mod access;
 mod cutover;
+mod import;
 mod operations;
 mod wizard;
 

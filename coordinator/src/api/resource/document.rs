@@ -1,4 +1,4 @@
-//! `ApplyDocuments`: applies connections, channels and tasks that are given as YAML or JSON text.
+//! Applies connections, channels and tasks that are given as YAML or JSON text, and imports such text.
 //!
 //! Each document becomes the same Raft command as in its typed call. The commands first run on a copy
 //! of the state, so that a missing connection or a forbidden change in one document applies none.
@@ -41,6 +41,23 @@ pub(crate) async fn apply(
         documents.push(applied.ok_or_else(|| error::not_found(&object, remedy))?);
     }
     Ok(pb::ApplyDocumentsResponse { documents })
+}
+
+pub(crate) async fn import(
+    _: Leader,
+    request: pb::ImportConfigurationRequest,
+) -> Result<pb::ImportConfigurationResponse, Status> {
+    let import = validate::import(request).await?;
+    let unused = import
+        .unused
+        .iter()
+        .flat_map(|(reason, names)| names.iter().map(|name| (name.clone(), (*reason).to_owned())));
+    Ok(pb::ImportConfigurationResponse {
+        text: import.yaml(),
+        unused: unused.collect(),
+        secrets: import.secrets.into_iter().map(|(name, secret)| (name, secret.property)).collect(),
+        warnings: import.warnings,
+    })
 }
 
 /// Builds the commands and tries them on `state`.

@@ -112,7 +112,7 @@ fn json_lines(out: &EncodedBatch) -> String {
         let value = String::from_utf8(out.value(record).to_vec()).expect("UTF-8");
         let value = if record.tombstone { "tombstone".to_owned() } else { value };
         let header = out.headers(record).next().map_or_else(String::new, |(name, key)| {
-            format!("header {name} {}\n", String::from_utf8_lossy(key.unwrap()))
+            format!("header {name} {}\n", String::from_utf8_lossy(key.unwrap_or_default()))
         });
         format!("key {}\n{header}{value}\n", key_of(out, index))
     };

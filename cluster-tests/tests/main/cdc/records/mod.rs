@@ -1,7 +1,9 @@
 //! The records that a task writes: their formats, values and partitions.
 
+mod avro;
 mod dead_letters;
 mod dts_sdk;
 mod json_formats;
 mod partitioning;
+mod transforms;
 mod truncates;

@@ -102,7 +102,9 @@ fn change_missing_partition_column_is_dead_lettered() {
         (row_of(&[&first]), out.records[0].dead_letter),
         (json!({"old": {"id": "1"}}), true)
     );
-    assert_eq!(avro(&EncodedBatch { records: out.records[1..].to_vec(), ..out }).len(), 1);
+    let mut rest = out;
+    rest.records.remove(0);
+    assert_eq!(avro(&rest).len(), 1);
 }
 
 #[test]

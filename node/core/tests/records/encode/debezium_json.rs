@@ -20,7 +20,7 @@ fn records(out: &EncodedBatch) -> Vec<(String, Option<Value>, Option<String>)> {
             let header = out
                 .headers(record)
                 .next()
-                .map(|(name, key)| format!("{name} {}", text(key.unwrap())));
+                .map(|(name, key)| format!("{name} {}", text(key.unwrap_or_default())));
             let key = out.key(record).map_or_else(|| "null".to_owned(), text);
             (key, (!record.tombstone).then(json), header)
         })

@@ -1,0 +1,23 @@
+//! Arguments of `tidewire import`.
+
+use std::path::PathBuf;
+
+use clap::Args as ClapArgs;
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ImportArgs {
+    /// A connector's JSON or properties file, a Strimzi resource, mm2.properties, or `-` for stdin.
+    pub(crate) file: PathBuf,
+    /// The settings of the Kafka Connect worker, which name the brokers and the default converters.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) worker: Option<PathBuf>,
+    /// The release of Debezium that runs the connector, such as 2.7.4, or of Kafka for MirrorMaker 2.
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) from_version: Option<String>,
+    /// Read the position of the stopped connector, and start the task after its last record.
+    #[arg(long)]
+    pub(crate) take_over: bool,
+    /// Store the configuration's passwords in the cluster, under the names that the documents use.
+    #[arg(long)]
+    pub(crate) store_secrets: bool,
+}

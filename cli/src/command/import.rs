@@ -1,0 +1,134 @@
+//! Implements `tidewire import`.
+
+use std::path::Path;
+
+use serde_json::json;
+use tidewire_client::{Admin, Exit, Failure, request_id};
+use tidewire_document::Problem;
+use tidewire_import::{Import, Placeholder, Request};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::{Fault, FaultKind};
+use tidewire_takeover::{Report, take_over};
+
+use crate::args::Common;
+use crate::args::import::ImportArgs;
+use crate::connect;
+use crate::input::read_text;
+use crate::output::{Format, print_json, progress, warn, write};
+
+pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure> {
+    let format = common.output;
+    let configuration = read_text(&args.file)?;
+    let worker = args.worker.as_deref().map(read_text).transpose()?;
+    let request = Request {
+        configuration: &configuration,
+        worker: worker.as_deref(),
+        version: args.from_version.as_deref(),
+        resolver: Some(&resolve),
+    };
+    let mut import =
+        tidewire_import::import(request).map_err(|problems| failure(&args.file, &problems))?;
+    if args.take_over {
+        let mut report = Messages { format, warnings: &mut import.warnings };
+        for task in &mut import.tasks {
+            take_over(task, &import.secrets, &mut report).await.map_err(refusal)?;
+        }
+    }
+    for (reason, names) in &import.unused {
+        let names = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+        progress(format, &format!("no effect on the records, because {reason}: {names}"));
+    }
+    import.warnings.iter().for_each(|warning| warn(format, warning));
+    secrets(&import, args.store_secrets, common).await?;
+    if format != Format::Json {
+        return write(&import.yaml());
+    }
+    let documents: Vec<_> = import.tasks.iter().map(|task| &task.document).collect();
+    print_json(
+        &json!({"documents": documents, "secrets": import.secrets, "unused": import.unused, "warnings": import.warnings}),
+    )
+}
+
+fn resolve(placeholder: &Placeholder<'_>) -> Option<String> {
+    let text = |path: &str| read_text(Path::new(path)).ok();
+    match placeholder {
+        Placeholder::Variable(name) => std::env::var(name).ok(),
+        Placeholder::File(path) => {
+            text(path).map(|it| it.trim_end_matches(['\r', '\n']).to_owned())
+        }
+        Placeholder::Property { path, name } => Placeholder::property(&text(path)?, name),
+        Placeholder::External => None,
+    }
+}
+
+/// Stores the secrets if `stores` is set and their values are known, and says how to store the others.
+async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), Failure> {
+    for (name, secret) in &import.secrets {
+        if let Some(value) = secret.value.as_ref().filter(|_| stores) {
+            let request = pb::SetSecretRequest {
+                request_id: request_id(),
+                name: name.clone(),
+                value: value.expose().to_owned(),
+            };
+            let response = connect::client(common)?
+                .call(&format!("secret {name}"), request, Admin::set_secret)
+                .await?;
+            progress(common.output, &format!("secret {name} {}", response.outcome));
+        } else {
+            let alternative = if secret.value.is_some() { ", or add --store-secrets" } else { "" };
+            progress(
+                common.output,
+                &format!(
+                    "before applying, store the secret of {} with `tidewire secret set {name}`{alternative}",
+                    secret.property
+                ),
+            );
+        }
+    }
+    Ok(())
+}
+
+fn failure(file: &Path, problems: &[Problem]) -> Failure {
+    let failures = problems.iter().map(|it| {
+        let object = match (it.line, it.path.as_str()) {
+            (0, "") => file.display().to_string(),
+            (_, "") => format!("{}:{}", file.display(), it.location()),
+            _ => it.location(),
+        };
+        Failure::invalid(object, &it.problem).remedy(&it.remedy)
+    });
+    Failure::all(failures).expect("a failed import has a problem")
+}
+
+fn refusal(fault: Fault) -> Failure {
+    match fault.kind {
+        FaultKind::SourceBusy | FaultKind::SourceState => {
+            Failure::refused(fault.object, fault.message).remedy(fault.remedy)
+        }
+        _ if fault.object.starts_with("secret ") => Failure::new(
+            Exit::Usage,
+            "invalid",
+            fault.object,
+            "is needed to read the position, and its value is not available here",
+        )
+        .remedy(
+            "replace its placeholder in the configuration with ${env:NAME}, and set that variable",
+        ),
+        _ => fault.into(),
+    }
+}
+
+struct Messages<'a> {
+    format: Format,
+    warnings: &'a mut Vec<String>,
+}
+
+impl Report for Messages<'_> {
+    fn progress(&mut self, text: &str) {
+        progress(self.format, text);
+    }
+
+    fn warn(&mut self, text: String) {
+        self.warnings.push(text);
+    }
+}

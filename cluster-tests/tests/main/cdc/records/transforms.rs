@@ -1,0 +1,102 @@
+//! Masks, flattened rows, outbox tables and the records that are not rows.
+
+use tidewire_cluster_tests::prelude::*;
+
+#[test]
+fn masked_values_appear_nowhere() -> Result<()> {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, card text, email text, note text); ALTER TABLE t REPLICA IDENTITY FULL;
+        INSERT INTO t VALUES (1, 'hidden-1', 'abc', 'n')";
+    let settings = "objects.0.masks: [{columns: [card], replace: '***'}, {matching: ['.*mail'], hash: {algorithm: md5, salt: {value: ''}}}]
+        snapshot.mode: initial
+        limits.recordBytes: 20KiB
+        onBadRecord.deadLetterTopic: masks-dead";
+    kafka().create_topic("masks-dead", 1, &[])?;
+    let mut task =
+        CdcTask::named("masks").schema(schema).format(Format::CanalJson).with(settings).start();
+    task.catch_up();
+    task.sql("INSERT INTO t VALUES (2, 'hidden-2', 'hidden-3', 'n'); UPDATE t SET card = 'hidden-4' WHERE id = 2");
+    task.catch_up();
+    assert_eq!(task.query("verify")["verdict"], "match");
+    task.sql("INSERT INTO t VALUES (3, 'hidden-5', 'hidden-6', repeat('n', 30000)); DELETE FROM t WHERE id = 2");
+    task.catch_up();
+
+    let first = &kafka().records("masks")[0].json()["data"][0];
+    // The digest of "abc" in RFC 1321.
+    assert!(
+        first["card"] == "***" && first["email"] == "900150983cd24fb0d6963f7d28e17f72",
+        "{first}"
+    );
+    let dead_letters = kafka().values("masks-dead").concat();
+    assert_mentions(&dead_letters, &["***"]);
+    for text in [
+        kafka().values("masks").concat(),
+        dead_letters,
+        task.run("tail"),
+        task.run("logs"),
+        task.output("verify").stdout,
+    ] {
+        assert!(!text.contains("hidden"), "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn flattened_rows_are_verified() {
+    let format = "format: {type: debezium_json, flatten: {deletes: rewrite, fields: [{name: __op, from: op}]}}";
+    let mut task = CdcTask::named("flattened").with(format).start();
+    task.insert(1..=2);
+    task.sql("DELETE FROM t WHERE id = 1");
+    task.catch_up();
+    let records = kafka().records("flattened");
+    assert_eq!(records[1].json(), json!({"id": 2, "note": "x", "__deleted": "false", "__op": "c"}));
+    assert!(records[2].json()["__deleted"] == "true" && records[3].value.is_none());
+    assert_eq!(task.query("verify")["verdict"], "match");
+
+    task.pause();
+    kafka().send(
+        "flattened",
+        &[ProducerRecord {
+            key: records[1].key.clone(),
+            ..ProducerRecord::value(r#"{"id":2,"note":"y","__deleted":"false"}"#)
+        }],
+    );
+    task.resume();
+    assert_mentions(&task.exits("verify -o json", 1, &[]).stdout, &["note"]);
+}
+
+#[test]
+fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
+    let schema = "CREATE TABLE t (id serial PRIMARY KEY, aggregatetype text, aggregateid text, payload jsonb)";
+    let settings = "format: {type: debezium_json, keyEncoding: string, valueEncoding: string, heartbeats: {topic: outbox-beats, interval: 200ms}}
+        objects.0.topic: 'outbox-{route}'
+        objects.0.outbox: {}
+        partition: by_record_key
+        target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}";
+    let mut task = CdcTask::named("outbox")
+        .schema(schema)
+        .cluster(TestCluster::start(1, 2))
+        .with(settings)
+        .start();
+    let events = |route: &str| {
+        format!(
+            "INSERT INTO t (aggregatetype, aggregateid, payload) SELECT '{route}', g, to_jsonb(g) FROM generate_series(1, 3) g; DELETE FROM t"
+        )
+    };
+    task.sql(&events("orders"));
+    task.catch_up();
+    let owner = task.settled_owner()?;
+    task.sql(&format!("{}; {}", events("orders"), events("payments")));
+    task.cluster.kill(&owner.name)?;
+    task.wait_settled(Some(&owner.name))?;
+    task.catch_up();
+
+    assert_eq!(kafka().values("outbox-orders"), ["1", "2", "3", "1", "2", "3"]);
+    let payments = kafka().records("outbox-payments");
+    assert_eq!(Vec::from_iter(payments.iter().map(|it| it.header("id").unwrap())), ["7", "8", "9"]);
+    assert_eq!(payments[0].key.as_deref(), Some(&b"1"[..]));
+    until("a heartbeat is written", || !kafka().records("outbox-beats").is_empty());
+    let verified = task.output("verify");
+    assert!(verified.code != 0 && (verified.stdout + &verified.stderr).contains("outbox"));
+    assert_mentions(&task.run("tail"), &["outbox-payments"]);
+    Ok(())
+}

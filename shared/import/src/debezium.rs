@@ -1,0 +1,240 @@
+//! Translates Debezium's PostgreSQL connector into a `postgres_to_kafka` task.
+
+mod converters;
+mod properties;
+mod tables;
+mod transforms;
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use tidewire_shared::Period;
+use tidewire_shared::spec::{CreateTopics, DebeziumVersion, TopicRewrite};
+
+use crate::translation::{Properties, Translation};
+use crate::{Connector, client, worker};
+
+/// The major and minor number of a release.
+type Release = (u16, u16);
+
+/// The additions to the envelope before the oldest release that is reproduced exactly.
+const ENVELOPE_CHANGES: [(Release, &str); 4] = [
+    ((1, 1), "the field `transaction`"),
+    ((1, 5), "the field `source.sequence`"),
+    ((2, 6), "the fields `ts_us`, `ts_ns`, `source.ts_us` and `source.ts_ns`"),
+    ((2, 7), "the schema names, schema versions, snapshot marks and column encodings of 2.7"),
+];
+
+pub(crate) fn translate(mut it: Translation<'_>, worker: Option<&Properties>) {
+    let release = release(&mut it);
+    properties::adopt_old_names(&mut it, release);
+    let (name, prefix) = (it.text("name"), it.required("topic.prefix"));
+    it.begin("postgres_to_kafka", name.as_deref().unwrap_or(&prefix));
+    let state = worker::inherit(&mut it, worker);
+    source(&mut it);
+    let connector = replication(&mut it, name);
+    target(&mut it);
+
+    it.document.set("partition", "by_record_key");
+    it.document.set("format.type", "debezium_json");
+    it.set("format.topicPrefix", &prefix, "topic.prefix");
+    encodings(&mut it, release);
+    converters::translate(&mut it);
+    let chain = transforms::translate(&mut it, release);
+    tables::translate(&mut it, &prefix, &chain);
+    other_records(&mut it, &prefix, release, &chain.rewrites);
+    snapshot(&mut it);
+    properties::check_unsupported(&mut it);
+    it.finish(properties::INERT, connector, state);
+}
+
+/// Without a valid version, continues as for the newest, so that the other problems are reported too.
+fn release(it: &mut Translation<'_>) -> Release {
+    let remedy = "provide it with --from-version, such as 2.7.4; GET /connector-plugins on the worker shows it";
+    let version = match it.request.version.map(|text| (text, text.parse::<DebeziumVersion>())) {
+        Some((_, Ok(version))) => Ok(version),
+        Some((text, Err(problem))) => Err(format!("`{text}` {problem}")),
+        None => Err("is not in the configuration, and it decides the records".to_owned()),
+    };
+    let Ok(version) = version.map_err(|problem| it.refuse("the Debezium version", problem, remedy))
+    else {
+        return *DebeziumVersion::SUPPORTED.end();
+    };
+    it.document.set("format.debeziumVersion", version);
+    let release = (version.major, version.minor);
+    let changes: Vec<_> =
+        ENVELOPE_CHANGES.iter().filter(|(since, _)| release < *since).map(|(_, it)| *it).collect();
+    if !changes.is_empty() {
+        it.warn(format!("keys are those of Debezium {version}, but values have the envelope of 2.7, which adds {}", changes.join("; ")));
+    }
+    release
+}
+
+fn source(it: &mut Translation<'_>) {
+    let (hosts, port) =
+        (it.required("database.hostname"), it.number::<u16>("database.port").unwrap_or(5432));
+    let with_port = |host: &str| match host.rsplit(']').next().is_some_and(|it| it.contains(':')) {
+        true => host.to_owned(),
+        false => format!("{host}:{port}"),
+    };
+    it.set(
+        "source.hosts",
+        hosts.split(',').map(str::trim).map(with_port).collect::<Vec<_>>(),
+        "database.hostname",
+    );
+    for (key, path) in [("database.dbname", "source.database"), ("database.user", "source.user")] {
+        let text = it.required(key);
+        it.set(path, text, key);
+    }
+    let password = it.secret("database.password", "password");
+    it.set("source.password", password, "database.password");
+    let modes = ["disable", "prefer", "require", "verify-ca", "verify-full"].map(|it| (it, it));
+    let mode = it.choice("database.sslmode", &[&modes[..], &[("allow", "prefer")]].concat());
+    it.set("source.tls.mode", mode, "database.sslmode");
+    let mode = mode.unwrap_or("prefer");
+    for (key, field) in
+        [("database.sslrootcert", "ca"), ("database.sslcert", "cert"), ("database.sslkey", "key")]
+    {
+        match mode == "disable" || (field == "ca" && !mode.starts_with("verify")) {
+            true => it.ignore(key, "database.sslmode does not use them"),
+            false => it.copy(key, &format!("source.tls.{field}")),
+        }
+    }
+    if it.document.get("source.tls.key").is_string() {
+        it.warn("database.sslkey: tasks read keys as PEM; convert a DER key with `openssl pkey -inform DER`");
+    }
+}
+
+/// A new task has its own slot, so that it can run beside the connector. A takeover adopts the connector's.
+fn replication(it: &mut Translation<'_>, name: Option<String>) -> Connector {
+    let slot = it.text("slot.name").unwrap_or_else(|| "debezium".to_owned());
+    let publication = it.text("publication.name").unwrap_or_else(|| "dbz_publication".to_owned());
+    let modes =
+        [("all_tables", false), ("filtered", false), ("disabled", true), ("no_tables", true)];
+    if it.choice("publication.autocreate.mode", &modes) == Some(true) {
+        it.set(
+            "source.publication",
+            json!({"mode": "existing", "name": publication}),
+            "publication.name",
+        );
+    }
+    if it.flag("publish.via.partition.root") == Some(true) {
+        it.document.set("partitionedTables", "root");
+    }
+    if it.text("plugin.name").is_none_or(|plugin| plugin != "pgoutput") {
+        it.warn("plugin.name: the task uses pgoutput, which marks unchanged TOASTed values and sends truncates in its own way; a takeover needs a copy of the slot, and explains how to make it");
+    }
+    Connector::Debezium { name, slot, publication }
+}
+
+fn target(it: &mut Translation<'_>) {
+    if it.has("producer.bootstrap.servers") {
+        client::translate(it, "producer.", "target");
+    } else {
+        it.document.set("target.connection", "kafka");
+        it.ignore_all("producer.", "the connection `kafka` replaces them");
+        it.warn("only the worker's settings name the brokers, so the task uses a connection named `kafka`; register it, or provide them with --worker FILE");
+    }
+    // Without these properties, the brokers create a topic when it is first written to.
+    let (mut counts, mut configs) = ([CreateTopics::BROKER_DEFAULT; 2], BTreeMap::new());
+    if it.flag("worker.topic.creation.enable") == Some(false) {
+        it.ignore_all("topic.creation.", "the worker does not create topics");
+    }
+    let prefix = "topic.creation.default.";
+    for (count, name) in counts.iter_mut().zip(["partitions", "replication.factor"]) {
+        *count = it.number(&format!("{prefix}{name}")).unwrap_or(*count);
+    }
+    for key in it.keys(prefix) {
+        configs.extend(it.text(&key).map(|value| (key.replacen(prefix, "", 1), value)));
+    }
+    let [partitions, replicas] = counts;
+    let configs = Some(configs).filter(|it| !it.is_empty());
+    let creation = json!({"enabled": true, "partitions": partitions, "replicationFactor": replicas, "configs": configs});
+    it.set("target.createTopics", creation, "topic.creation.default");
+    for group in it.list("topic.creation.groups").iter().filter(|it| *it != "default") {
+        it.refuse(
+            "topic.creation.groups",
+            "is not supported",
+            "create those topics beforehand, and remove the groups",
+        );
+        it.ignore_all(&format!("topic.creation.{group}."), client::TUNING);
+    }
+}
+
+fn encodings(it: &mut Translation<'_>, release: Release) {
+    for (key, field) in [
+        ("decimal.handling.mode", "decimal"),
+        ("time.precision.mode", "time"),
+        ("interval.handling.mode", "interval"),
+        ("binary.handling.mode", "binary"),
+        ("hstore.handling.mode", "hstore"),
+        ("schema.name.adjustment.mode", "schemaNames"),
+        ("field.name.adjustment.mode", "fieldNames"),
+    ] {
+        it.copy(key, &format!("format.{field}"));
+    }
+    let unknown_types = it.flag("include.unknown.datatypes").unwrap_or(false);
+    it.document.set("format.unknownTypes", unknown_types);
+    let tombstones = it.flag("tombstones.on.delete");
+    it.set("format.tombstones", tombstones, "tombstones.on.delete");
+    if release < (2, 0) && it.document.get("format.schemaNames").is_null() {
+        it.document.set("format.schemaNames", "avro");
+    }
+    if release >= (2, 2) {
+        it.ignore("sanitize.field.names", properties::REMOVED);
+    } else if it
+        .flag("sanitize.field.names")
+        .unwrap_or_else(|| converters::connector_names_avro(it))
+    {
+        it.document.set("format.fieldNames", "avro");
+    }
+}
+
+/// Translates heartbeats, transaction boundaries and logical decoding messages.
+fn other_records(
+    it: &mut Translation<'_>,
+    prefix: &str,
+    release: Release,
+    rewrites: &[TopicRewrite],
+) {
+    let routed = |topic: String| TopicRewrite::apply_all(rewrites, topic);
+    it.rename("heartbeat.topics.prefix", "topic.heartbeat.prefix");
+    let heartbeats =
+        it.text("topic.heartbeat.prefix").unwrap_or_else(|| "__debezium-heartbeat".to_owned());
+    if let Some(interval) = it.number::<u64>("heartbeat.interval.ms").filter(|it| *it > 0) {
+        let records = json!({"topic": routed(format!("{heartbeats}.{prefix}")), "interval": Period(interval)});
+        it.set("format.heartbeats", records, "heartbeat.interval.ms");
+    }
+    let suffix = it.text("topic.transaction").unwrap_or_else(|| "transaction".to_owned());
+    if it.flag("provide.transaction.metadata") == Some(true) {
+        it.set(
+            "format.transactions.topic",
+            routed(format!("{prefix}.{suffix}")),
+            "topic.transaction",
+        );
+    }
+    if release >= (1, 8) {
+        it.set("format.messages.topic", routed(format!("{prefix}.message")), "topic.prefix");
+        for list in ["include", "exclude"] {
+            let key = format!("message.prefix.{list}.list");
+            let expressions = tables::expressions(it, &key);
+            it.set(&format!("format.messages.{list}"), expressions, &key);
+        }
+    }
+}
+
+fn snapshot(it: &mut Translation<'_>) {
+    let modes = [
+        ("initial", "initial"),
+        ("when_needed", "initial"),
+        ("exported", "initial"),
+        ("no_data", "never"),
+        ("never", "never"),
+        ("schema_only", "never"),
+    ];
+    let mode = it.choice("snapshot.mode", &modes).unwrap_or("initial");
+    it.document.set("snapshot.mode", mode);
+    if mode == "never" {
+        it.ignore_all("snapshot.", "the connector takes no snapshot");
+    }
+}

@@ -1,0 +1,224 @@
+//! Translates the lists of schemas, tables and columns, and the masks, into table rules.
+//!
+//! Each entry of a list is a regular expression that ignores case and must match the whole name.
+
+use serde_json::{Value, json};
+use tidewire_shared::spec::{NameRegex, ObjectRule, TableName, TopicRewrite};
+
+use super::transforms::{Chain, Router};
+use crate::translation::Translation;
+
+/// The entries of `tables` and `exclude`.
+struct Selection {
+    named: Vec<TableName>,
+    patterns: Vec<String>,
+    exclude: Vec<String>,
+}
+
+pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
+    let Selection { named, patterns, exclude } = select(it);
+    let mut shared = json!({"masks": masks(it)});
+    for (key, field) in
+        [("column.include.list", "includeMatching"), ("column.exclude.list", "excludeMatching")]
+    {
+        if let Some(expressions) = expressions(it, key) {
+            shared["columns"][field] = json!(expressions);
+        }
+    }
+    let (topic, operations) = (format!("{prefix}.{{schema}}.{{table}}"), operations(it));
+    let is_outbox = |table: &TableName| {
+        chain.router.as_ref().is_some_and(|router| routes(router, chain, &topic, table))
+    };
+    let (outboxes, others): (Vec<_>, Vec<_>) = named.into_iter().partition(is_outbox);
+    let conditional =
+        chain.router.as_ref().filter(|it| it.condition.is_some() && !patterns.is_empty());
+    let unrouted = conditional.and_then(|router| unrouted_tables(router, prefix));
+    if conditional.is_some() && unrouted.is_none() {
+        let remedy =
+            format!(r"list the tables by name, or write the pattern as {prefix}\.SCHEMA\.TABLE");
+        it.refuse("predicates", "has a pattern that cannot be applied to table names", remedy);
+    }
+    let mut rules = Vec::new();
+    for (named, router) in [(outboxes, chain.router.as_ref()), (others, None)] {
+        let mut tables: Vec<_> = named.iter().map(ToString::to_string).collect();
+        let mut rule = shared.clone();
+        if (unrouted.is_some() || router.is_some() == chain.router.is_some())
+            && !patterns.is_empty()
+        {
+            tables.extend(patterns.iter().cloned());
+            let exclude: Vec<_> = exclude.iter().chain(router.and(unrouted.as_ref())).collect();
+            rule["exclude"] = json!(Some(exclude).filter(|it| !it.is_empty()));
+        }
+        let rewrites = chain.rewrites.get(router.map_or(0, |it| it.position)..);
+        rule["topicRewrites"] = json!(rewrites.filter(|it| !it.is_empty()));
+        rule["topic"] = json!(router.map_or(&topic, |it| &it.topic));
+        match router {
+            Some(router) => rule["outbox"] = router.outbox.clone(),
+            None => rule["operations"] = json!(operations),
+        }
+        if !tables.is_empty() {
+            rule["tables"] = json!(tables);
+            rules.push(rule);
+        }
+    }
+    it.document.set("objects", rules);
+}
+
+fn routes(router: &Router, chain: &Chain, template: &str, table: &TableName) -> bool {
+    let topic =
+        ObjectRule { topic: template.to_owned(), ..ObjectRule::default() }.topic_of("", table);
+    let topic =
+        TopicRewrite::apply_all(chain.rewrites.get(..router.position).unwrap_or_default(), topic);
+    router.condition.as_ref().is_none_or(|(regex, wanted)| regex.matches(&topic) == *wanted)
+}
+
+/// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if its
+/// predicate may depend on more of a topic than `SCHEMA.TABLE`.
+fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
+    let (regex, wanted) = router.condition.as_ref().filter(|_| router.position == 0)?;
+    let text = Some(regex.as_str().trim_start_matches('^')).filter(|it| !it.contains('|'))?;
+    let starts = [format!(r"{}\.", prefix.replace('.', r"\.")), format!("{prefix}.")];
+    let table = match starts.iter().find_map(|start| text.strip_prefix(start)) {
+        Some(rest) => {
+            rest.strip_prefix('*').map_or_else(|| rest.to_owned(), |rest| format!(".*{rest}"))
+        }
+        None if text.contains(prefix) => return None,
+        None => match text.strip_prefix(".*")? {
+            rest if rest.starts_with(['.', '\\']) => {
+                format!(r"(?:.*\.)?{}", rest.trim_start_matches('\\').strip_prefix('.')?)
+            }
+            _ => text.to_owned(),
+        },
+    };
+    Some(if *wanted { format!("/(?!{table}$).*/") } else { format!("/{table}/") })
+}
+
+fn select(it: &mut Translation<'_>) -> Selection {
+    let [schemas, other_schemas, tables, other_tables] =
+        ["schema.include.list", "schema.exclude.list", "table.include.list", "table.exclude.list"]
+            .map(|key| checked(it, key));
+    let mut selection = Selection { named: Vec::new(), patterns: Vec::new(), exclude: Vec::new() };
+    let mut excluded = other_tables;
+    excluded.extend(other_schemas.iter().map(|schema| format!(r"(?:{schema})\..*")));
+    if tables.is_empty() {
+        let all_of = |schema: &String| {
+            if is_plain(schema) {
+                format!("{schema}.*")
+            } else {
+                format!(r"/(?i)(?:{schema})\..*/")
+            }
+        };
+        selection.patterns = if schemas.is_empty() {
+            vec!["*.*".to_owned()]
+        } else {
+            schemas.iter().map(all_of).collect()
+        };
+        // Debezium counts PostGIS's table among the system tables.
+        selection.exclude.push("*.spatial_ref_sys".to_owned());
+    } else if !schemas.is_empty() {
+        excluded.push(format!(r"(?!(?:{})\.).*", schemas.join("|")));
+    }
+    for entry in tables {
+        let is_excluded = |name: &TableName| {
+            let matches = |it: &String| {
+                NameRegex::try_from(format!("(?i){it}"))
+                    .is_ok_and(|it| it.matches(&name.to_string()))
+            };
+            excluded.iter().any(matches)
+        };
+        match table_name(&entry) {
+            Some(name) if is_excluded(&name) || selection.named.contains(&name) => {}
+            Some(name) => selection.named.push(name),
+            None => selection.patterns.push(format!("/(?i){entry}/")),
+        }
+        if !entry.contains('.') {
+            it.warn(format!("table.include.list: `{entry}` selects no table, in Debezium too, because it lacks the schema"));
+        }
+    }
+    if selection.named.is_empty() && selection.patterns.is_empty() {
+        it.refuse(
+            "table.include.list",
+            "selects no table that the other lists allow",
+            "correct the lists",
+        );
+    }
+    selection.exclude.extend(excluded.iter().map(|entry| format!("/(?i){entry}/")));
+    selection
+}
+
+/// Returns the table of an entry that is only a name in lower case.
+fn table_name(entry: &str) -> Option<TableName> {
+    let entry = entry.replace(r"\.", ".");
+    let (schema, table) =
+        entry.split_once('.').filter(|(schema, table)| is_plain(schema) && is_plain(table))?;
+    Some(TableName { schema: schema.to_owned(), table: table.to_owned() })
+}
+
+fn is_plain(name: &str) -> bool {
+    tidewire_document::quote_identifier(name) == name && !name.contains('$')
+}
+
+/// Reads a list of regular expressions.
+fn checked(it: &mut Translation<'_>, key: &str) -> Vec<String> {
+    let entries = it.list(key);
+    for entry in &entries {
+        if let Err(error) = NameRegex::try_from(entry.clone()) {
+            it.refuse(key, format!("`{entry}` {error}"), "correct it; `.*` matches any text");
+        }
+    }
+    entries
+}
+
+/// Reads a list as expressions for a document. Returns `None` if it is empty.
+pub(super) fn expressions(it: &mut Translation<'_>, key: &str) -> Option<Vec<String>> {
+    Some(checked(it, key).iter().map(|entry| format!("(?i){entry}")).collect::<Vec<_>>())
+        .filter(|it| !it.is_empty())
+}
+
+/// Returns `None` for the default.
+fn operations(it: &mut Translation<'_>) -> Option<Vec<&'static str>> {
+    let includes_truncates =
+        it.choice("truncate.handling.mode", &[("skip", false), ("include", true)]) == Some(true);
+    let mut skipped = it.list("skipped.operations");
+    if skipped.is_empty() && !includes_truncates {
+        skipped.push("t".to_owned());
+    }
+    if let Some(unknown) =
+        skipped.iter().find(|it| !["c", "u", "d", "t", "none"].contains(&it.as_str()))
+    {
+        it.refuse(
+            "skipped.operations",
+            format!("`{unknown}` is not an operation"),
+            "use c, u, d, t or none",
+        );
+    }
+    let all = [("c", "insert"), ("u", "update"), ("d", "delete"), ("t", "truncate")];
+    let kept = all.into_iter().filter(|(code, _)| !skipped.iter().any(|it| it == code));
+    (skipped != ["t"]).then(|| kept.map(|(_, name)| name).collect())
+}
+
+/// Returns the masks in the order in which Debezium prefers them.
+fn masks(it: &mut Translation<'_>) -> Option<Vec<Value>> {
+    let mut masks = Vec::new();
+    for prefix in ["column.truncate.to.", "column.mask.with.", "column.mask.hash."] {
+        for key in it.keys(prefix) {
+            let rest = key.replacen(prefix, "", 1);
+            let length = rest.strip_suffix(".chars").and_then(|it| it.parse::<u16>().ok());
+            let mut mask = match (prefix, length, rest.split_once(".with.salt.")) {
+                ("column.truncate.to.", Some(length), _) => json!({"truncate": length}),
+                ("column.mask.with.", Some(length), _) => {
+                    json!({"replace": "*".repeat(length.into())})
+                }
+                (_, _, Some((algorithm, salt))) => json!({"hash": {
+                    "algorithm": algorithm.trim_start_matches("v2.").replace('-', "").to_ascii_lowercase(),
+                    "salt": it.secret_of(&key, salt, &format!("salt-{}", masks.len() + 1)),
+                    "javaSerialization": (!algorithm.starts_with("v2.")).then_some(true),
+                }}),
+                _ => continue,
+            };
+            mask["matching"] = json!(expressions(it, &key));
+            masks.extend(Some(mask).filter(|it| it["matching"].is_array()));
+        }
+    }
+    Some(masks).filter(|it| !it.is_empty())
+}

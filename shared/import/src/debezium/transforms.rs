@@ -1,0 +1,245 @@
+//! Translates single message transforms.
+
+use fancy_regex::{Captures, Regex};
+use serde_json::{Value, json};
+use tidewire_shared::spec::{NameRegex, Outbox, TopicRewrite};
+
+use super::Release;
+use super::properties::REMOVED;
+use crate::translation::Translation;
+
+/// What to do instead of a transform that is not supported.
+const ALTERNATIVES: [(&str, &str); 6] = [
+    ("MaskField", "use column.mask.with.N.chars, or `objects[].masks`"),
+    ("ReplaceField", "use column.exclude.list, or `objects[].rename.columns`"),
+    ("Filter", "filter rows with `objects[].where`"),
+    ("ByLogicalTableRouter", "use RegexRouter, which leaves keys and schema names unchanged"),
+    ("Cast", "use decimal.handling.mode, or convert the value in consumers"),
+    ("ExtractTopic", "route rows with `objects[].outbox`"),
+];
+
+/// The transforms that belong to table rules.
+#[derive(Default)]
+pub(super) struct Chain {
+    pub(super) rewrites: Vec<TopicRewrite>,
+    pub(super) router: Option<Router>,
+}
+
+/// An outbox event router.
+pub(super) struct Router {
+    pub(super) outbox: Value,
+    pub(super) topic: String,
+    /// The number of rewrites that come before it.
+    pub(super) position: usize,
+    /// Which topics it applies to: those for which a match gives the second value.
+    pub(super) condition: Option<(NameRegex, bool)>,
+}
+
+pub(super) fn translate(it: &mut Translation<'_>, release: Release) -> Chain {
+    let mut chain = Chain::default();
+    for alias in it.list("transforms") {
+        let (prefix, key) = (format!("transforms.{alias}."), format!("transforms.{alias}.type"));
+        let class = it.required(&key);
+        let is_flat = !it.document.get("format.flatten").is_null();
+        match class.as_str() {
+            "io.debezium.transforms.ExtractNewRecordState" if !is_flat => {
+                flatten(it, &prefix, release)
+            }
+            "io.debezium.transforms.outbox.EventRouter" if !is_flat && chain.router.is_none() => {
+                chain.router = Some(router(it, &prefix, chain.rewrites.len()));
+            }
+            "org.apache.kafka.connect.transforms.RegexRouter" => {
+                chain.rewrites.extend(rewrite(it, &prefix))
+            }
+            _ => {
+                let known = ALTERNATIVES.iter().find(|(name, _)| class.contains(name));
+                let remedy =
+                    known.map_or("apply it in consumers or in a stream processor", |(_, it)| it);
+                it.refuse(
+                    &key,
+                    format!(
+                        "`{class}` is not supported{}",
+                        if class.ends_with("Router") && class.contains("outbox")
+                            || class.ends_with(".ExtractNewRecordState")
+                        {
+                            " after the transforms before it"
+                        } else {
+                            ""
+                        }
+                    ),
+                    remedy,
+                );
+                it.ignore_all(&prefix, REMOVED);
+            }
+        }
+        it.only_default(
+            &format!("{prefix}predicate"),
+            "",
+            "import one connector for each set of tables",
+        );
+        it.ignore_all(&format!("{prefix}plugin.version"), "they tune Kafka Connect or Debezium");
+        for unknown in it.keys(&prefix) {
+            it.only_default(&unknown, "", "remove it if it does not affect the records");
+        }
+    }
+    chain
+}
+
+fn flatten(it: &mut Translation<'_>, prefix: &str, release: Release) {
+    let key = |name: &str| format!("{prefix}{name}");
+    let [current, deletes, drops] =
+        ["delete.tombstone.handling.mode", "delete.handling.mode", "drop.tombstones"].map(key);
+    if release < (2, 5) {
+        it.ignore(&current, REMOVED);
+    }
+    let modes = [
+        ("tombstone", ("null_row", false)),
+        ("drop", ("drop", false)),
+        ("delete-to-tombstone", ("tombstone", false)),
+        ("rewrite", ("rewrite", false)),
+        ("rewrite-with-tombstone", ("rewrite", true)),
+    ];
+    let mode =
+        it.choice(&current, &modes).or_else(|| (release >= (3, 2)).then_some(("null_row", false)));
+    let (mode, keeps_tombstones) = mode.unwrap_or_else(|| {
+        let mode =
+            it.choice(&deletes, &[("drop", "drop"), ("none", "null_row"), ("rewrite", "rewrite")]);
+        (mode.unwrap_or("drop"), it.flag(&drops) == Some(false))
+    });
+    it.ignore(&deletes, REMOVED);
+    it.ignore(&drops, REMOVED);
+    it.document.set("format.flatten.deletes", mode);
+    if !keeps_tombstones {
+        it.document.set("format.tombstones", false);
+    }
+    for list in ["fields", "headers"] {
+        let key = key(&format!("add.{list}"));
+        let name_prefix =
+            it.text_or_empty(&format!("{key}.prefix")).unwrap_or_else(|| "__".to_owned());
+        let added: Vec<_> =
+            it.list(&key).iter().map(|entry| added_field(&name_prefix, entry)).collect();
+        it.set(&format!("format.flatten.{list}"), Some(added).filter(|it| !it.is_empty()), &key);
+    }
+    if it.document.get("format.nullAsDefault") == false {
+        it.ignore(&key("replace.null.with.default"), "the converter decides what NULL becomes");
+    }
+    it.only_default(
+        &key("replace.null.with.default"),
+        "true",
+        "also set value.converter.replace.null.with.default=false",
+    );
+    it.only_default(&key("route.by.field"), "", "route rows with EventRouter");
+    it.only_default(&key("drop.fields.from.key"), "false", "remove it");
+    it.only_default(&key("drop.fields.keep.schema.compatible"), "true", "remove it");
+}
+
+/// Translates an entry such as `op`, `source.ts_ms` or `lsn:position`.
+fn added_field(prefix: &str, entry: &str) -> Value {
+    let (path, name) = entry.split_once(':').unwrap_or((entry, ""));
+    let parent = match path {
+        "id" | "total_order" | "data_collection_order" => "transaction.",
+        _ if path == "op" || path.starts_with("ts_") || path.contains('.') => "",
+        _ => "source.",
+    };
+    let name = if name.is_empty() { path.replace('.', "_") } else { name.to_owned() };
+    json!({"name": format!("{prefix}{name}"), "from": format!("{parent}{path}")})
+}
+
+fn router(it: &mut Translation<'_>, prefix: &str, position: usize) -> Router {
+    let key = |name: &str| format!("{prefix}{name}");
+    let mut outbox = json!({});
+    for (name, field) in [
+        ("table.field.event.id", "id"),
+        ("table.field.event.key", "key"),
+        ("table.field.event.payload", "payload"),
+        ("route.by.field", "route"),
+    ] {
+        outbox[field] =
+            json!(it.text(&key(name)).as_deref().map(tidewire_document::quote_identifier));
+    }
+    outbox["expandPayload"] = json!(it.flag(&key("table.expand.json.payload")));
+    outbox["tombstoneIfEmpty"] = json!(it.flag(&key("route.tombstone.on.empty.payload")));
+    let (placements, mut headers, mut fields) =
+        (key("table.fields.additional.placement"), Vec::new(), Vec::new());
+    for entry in it.list(&placements) {
+        let parts: Vec<_> = entry.split(':').map(str::trim).collect();
+        let (column, name) = (parts.first().unwrap_or(&""), parts.get(2).or_else(|| parts.first()));
+        let added = json!({"name": name, "column": tidewire_document::quote_identifier(column)});
+        match parts.get(1).copied() {
+            Some("header") => headers.push(added),
+            Some("envelope") => fields.push(added),
+            _ => it.refuse(
+                &placements,
+                format!("`{entry}` is not supported"),
+                "use COLUMN:header:NAME or COLUMN:envelope:NAME",
+            ),
+        }
+    }
+    for (field, list) in [("headers", headers), ("fields", fields)] {
+        outbox[field] = json!(Some(list).filter(|it| !it.is_empty()));
+    }
+    for name in [
+        "table.field.event.type",
+        "table.field.event.payload.id",
+        "table.op.invalid.behavior",
+        "tracing.",
+    ] {
+        it.ignore_all(&key(name), "the outbox router does not use them for its records");
+    }
+    it.only_default(
+        &key("table.fields.additional.error.on.missing"),
+        "true",
+        "add the columns to every outbox table",
+    );
+    it.only_default(
+        &key("table.json.payload.null.behavior"),
+        "ignore",
+        "remove it if consumers treat absent members as null",
+    );
+    if it.text(&key("route.topic.regex")).is_some_and(|regex| regex != "(?<routedByValue>.*)") {
+        it.refuse(
+            &key("route.topic.regex"),
+            "is supported only with its default",
+            "rename the topics with a RegexRouter after this transform",
+        );
+    }
+    let topic =
+        it.text(&key("route.topic.replacement")).unwrap_or_else(|| "outbox.event.$1".to_owned());
+    let topic = topic.replace("${routedByValue}", Outbox::ROUTE).replace("$1", Outbox::ROUTE);
+    Router { outbox, topic, position, condition: condition(it, prefix) }
+}
+
+fn condition(it: &mut Translation<'_>, prefix: &str) -> Option<(NameRegex, bool)> {
+    let alias = it.text(&format!("{prefix}predicate"))?;
+    let is_negated = it.flag(&format!("{prefix}negate")) == Some(true);
+    it.raw("predicates");
+    let key = format!("predicates.{alias}.type");
+    if !it.required(&key).ends_with("TopicNameMatches") {
+        it.refuse(&key, "is not supported", "use TopicNameMatches");
+        return None;
+    }
+    Some((regex(it, &format!("predicates.{alias}.pattern"))?, !is_negated))
+}
+
+fn rewrite(it: &mut Translation<'_>, prefix: &str) -> Option<TopicRewrite> {
+    // `${name}` refers to a group here.
+    let replacement = it.raw(&format!("{prefix}replacement")).unwrap_or_default();
+    let from = regex(it, &format!("{prefix}regex"))?;
+    let reference = Regex::new(r"\$(\d)|\$\{(\w+)\}|\\(.)").ok()?;
+    let to = reference.replace_all(replacement.trim(), |groups: &Captures<'_, str>| {
+        match groups.get(1).or_else(|| groups.get(2)) {
+            Some(group) => format!("{{{}}}", group.as_str()),
+            None => groups.get(3).map_or("", |it| it.as_str()).to_owned(),
+        }
+    });
+    Some(TopicRewrite { from, to: to.into_owned() })
+}
+
+fn regex(it: &mut Translation<'_>, key: &str) -> Option<NameRegex> {
+    let regex = NameRegex::try_from(it.required(key));
+    regex
+        .map_err(|error| {
+            it.refuse(key, error.to_string(), "rewrite it without the features that only Java has")
+        })
+        .ok()
+}

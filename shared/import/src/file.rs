@@ -1,0 +1,127 @@
+//! Reads configurations in the formats in which they are saved.
+
+use java_properties::PropertiesIter;
+use serde_json::Value;
+use tidewire_document::{MAX_BYTES, Problem, parse_values};
+
+use crate::mirror::Deployment;
+use crate::translation::Properties;
+use crate::{problem, strimzi};
+
+pub(crate) const FORMATS: &str =
+    "use a connector's JSON or properties file, a Strimzi resource, or mm2.properties";
+
+/// One thing that a file defines.
+pub(crate) enum Configuration {
+    Connector(Properties),
+    Worker(Properties),
+    /// Clusters and flows, named as in `mm2.properties`.
+    Mirrors(Properties, Deployment),
+}
+
+pub(crate) fn read(text: &str) -> Result<Vec<Configuration>, Problem> {
+    if text.len() > MAX_BYTES {
+        return Err(problem("", "is larger than 1MiB", "check that this is the right file"));
+    }
+    let mut found = Vec::new();
+    for value in values(unwrapped(text))? {
+        collect(&value, &mut found);
+    }
+    Ok(found)
+}
+
+/// Removes what surrounds a pasted configuration: a byte order mark, a code fence or a `curl` command.
+fn unwrapped(text: &str) -> &str {
+    let mut text = text.trim_start_matches('\u{feff}').trim_start_matches(['\r', '\n']);
+    if let Some((_, rest)) = text.strip_prefix("```").and_then(|it| it.split_once('\n')) {
+        text = rest.trim_end().trim_end_matches("```");
+    }
+    let is_command =
+        text.lines().any(|line| line.trim_start_matches(['$', ' ']).starts_with("curl "));
+    let start = text
+        .match_indices('{')
+        .map(|(at, _)| at)
+        .find(|at| !text.get(..*at).is_some_and(|it| it.ends_with('$')));
+    match start.zip(text.rfind('}')) {
+        Some((start, end)) if is_command => text.get(start..=end).unwrap_or(text),
+        _ => text,
+    }
+}
+
+fn values(text: &str) -> Result<Vec<Value>, Problem> {
+    let is_comment = |line: &&str| ["//", "#"].iter().any(|it| line.trim_start().starts_with(it));
+    let lines = || text.lines().map(|line| if is_comment(&line) { "" } else { line });
+    if lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty())
+        .is_some_and(|it| it.starts_with(['{', '[']))
+    {
+        let json = lines().collect::<Vec<_>>().join("\n");
+        // YAML accepts trailing commas, but not repeated keys, of which Kafka Connect takes the last.
+        return serde_json::from_str(&json).map(|value| vec![value]).or_else(|error| {
+            let invalid = problem("", "is not valid JSON", "correct the syntax there");
+            let (line, column) = (error.line() as u64, error.column() as u64);
+            parse_values(&json).map_err(|_| Problem { line, column, ..invalid })
+        });
+    }
+    if lines().any(|line| {
+        line.starts_with("apiVersion:") || line.starts_with("kind:") || line.trim_end() == "config:"
+    }) {
+        return parse_values(text);
+    }
+    let mut properties = serde_json::Map::new();
+    let mut reader = PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8);
+    // The parser's message may quote the line.
+    reader.read_into(|name, value| drop(properties.insert(name, value.into()))).map_err(
+        |error| Problem {
+            line: error.line_number().unwrap_or_default() as u64,
+            column: 1,
+            ..problem("", "is not a valid properties file", r"write a backslash as \\")
+        },
+    )?;
+    Ok(vec![properties.into()])
+}
+
+fn collect(value: &Value, found: &mut Vec<Configuration>) {
+    if let Some(items) = value.as_array().or_else(|| value["items"].as_array()) {
+        items.iter().for_each(|item| collect(item, found));
+    } else if let Some(kind) = value["kind"].as_str() {
+        found.extend(strimzi::resource(kind, value));
+    } else if value["config"].is_object() {
+        let mut properties = flat("", &value["config"]);
+        properties.extend(scalar(&value["name"]).map(|name| ("name".to_owned(), name)));
+        found.push(Configuration::Connector(properties));
+    } else if value.get("connector.class").is_some() {
+        found.push(Configuration::Connector(flat("", value)));
+    } else if value.get("clusters").is_some() {
+        found.push(Configuration::Mirrors(flat("", value), Deployment::Dedicated));
+    } else if let Some(entries) = value.as_object() {
+        // The response to `GET /connectors?expand=info`.
+        let described: Vec<_> = entries.values().filter_map(|it| it.get("info")).collect();
+        if described.is_empty() {
+            found.push(Configuration::Worker(flat("", value)));
+        }
+        described.into_iter().for_each(|it| collect(it, found));
+    }
+}
+
+/// Returns the entries of a mapping as properties whose names start with `prefix`.
+pub(crate) fn flat(prefix: &str, mapping: &Value) -> Properties {
+    let mut properties = Properties::new();
+    for (name, value) in mapping.as_object().into_iter().flatten() {
+        match value {
+            Value::Object(_) => properties.extend(flat(&format!("{prefix}{name}."), value)),
+            _ => properties.extend(scalar(value).map(|text| (format!("{prefix}{name}"), text))),
+        }
+    }
+    properties
+}
+
+pub(crate) fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::Null | Value::Object(_) => None,
+        Value::String(text) => Some(text.clone()),
+        Value::Array(items) => Some(items.iter().filter_map(scalar).collect::<Vec<_>>().join(",")),
+        other => Some(other.to_string()),
+    }
+}

@@ -1,0 +1,199 @@
+//! Translates the configuration of a Debezium connector or of MirrorMaker 2 into task documents. It does
+//! no I/O.
+//!
+//! `file` reads the formats in which configurations are saved, and `debezium` and `mirror` translate
+//! them. A translation removes each property that it reads, so whatever is left must be known to have
+//! no effect, or the import fails.
+
+mod client;
+mod debezium;
+mod document;
+mod file;
+mod mirror;
+mod placeholder;
+mod strimzi;
+mod translation;
+mod worker;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use tidewire_document::Problem;
+use tidewire_shared::Secret;
+
+pub use document::TaskDocument;
+use file::Configuration;
+pub use placeholder::{Placeholder, Resolver};
+
+/// What to import.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// The text of the configuration.
+    pub configuration: &'a str,
+    /// The text of the Kafka Connect worker's settings.
+    pub worker: Option<&'a str>,
+    /// The release of Debezium, or of Kafka for MirrorMaker 2.
+    pub version: Option<&'a str>,
+    /// Finds the values of placeholders. Without it, only secrets may have placeholders.
+    pub resolver: Option<Resolver<'a>>,
+}
+
+impl std::fmt::Debug for Request<'_> {
+    /// Omits the texts, which contain passwords.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Request").field("version", &self.version).finish_non_exhaustive()
+    }
+}
+
+/// The result of an import.
+#[derive(Debug, Default)]
+pub struct Import {
+    /// One task for each connector, or for each direction of MirrorMaker 2.
+    pub tasks: Vec<ImportedTask>,
+    /// The stored secrets that the documents refer to, by name.
+    pub secrets: BTreeMap<String, NewSecret>,
+    /// The properties that have no effect on the records, by reason.
+    pub unused: BTreeMap<&'static str, BTreeSet<String>>,
+    /// What the user should know before switching.
+    pub warnings: Vec<String>,
+    problems: Vec<Problem>,
+}
+
+/// A task and the connector that it replaces.
+#[derive(Debug)]
+pub struct ImportedTask {
+    /// The task.
+    pub document: TaskDocument,
+    /// The connector.
+    pub connector: Connector,
+    /// The worker that ran the connector.
+    pub worker: Worker,
+}
+
+/// What identifies a connector's position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Connector {
+    /// Debezium's PostgreSQL connector.
+    Debezium {
+        /// The connector's name, if the configuration has one.
+        name: Option<String>,
+        /// The replication slot.
+        slot: String,
+        /// The publication.
+        publication: String,
+    },
+    /// MirrorMaker 2's source connector.
+    Mirror {
+        /// The connector's name, if the configuration has one.
+        name: Option<String>,
+        /// The alias of the source cluster.
+        alias: String,
+    },
+}
+
+/// Where a Kafka Connect worker keeps its state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Worker {
+    /// The brokers that hold its topics, if they are not the task's target.
+    pub brokers: Option<Vec<String>>,
+    /// The topics with offsets. One has priority over those before it.
+    pub offset_topics: Vec<String>,
+    /// The file with the offsets of a standalone worker.
+    pub offset_file: Option<String>,
+    /// The group of distributed workers.
+    pub group: Option<String>,
+    /// The topic with the states of connectors. Without it, a running worker runs the connector.
+    pub status_topic: Option<String>,
+}
+
+/// A secret that must be stored before a document is applied.
+#[derive(Clone, Debug, Serialize)]
+pub struct NewSecret {
+    /// The property that had it.
+    pub property: String,
+    /// Its value, if the configuration or the resolver has it.
+    #[serde(skip)]
+    pub value: Option<Secret>,
+}
+
+impl Import {
+    /// Returns all documents as YAML.
+    #[must_use]
+    pub fn yaml(&self) -> String {
+        self.tasks.iter().map(|task| task.document.yaml()).collect::<Vec<_>>().join("---\n")
+    }
+
+    fn warn(&mut self, warning: impl Into<String>) {
+        let warning = warning.into();
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    fn refuse(&mut self, problem: Problem) {
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+}
+
+/// Translates a configuration.
+///
+/// # Errors
+/// Each property that no task can reproduce, as the path of a problem, with the nearest alternative.
+pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
+    let mut found = file::read(request.configuration).map_err(|it| vec![it])?;
+    if let Some(text) = request.worker {
+        found.splice(0..0, [worker::read(text).map_err(|it| vec![it])?]);
+    }
+    let worker = found.iter().find_map(|it| match it {
+        Configuration::Worker(properties) => Some(properties.clone()),
+        _ => None,
+    });
+    let mut import = Import::default();
+    for configuration in found {
+        match configuration {
+            Configuration::Worker(_) => {}
+            Configuration::Mirrors(properties, deployment) => {
+                mirror::flows(&properties, &deployment, request, &mut import);
+            }
+            Configuration::Connector(properties) => {
+                connector(properties, worker.as_ref(), request, &mut import);
+            }
+        }
+    }
+    if import.tasks.is_empty() && import.problems.is_empty() {
+        import.refuse(problem("", "defines no connector that writes records", file::FORMATS));
+    }
+    if import.problems.is_empty() { Ok(import) } else { Err(import.problems) }
+}
+
+fn connector(
+    properties: translation::Properties,
+    worker: Option<&translation::Properties>,
+    request: Request<'_>,
+    import: &mut Import,
+) {
+    let mut it = translation::Translation::new(properties, request, import);
+    let class = it.text("connector.class").unwrap_or_default();
+    match class.rsplit('.').next().unwrap_or_default().trim_end_matches("Connector") {
+        "Postgres" => debezium::translate(it, worker),
+        "MirrorSource" => mirror::connector(it, worker),
+        "MirrorHeartbeat" | "MirrorCheckpoint" => import.warn(format!(
+            "{class} is not imported, because tasks need no heartbeat or checkpoint topics; to synchronize consumer groups, set syncGroups"
+        )),
+        _ => it.refuse(
+            "connector.class",
+            format!("`{class}` is not supported"),
+            "import Debezium's PostgresConnector or a MirrorSourceConnector",
+        ),
+    }
+}
+
+fn problem(property: &str, problem: impl Into<String>, remedy: impl Into<String>) -> Problem {
+    let (path, problem, remedy) = (property.to_owned(), problem.into(), remedy.into());
+    Problem { line: 0, column: 0, path, problem, remedy }
+}

@@ -1,0 +1,312 @@
+//! Translates MirrorMaker 2 into one `kafka_to_kafka` task for each direction.
+
+use serde_json::json;
+
+use crate::translation::{Inert, Properties, Translation};
+use crate::{Connector, Import, Request, Worker, client, problem, worker};
+
+const INERT: &[Inert] = &[
+    (
+        "they tune MirrorMaker or its internal topics",
+        "tasks.max* *plugin.version *.topic.replication.factor offset-syncs.* offset.lag.max emit.* refresh.* \
+         sync.*.interval.seconds consumer.poll.timeout.ms admin.timeout.ms metric* add.source.alias.to.metrics \
+         use.incremental.alter.configs heartbeats.replication.enabled replication.policy.internal.topic.separator.enabled \
+         errors.log.* errors.retry.* exactly.once.* transaction.boundary heartbeatConnector* checkpointConnector* \
+         admin.* *.admin.* offset.flush.* *.storage.* listeners rest.* dedicated.mode.enable.internal.rest \
+         config.providers* plugin.* group.id scheduled.rebalance.max.delay.ms topic.creation.*",
+    ),
+    ("MirrorMaker ignores them", "clusters *->* *.converter.schemas.enable *.bootstrap.servers"),
+    (
+        client::TUNING,
+        "consumer.* producer.* source.* target.* security.protocol sasl.* ssl.* *.ms max.* batch.size buffer.memory",
+    ),
+];
+const UNSYNCED_CONFIGS: &str = "follower.replication.throttled.replicas,leader.replication.throttled.replicas,\
+    message.timestamp.difference.max.ms,message.timestamp.type,unclean.leader.election.enable,min.insync.replicas";
+
+/// How MirrorMaker runs, which decides the names of its connectors and topics.
+pub(crate) enum Deployment {
+    Dedicated,
+    Strimzi,
+}
+
+/// Translates each enabled flow between `clusters`.
+pub(crate) fn flows(
+    all: &Properties,
+    deployment: &Deployment,
+    request: Request<'_>,
+    import: &mut Import,
+) {
+    let aliases: Vec<_> =
+        all.get("clusters").map_or("", String::as_str).split(',').map(str::trim).collect();
+    let pairs =
+        aliases.iter().flat_map(|source| aliases.iter().map(move |target| (*source, *target)));
+    let is_enabled = |(source, target): &(&str, &str)| {
+        let value = all.get(&format!("{source}->{target}.enabled")).or_else(|| all.get("enabled"));
+        source != target && value.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+    };
+    let enabled: Vec<_> = pairs.filter(is_enabled).collect();
+    if enabled.is_empty() {
+        import.refuse(problem(
+            "clusters",
+            "has no enabled flow",
+            "add SOURCE->TARGET.enabled=true with two of its aliases",
+        ));
+    }
+    let owner = |name: &str| {
+        let cluster = aliases
+            .iter()
+            .map(|it| format!("{it}."))
+            .filter(|it| name.starts_with(it))
+            .max_by_key(String::len);
+        let is_shared = name.starts_with("source.cluster.") || name.starts_with("target.cluster.");
+        let flows = aliases
+            .iter()
+            .flat_map(|source| aliases.iter().map(move |target| format!("{source}->{target}.")));
+        flows
+            .filter(|it| name.starts_with(it))
+            .max_by_key(String::len)
+            .or(cluster.filter(|_| !is_shared))
+    };
+    let mut unused: Vec<_> = all.keys().filter(|name| owner(name).is_some()).collect();
+    for (source, target) in enabled {
+        let mut it = Translation::new(Properties::new(), request, import);
+        it.begin("kafka_to_kafka", &format!("{source}-to-{target}"));
+        for (name, value) in
+            all.iter().filter(|(name, _)| owner(name).is_none() && *name != "clusters")
+        {
+            match client::is_connection_setting(name) {
+                true => ["source", "target"]
+                    .iter()
+                    .for_each(|side| it.add(&format!("{side}.cluster.{name}"), name, value)),
+                false => it.add(name, name, value),
+            }
+        }
+        let scopes = [
+            (format!("{source}."), "source.cluster."),
+            (format!("{target}."), "target.cluster."),
+            (format!("{source}->{target}."), ""),
+        ];
+        for (from, to) in scopes {
+            unused.retain(|name| owner(name).as_ref() != Some(&from));
+            for (name, value) in all.iter().filter(|(name, _)| owner(name).as_ref() == Some(&from))
+            {
+                it.add(&name.replacen(&from, to, 1), name, value);
+            }
+        }
+        it.raw("enabled");
+        let (name, state) = dedicated_state(&mut it, deployment, (source, target));
+        flow(it, Some(name), (source, target), state);
+    }
+    for name in unused {
+        import.unused.entry("no enabled flow uses them").or_default().insert(name.clone());
+    }
+}
+
+/// Returns the name of a flow's connector, and where its worker keeps its state.
+fn dedicated_state(
+    it: &mut Translation<'_>,
+    deployment: &Deployment,
+    (source, target): (&str, &str),
+) -> (String, Worker) {
+    let mut setting =
+        |name: &str| it.text(&format!("target.cluster.{name}")).or_else(|| it.text(name));
+    let offsets =
+        setting("offset.storage.topic").unwrap_or_else(|| format!("mm2-offsets.{source}.internal"));
+    let group = setting("group.id").unwrap_or_else(|| format!("{source}-mm2"));
+    let (name, status_topic) = match deployment {
+        Deployment::Dedicated => ("MirrorSourceConnector".to_owned(), None),
+        Deployment::Strimzi => {
+            (format!("{source}->{target}.MirrorSourceConnector"), setting("status.storage.topic"))
+        }
+    };
+    (
+        name,
+        Worker {
+            offset_topics: vec![offsets],
+            group: Some(group),
+            status_topic,
+            ..Worker::default()
+        },
+    )
+}
+
+/// Translates a `MirrorSourceConnector` that runs on a worker of its own.
+pub(crate) fn connector(mut it: Translation<'_>, worker: Option<&Properties>) {
+    let name = it.text("name");
+    it.begin("kafka_to_kafka", name.as_deref().unwrap_or("mirror"));
+    let state = worker::inherit(&mut it, worker);
+    // The worker's producer writes the records, whatever `target.cluster.` says.
+    it.rename("producer.", "target.producer.");
+    for key in ["key.converter", "value.converter"] {
+        if !it.has(key) {
+            worker::ask_for(&mut it, key);
+        }
+    }
+    if !it.peek("header.converter").is_some_and(|class| class.ends_with("ByteArrayConverter")) {
+        it.warn("header.converter: the task copies header values unchanged, where a connector without ByteArrayConverter writes them in Base64");
+        it.raw("header.converter");
+    }
+    flow(it, name, ("source", "target"), state);
+}
+
+fn flow(
+    mut it: Translation<'_>,
+    name: Option<String>,
+    (source, target): (&str, &str),
+    state: Worker,
+) {
+    let [source, target] = [("source", source), ("target", target)].map(|(side, alias)| {
+        it.text_or_empty(&format!("{side}.cluster.alias")).unwrap_or_else(|| alias.to_owned())
+    });
+    for (side, role) in [("source", "consumer"), ("target", "producer")] {
+        let prefix = format!("{side}.cluster.");
+        for specific in [format!("{role}."), format!("{prefix}{role}."), format!("{side}.{role}.")]
+        {
+            it.rename(&specific, &prefix);
+        }
+    }
+    if it.choice("source.cluster.auto.offset.reset", &[("earliest", false), ("latest", true)])
+        == Some(true)
+    {
+        it.document.set("start", "latest");
+    }
+    if it.text("source.cluster.isolation.level").is_none_or(|level| level != "read_committed") {
+        it.warn(
+            "the task leaves out the records of aborted transactions, which MirrorMaker copies",
+        );
+    }
+    client::translate(&mut it, "source.cluster.", "source");
+    client::translate(&mut it, "target.cluster.", "target");
+    for key in ["key.converter", "value.converter", "header.converter"] {
+        it.only_default(
+            key,
+            "ByteArrayConverter",
+            "tasks copy records unchanged; use ByteArrayConverter if consumers expect that",
+        );
+    }
+    it.only_default(
+        "transforms",
+        "",
+        "use `topics[].rename` for names, and a stream processor for the rest",
+    );
+    it.only_default("errors.tolerance", "none", "remove it, and set `onBadRecord` in the document");
+    for (key, default) in [
+        ("topic", "DefaultTopicFilter"),
+        ("group", "DefaultGroupFilter"),
+        ("config.property", "DefaultConfigPropertyFilter"),
+    ] {
+        it.only_default(
+            &format!("{key}.filter.class"),
+            default,
+            "use the lists of regular expressions",
+        );
+    }
+    topics(&mut it, &source, &target);
+    topic_settings(&mut it);
+    groups(&mut it);
+    it.finish(INERT, Connector::Mirror { name, alias: source }, state);
+}
+
+/// Reads a list that has a default, and possibly an old name.
+fn list_or(it: &mut Translation<'_>, key: &str, default: &str) -> Vec<String> {
+    if let Some(stem) = key.strip_suffix(".exclude") {
+        it.rename(&format!("{stem}.blacklist"), key);
+    }
+    if !it.has(key) {
+        it.add(key, key, default);
+    }
+    it.list(key)
+}
+
+fn topics(it: &mut Translation<'_>, source: &str, target: &str) {
+    let separator =
+        it.text_or_empty("replication.policy.separator").unwrap_or_else(|| ".".to_owned());
+    let policy = it.text("replication.policy.class");
+    let prefix = match policy.as_deref().and_then(|class| class.rsplit('.').next()) {
+        None | Some("DefaultReplicationPolicy") => format!("{source}{separator}"),
+        Some("IdentityReplicationPolicy") => String::new(),
+        Some(_) => {
+            let remedy = "use IdentityReplicationPolicy, and set `topics[].rename` in the document";
+            return it.refuse("replication.policy.class", "is a custom policy", remedy);
+        }
+    };
+    let pattern = |entry: &String| literal(entry).unwrap_or_else(|| format!("/{entry}/"));
+    let mut selected: Vec<_> = list_or(it, "topics", ".*").iter().map(pattern).collect();
+    selected.sort();
+    selected.dedup();
+    if selected.iter().any(|it| it.starts_with('/')) {
+        it.only_default("refresh.topics.enabled", "true", "list the topics by name");
+    }
+    let mut exclude: Vec<_> =
+        list_or(it, "topics.exclude", r".*\.replica").iter().map(pattern).collect();
+    // MirrorMaker never copies these, whatever the lists say.
+    match it.request.version.and_then(|it| it.split('.').next()?.parse::<u16>().ok()) {
+        Some(..4) => exclude.push("/.*[-.]internal/".to_owned()),
+        _ => exclude.extend(["mm2*.internal", "*.checkpoints.internal"].map(str::to_owned)),
+    }
+    if !prefix.is_empty() && !separator.is_empty() && !target.is_empty() {
+        // Topics that came from the target would go round in a circle.
+        exclude
+            .extend([format!("{target}{separator}*"), format!("*{separator}{target}{separator}*")]);
+    }
+    let rename = (!prefix.is_empty()).then(|| format!("{prefix}{{topic}}"));
+    it.set("topics", [json!({"match": selected, "exclude": exclude, "rename": rename})], "topics");
+    if it.flag("emit.heartbeats.enabled") != Some(false)
+        || it.flag("emit.checkpoints.enabled") != Some(false)
+    {
+        it.warn("tasks write no heartbeat or checkpoint topics; monitor them with `tidewire task get`, and move consumers with `syncGroups` instead of RemoteClusterUtils");
+    }
+}
+
+/// Returns the name that an expression stands for, if it has no operator other than a dot.
+fn literal(expression: &str) -> Option<String> {
+    let name = expression.replace(r"\.", ".").replace(r"\-", "-");
+    name.chars().all(tidewire_shared::topic_name::is_legal).then_some(name)
+}
+
+fn topic_settings(it: &mut Translation<'_>) {
+    let replicas = it.number::<i32>("replication.factor").unwrap_or(2);
+    it.set(
+        "newTopics.replicationFactor",
+        Some(replicas).filter(|it| *it != -1),
+        "replication.factor",
+    );
+    let synchronizes = it.flag("sync.topic.configs.enabled");
+    it.set("syncConfigs.enabled", synchronizes, "sync.topic.configs.enabled");
+    let key = "config.properties.exclude";
+    let names: Option<Vec<_>> =
+        list_or(it, key, UNSYNCED_CONFIGS).iter().map(|it| literal(it)).collect();
+    if names.is_none() {
+        it.refuse(key, "has a regular expression", "list the configurations by name");
+    }
+    it.set("syncConfigs.exclude", names, key);
+    let copies_acls = it.flag("sync.topic.acls.enabled").unwrap_or(true);
+    it.document.set("syncAcls", copies_acls);
+}
+
+fn groups(it: &mut Translation<'_>) {
+    if it.flag("sync.group.offsets.enabled") != Some(true) {
+        return it.ignore_all("groups", "group offsets are not synchronized");
+    }
+    for (key, default, field) in [
+        ("groups.exclude", "console-consumer-.*,connect-.*,__.*", "exclude"),
+        ("groups", ".*", "match"),
+    ] {
+        let entries = list_or(it, key, default);
+        let glob = |expression: &str| {
+            let parts = expression.split(".*").map(literal);
+            parts.collect::<Option<Vec<_>>>().map(|parts| parts.join("*"))
+        };
+        let globs: Option<Vec<_>> =
+            entries.iter().flat_map(|entry| entry.split('|')).map(glob).collect();
+        if globs.is_none() {
+            it.refuse(
+                key,
+                "has a regular expression that is no glob",
+                "use only names, `.*` and `|`",
+            );
+        }
+        it.set(&format!("syncGroups.{field}"), globs, key);
+    }
+}

@@ -1,0 +1,58 @@
+//! The placeholders of Kafka's configuration providers, and of `envsubst`.
+
+/// Returns the value of a placeholder, if it is available here.
+pub type Resolver<'a> = &'a dyn Fn(&Placeholder<'_>) -> Option<String>;
+
+/// What `${…}` refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Placeholder<'a> {
+    /// An environment variable.
+    Variable(&'a str),
+    /// The content of the file at this path.
+    File(String),
+    /// A property in a properties file.
+    Property {
+        /// The file.
+        path: &'a str,
+        /// The property.
+        name: &'a str,
+    },
+    /// A value of another provider, such as a Kubernetes secret.
+    External,
+}
+
+impl<'a> Placeholder<'a> {
+    /// Returns the first placeholder in `text`, with the text before and after it.
+    pub(crate) fn find(text: &'a str) -> Option<(&'a str, Self, &'a str)> {
+        let (before, rest) = text.split_once("${")?;
+        let (inner, after) = rest.split_once('}')?;
+        let placeholder = match inner.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [name] | ["env" | "strimzienv", name] => Self::Variable(name),
+            ["dir" | "directory" | "strimzidir", path, name] => {
+                Self::File(format!("{}/{name}", path.trim_end_matches('/')))
+            }
+            ["file" | "strimzifile", path, name] => Self::Property { path, name },
+            _ => Self::External,
+        };
+        Some((before, placeholder, after))
+    }
+
+    /// Returns the value of a property in the text of a properties file.
+    #[must_use]
+    pub fn property(text: &str, name: &str) -> Option<String> {
+        java_properties::read(text.as_bytes()).ok()?.remove(name)
+    }
+}
+
+/// Replaces all placeholders. Returns `None` if one has no value.
+pub(crate) fn resolve(mut text: &str, resolver: Option<Resolver<'_>>) -> Option<String> {
+    let mut resolved = String::new();
+    while let Some((before, placeholder, after)) = Placeholder::find(text) {
+        // The outbox router's own variable.
+        let is_route = placeholder == Placeholder::Variable("routedByValue");
+        let value = if is_route { "${routedByValue}".to_owned() } else { resolver?(&placeholder)? };
+        resolved.extend([before, &value]);
+        text = after;
+    }
+    Some(resolved + text)
+}

@@ -1,0 +1,121 @@
+//! Converts Strimzi's custom resources to the properties that its operator derives from them.
+
+use serde_json::Value;
+
+use crate::file::{Configuration, flat, scalar};
+use crate::mirror::Deployment;
+use crate::translation::Properties;
+
+/// Returns `None` for a resource that does not decide any record, such as a `KafkaTopic`.
+pub(crate) fn resource(kind: &str, resource: &Value) -> Option<Configuration> {
+    let spec = &resource["spec"];
+    Some(match kind {
+        "KafkaConnector" => {
+            let mut properties = flat("", &spec["config"]);
+            properties.extend(renamed(
+                "",
+                spec,
+                &[("class", "connector.class"), ("tasksMax", "tasks.max")],
+            ));
+            properties.extend(renamed("", &resource["metadata"], &[("name", "name")]));
+            Configuration::Connector(properties)
+        }
+        "KafkaConnect" => Configuration::Worker(cluster("", spec, "connect-cluster")),
+        "KafkaMirrorMaker2" => Configuration::Mirrors(mirrors(spec), Deployment::Strimzi),
+        _ => return None,
+    })
+}
+
+fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> Properties {
+    let property =
+        |(key, name): &(&str, &str)| Some((format!("{prefix}{name}"), scalar(&from[key])?));
+    names.iter().filter_map(property).collect()
+}
+
+/// Returns the settings of the workers and clients that connect to one cluster.
+fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
+    let mut properties = Properties::new();
+    let mut set =
+        |name: &str, value: String| drop(properties.insert(format!("{prefix}{name}"), value));
+    set("group.id", default_group.to_owned());
+    set("offset.storage.topic", format!("{default_group}-offsets"));
+    set("status.storage.topic", format!("{default_group}-status"));
+    let secret = |source: &Value, key: &str| {
+        let [name, key] = ["secretName", key].map(|it| source[it].as_str().unwrap_or_default());
+        format!("${{secrets:{name}:{key}}}")
+    };
+    let (login, uses_tls) = (&spec["authentication"], spec.get("tls").is_some());
+    let mechanism = login["type"].as_str().filter(|it| *it != "tls");
+    let protocol = match (mechanism, uses_tls) {
+        (Some(_), true) => "SASL_SSL",
+        (Some(_), false) => "SASL_PLAINTEXT",
+        (None, true) => "SSL",
+        (None, false) => "PLAINTEXT",
+    };
+    set("security.protocol", protocol.to_owned());
+    if let Some(mechanism) = mechanism {
+        set(
+            "sasl.mechanism",
+            if mechanism == "oauth" { "OAUTHBEARER".to_owned() } else { mechanism.to_uppercase() },
+        );
+        let password = secret(&login["passwordSecret"], "password");
+        set("sasl.jaas.config", format!("username={} password=\"{password}\"", login["username"]));
+    }
+    if let Some(certificate) = spec["tls"]["trustedCertificates"].get(0) {
+        set("ssl.truststore.certificates", secret(certificate, "certificate"));
+    }
+    if let Some(client) = login.get("certificateAndKey") {
+        set("ssl.keystore.certificate.chain", secret(client, "certificate"));
+        set("ssl.keystore.key", secret(client, "key"));
+    }
+    properties.extend(flat(prefix, &spec["config"]));
+    let names = [
+        ("bootstrapServers", "bootstrap.servers"),
+        ("groupId", "group.id"),
+        ("offsetStorageTopic", "offset.storage.topic"),
+        ("statusStorageTopic", "status.storage.topic"),
+    ];
+    properties.extend(renamed(prefix, spec, &names));
+    properties
+}
+
+fn mirrors(spec: &Value) -> Properties {
+    let list = |key: &str| spec[key].as_array().into_iter().flatten();
+    let (mut properties, mut aliases) = (Properties::new(), Vec::new());
+    // Version v1 of the resource has `target` and `mirrors[].source` in place of `clusters`.
+    for it in
+        list("clusters").chain([&spec["target"]]).chain(list("mirrors").map(|it| &it["source"]))
+    {
+        if let Some(alias) = it["alias"].as_str().filter(|alias| !aliases.contains(alias)) {
+            aliases.push(alias);
+            properties.extend(cluster(&format!("{alias}."), it, "mirrormaker2-cluster"));
+        }
+    }
+    properties.insert("clusters".to_owned(), aliases.join(","));
+    for mirror in list("mirrors").filter(|it| it.get("sourceConnector").is_some()) {
+        let source =
+            mirror["sourceCluster"].as_str().or_else(|| mirror["source"]["alias"].as_str());
+        let target = mirror["targetCluster"].as_str().or_else(|| spec["target"]["alias"].as_str());
+        let prefix = format!("{}->{}.", source.unwrap_or_default(), target.unwrap_or_default());
+        for connector in ["heartbeatConnector", "checkpointConnector"] {
+            for (name, value) in flat("", &mirror[connector]["config"]) {
+                let selects_groups =
+                    name == "sync.group.offsets.enabled" || name.starts_with("groups");
+                let owner = if selects_groups { String::new() } else { format!("{connector}.") };
+                properties.insert(format!("{prefix}{owner}{name}"), value);
+            }
+        }
+        let names = [
+            ("topicsPattern", "topics"),
+            ("topicsBlacklistPattern", "topics.exclude"),
+            ("topicsExcludePattern", "topics.exclude"),
+            ("groupsPattern", "groups"),
+            ("groupsBlacklistPattern", "groups.exclude"),
+            ("groupsExcludePattern", "groups.exclude"),
+        ];
+        properties.extend(renamed(&prefix, mirror, &names));
+        properties.extend(flat(&prefix, &mirror["sourceConnector"]["config"]));
+        properties.insert(format!("{prefix}enabled"), "true".to_owned());
+    }
+    properties
+}

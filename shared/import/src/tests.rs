@@ -1,0 +1,235 @@
+use expect_test::expect;
+use serde_json::{Value, json};
+use tidewire_shared::spec::{ObjectRule, TableName};
+
+use super::*;
+
+const CONNECTOR: &str = "name=Orders CDC
+connector.class=io.debezium.connector.postgresql.PostgresConnector
+database.hostname=db
+database.dbname=shop
+database.user=cdc
+database.password=swordfish
+plugin.name=pgoutput
+topic.prefix=shop
+";
+const WORKER: &str = "bootstrap.servers=PLAINTEXT://k1:9092, k2:9092\noffset.storage.topic=offsets";
+const MIRROR: &str =
+    "clusters=a,b\na.bootstrap.servers=a:9092\nb.bootstrap.servers=b:9092\na->b.enabled=true\n";
+const FLATTEN: &str =
+    "transforms=t\ntransforms.t.type=io.debezium.transforms.ExtractNewRecordState\n";
+
+fn run(configuration: &str, version: &str) -> Result<Import, Vec<Problem>> {
+    import(Request { configuration, worker: Some(WORKER), version: Some(version), resolver: None })
+}
+
+/// Returns a key of the task for the connector with further properties.
+fn key(properties: &str, version: &str, path: &str) -> Value {
+    run(&format!("{CONNECTOR}{properties}"), version).unwrap().tasks[0].document.get(path).clone()
+}
+
+fn refused(configuration: &str) -> String {
+    run(configuration, "3.7").unwrap_err().iter().map(|it| format!("{it}\n")).collect()
+}
+
+#[test]
+fn connector_with_defaults_gets_debeziums_defaults() {
+    expect![[r#""#]].assert_eq(&run(CONNECTOR, "2.7.4").unwrap().yaml());
+}
+
+#[test]
+fn every_saved_form_gives_the_same_task() {
+    let config: Value = CONNECTOR.lines().skip(1).filter_map(|it| it.split_once('=')).collect();
+    let rest = json!({"name": "Orders CDC", "config": config});
+    let strimzi = json!({"kind": "KafkaConnector", "metadata": {"name": "Orders CDC"}, "spec": {"config": config}});
+    let forms = [
+        format!("\u{feff}# comment\r\n{}", CONNECTOR.replace('=', " = ").replace('\n', " \r\n")),
+        format!("// comment\n{rest:#}"),
+        format!("{rest:#}").replace("\"shop\"\n", "\"shop\",\n"),
+        format!("```json\n[{rest}]\n```\n"),
+        format!("curl -X POST ${{HOST}}/connectors \\\n -d '{rest}'"),
+        json!({"Orders CDC": {"info": rest}}).to_string(),
+        format!("kind: KafkaTopic\n---\n{}", serde_saphyr::to_string(&strimzi).unwrap()),
+    ];
+    for form in forms {
+        assert_eq!(run(&form, "3.7").expect(&form).yaml(), run(CONNECTOR, "3.7").unwrap().yaml());
+    }
+}
+
+#[test]
+fn version_and_converters_are_asked_for() {
+    let problems =
+        import(Request { configuration: CONNECTOR, worker: None, version: None, resolver: None })
+            .unwrap_err();
+    assert_eq!(
+        Vec::from_iter(problems.iter().map(|it| &it.path)),
+        ["the Debezium version", "key.converter", "value.converter"]
+    );
+}
+
+#[test]
+fn converter_settings_apply_only_with_their_converter() {
+    let setting = "value.converter.schemas.enable=false\n";
+    assert_eq!(key(setting, "3.7", "format.valueEncoding"), "json_with_schema");
+    assert_eq!(
+        key(&format!("{setting}value.converter=JsonConverter"), "3.7", "format.valueEncoding"),
+        "json"
+    );
+}
+
+#[test]
+fn old_delete_handling_depends_on_the_version() {
+    let properties = format!("{FLATTEN}transforms.t.delete.handling.mode=rewrite");
+    assert_eq!(key(&properties, "3.1", "format.flatten.deletes"), "rewrite");
+    assert_eq!(key(&properties, "3.2", "format.flatten.deletes"), "null_row");
+    assert_eq!(key(FLATTEN, "2.7", "format.flatten.deletes"), "drop");
+}
+
+#[test]
+fn names_of_debezium_1_are_accepted_with_a_warning() {
+    let import = run(
+        &format!(
+            "{}table.whitelist=public.orders",
+            CONNECTOR.replace("topic.prefix", "database.server.name")
+        ),
+        "1.9",
+    )
+    .unwrap();
+    assert_eq!(
+        import.tasks[0].document.get("objects")[0],
+        json!({"tables": ["public.orders"], "topic": "shop.{schema}.{table}", "masks": null, "operations": null, "topicRewrites": null})
+    );
+    assert!(import.warnings[0].contains("`ts_us`"), "{:?}", import.warnings);
+}
+
+#[test]
+fn lists_select_the_tables_that_debezium_does() {
+    let properties = r"schema.include.list=public,Sales
+        table.include.list=public.orders,other.orders,sales\\.(?!tmp).*,.*\\.log";
+    let import = run(&format!("{CONNECTOR}{properties}"), "3.7").unwrap();
+    let spec = import.tasks[0].document.spec(&import.secrets).unwrap();
+    let selects = |name: &&str| {
+        let (schema, table) = name.split_once('.').unwrap();
+        let name = TableName { schema: schema.into(), table: table.into() };
+        ObjectRule::index_of(&spec.as_postgres().unwrap().objects, &name).is_some()
+    };
+    assert!(["public.orders", "sales.Items", "public.log"].iter().all(selects));
+    assert!(!["other.orders", "sales.tmp1", "other.log", "public.items"].iter().any(selects));
+}
+
+#[test]
+fn predicate_selects_the_outbox_among_patterns() {
+    for pattern in
+        [r"shop\\.public\\.outbox", "shop.public.outbox", ".*outbox", r".*\\.public\\.outbox"]
+    {
+        let properties = format!(
+            "transforms=o\ntransforms.o.type=io.debezium.transforms.outbox.EventRouter\ntransforms.o.predicate=p\npredicates=p\npredicates.p.type=TopicNameMatches\npredicates.p.pattern={pattern}"
+        );
+        let import = run(&format!("{CONNECTOR}{properties}"), "3.7").unwrap();
+        let spec = import.tasks[0].document.spec(&import.secrets).unwrap();
+        let rules = &spec.as_postgres().unwrap().objects;
+        let topic = |table: &str| {
+            &rules[ObjectRule::index_of(
+                rules,
+                &TableName { schema: "public".into(), table: table.into() },
+            )
+            .unwrap()]
+            .topic
+        };
+        assert_eq!(
+            [topic("outbox"), topic("outbox_old")],
+            ["outbox.event.{route}", "shop.{schema}.{table}"],
+            "{pattern}"
+        );
+    }
+}
+
+#[test]
+fn each_property_that_cannot_be_reproduced_is_named() {
+    let properties = "table.inclde.list=a.b\nsnapshot.mode=always\ndecimal.handling.mode=string\nmessage.key.columns=a.b:c
+        transforms=t\ntransforms.t.type=org.apache.kafka.connect.transforms.MaskField$Value\ntransforms.t.fields=x
+        producer.override.partitioner.class=com.example.Own";
+    expect![[r#""#]].assert_eq(&refused(&format!("{CONNECTOR}{properties}")));
+    assert!(
+        refused(&format!("{CONNECTOR}decimal.handling.mode=strng"))
+            .starts_with("decimal.handling.mode: ")
+    );
+}
+
+#[test]
+fn secrets_become_references_and_appear_in_no_output() {
+    let properties = r#"column.mask.hash.v2.SHA-256.with.salt.swordfish=a.b.c
+        producer.override.security.protocol=SASL_SSL
+        producer.override.sasl.mechanism=PLAIN
+        producer.override.sasl.jaas.config=PlainLoginModule required username="u" password="sword\\"fish";
+        value.converter=io.confluent.connect.avro.AvroConverter
+        value.converter.schema.registry.url=https://registry
+        value.converter.basic.auth.user.info=reader:swordfish"#;
+    let import = run(&format!("{CONNECTOR}{properties}"), "3.7").unwrap();
+    let values = import.secrets.values().map(|it| it.value.as_ref().unwrap().expose());
+    assert_eq!(Vec::from_iter(values), ["swordfish", "swordfish", "swordfish", "sword\"fish"]);
+    assert!(!format!("{import:?}{}", import.yaml()).contains("fish"));
+    for broken in [
+        "column.mask.hash.MD5.with.salt.swordfish=(",
+        "swordfish",
+        "database.sslpassword=swordfish",
+    ] {
+        assert!(!refused(&format!("{CONNECTOR}{broken}")).contains("fish"), "{broken}");
+    }
+    assert!(!refused(r#"{"database.password": "swordfish" "a": 1}"#).contains("fish"));
+
+    let password =
+        |value: &str| key(&format!("database.password={value}"), "3.7", "source.password");
+    assert_eq!(password("${env:PG}"), json!({"env": "PG"}));
+    assert_eq!(password("${dir:/run/db:pw}"), json!({"file": "/run/db/pw"}));
+    assert_eq!(password("${file:/db.properties:pw}"), json!({"secret": "orders-cdc-password"}));
+}
+
+#[test]
+fn two_way_mirror_excludes_what_came_from_the_target() {
+    let import = run(
+        &format!(
+            "{MIRROR}b->a.enabled=true\nb->a.topics=orders, pay.*\nsync.group.offsets.enabled=true"
+        ),
+        "4.1",
+    )
+    .unwrap();
+    expect![[r#""#]].assert_eq(&import.tasks[1].document.yaml());
+    assert_eq!(import.tasks[0].worker.offset_topics, ["mm2-offsets.a.internal"]);
+}
+
+#[test]
+fn strimzi_mirror_keeps_its_login_and_connector_name() {
+    let text = "kind: KafkaMirrorMaker2
+spec:
+  clusters:
+  - {alias: a, bootstrapServers: 'a:9092'}
+  - alias: b
+    bootstrapServers: b:9093
+    tls: {trustedCertificates: [{secretName: ca, certificate: ca.crt}]}
+    authentication: {type: scram-sha-512, username: mm, passwordSecret: {secretName: mm, password: password}}
+  mirrors:
+  - sourceCluster: a
+    targetCluster: b
+    topicsPattern: orders
+    sourceConnector: {config: {replication.policy.class: org.apache.kafka.connect.mirror.IdentityReplicationPolicy}}";
+    let task = &run(text, "4.1").unwrap().tasks[0];
+    let security = json!({"protocol": "sasl_ssl", "mechanism": "SCRAM-SHA-512", "user": "mm", "password": {"secret": "a-to-b-target-password"}, "ca": {"secret": "a-to-b-target-ca"}});
+    assert_eq!(task.document.get("target.security"), &security);
+    assert_eq!(
+        task.connector,
+        Connector::Mirror { name: Some("a->b.MirrorSourceConnector".into()), alias: "a".into() }
+    );
+    assert_eq!(task.worker.offset_topics, ["mirrormaker2-cluster-offsets"]);
+}
+
+#[test]
+fn mirror_that_changes_records_is_refused() {
+    let problems = refused(&format!(
+        "{MIRROR}value.converter=org.apache.kafka.connect.json.JsonConverter\na->b.transforms=x"
+    ));
+    assert!(
+        problems.contains("value.converter: ") && problems.contains("a->b.transforms: "),
+        "{problems}"
+    );
+}

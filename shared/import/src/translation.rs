@@ -1,0 +1,286 @@
+//! The state of one connector's translation: the properties that are still unread, and the document.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use tidewire_document::{API_VERSION, Document};
+use tidewire_shared::spec::NamePattern;
+use tidewire_shared::{Secret, spelling};
+
+use crate::placeholder::{self, Placeholder};
+use crate::{Connector, Import, ImportedTask, NewSecret, Request, TaskDocument, Worker, problem};
+
+/// Leaves space for a suffix within the 64 characters of a secret's name.
+const NAME_CHARS_MAX: usize = 40;
+const IS_DEFAULT: &str = "they have their default values";
+
+pub(crate) type Properties = BTreeMap<String, String>;
+
+/// Why properties have no effect on the records, and globs for their names, separated by white space.
+pub(crate) type Inert = (&'static str, &'static str);
+
+pub(crate) struct Translation<'a> {
+    pub(crate) request: Request<'a>,
+    pub(crate) document: TaskDocument,
+    unread: Properties,
+    /// The names in the user's files of the properties that are read under another name.
+    written: BTreeMap<String, String>,
+    /// The properties that were asked for, which an unknown one may misspell.
+    known: Vec<String>,
+    /// The property that each path of the document comes from.
+    origins: Vec<(String, String)>,
+    is_refused: bool,
+    import: &'a mut Import,
+}
+
+impl<'a> Translation<'a> {
+    pub(crate) fn new(unread: Properties, request: Request<'a>, import: &'a mut Import) -> Self {
+        let (document, written, known, origins) = Default::default();
+        Self { request, document, unread, written, known, origins, is_refused: false, import }
+    }
+
+    /// Names the task after `name`, which may have any characters.
+    pub(crate) fn begin(&mut self, kind: &str, name: &str) {
+        let name = name.to_ascii_lowercase();
+        let words: Vec<_> =
+            name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
+        let stem = if words.is_empty() { "imported".to_owned() } else { words.join("-") };
+        let stem = format!("{stem:.NAME_CHARS_MAX$}").trim_end_matches('-').to_owned();
+        let mut names =
+            std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
+        let name =
+            names.find(|name| self.import.tasks.iter().all(|it| it.document.get("name") != name));
+        self.document.set("apiVersion", API_VERSION);
+        self.document.set("kind", kind);
+        self.document.set("name", name);
+    }
+
+    /// Adds a property under the name `key`. It overrides an earlier one.
+    pub(crate) fn add(&mut self, key: &str, written: &str, value: &str) {
+        if self.unread.insert(key.to_owned(), value.to_owned()).is_some() {
+            self.note_unused(key, "another property overrides them");
+        }
+        self.written.insert(key.to_owned(), written.to_owned());
+    }
+
+    /// Lets the properties that start with `from` override those that start with `to`.
+    pub(crate) fn rename(&mut self, from: &str, to: &str) {
+        for key in self.keys(from) {
+            if let Some(value) = self.unread.remove(&key) {
+                self.add(&key.replacen(from, to, 1), &self.name_of(&key), &value);
+            }
+        }
+    }
+
+    /// The unread properties that start with `prefix`.
+    pub(crate) fn keys(&self, prefix: &str) -> Vec<String> {
+        self.unread.keys().filter(|key| key.starts_with(prefix)).cloned().collect()
+    }
+
+    pub(crate) fn peek(&self, key: &str) -> Option<&str> {
+        self.unread.get(key).map(|it| it.trim())
+    }
+
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.unread.contains_key(key)
+    }
+
+    /// Reads a property with its placeholders.
+    pub(crate) fn raw(&mut self, key: &str) -> Option<String> {
+        self.known.push(key.to_owned());
+        self.unread.remove(key)
+    }
+
+    /// Reads a property whose value may be empty.
+    pub(crate) fn text_or_empty(&mut self, key: &str) -> Option<String> {
+        let raw = self.raw(key)?;
+        self.resolve(key, &raw).map(|text| text.trim().to_owned())
+    }
+
+    pub(crate) fn text(&mut self, key: &str) -> Option<String> {
+        self.text_or_empty(key).filter(|text| !text.is_empty())
+    }
+
+    /// Replaces the placeholders in a part of a property that is not a secret.
+    pub(crate) fn resolve(&mut self, key: &str, raw: &str) -> Option<String> {
+        let resolved = placeholder::resolve(raw, self.request.resolver);
+        if resolved.is_none() {
+            let remedy = "replace it with its value, or run `tidewire import` where its variable or file exists";
+            self.refuse(key, "has a placeholder whose value is not available", remedy);
+        }
+        resolved
+    }
+
+    pub(crate) fn required(&mut self, key: &str) -> String {
+        if self.unread.get(key).is_none_or(|value| value.trim().is_empty()) {
+            self.refuse(key, "is missing", "add it");
+        }
+        self.text(key).unwrap_or_default()
+    }
+
+    pub(crate) fn number<T: FromStr>(&mut self, key: &str) -> Option<T> {
+        let number = self.text(key)?.parse().ok();
+        if number.is_none() {
+            self.refuse(key, "is not a number in the allowed range", "correct it");
+        }
+        number
+    }
+
+    pub(crate) fn flag(&mut self, key: &str) -> Option<bool> {
+        self.choice(key, &[("true", true), ("false", false)])
+    }
+
+    pub(crate) fn choice<T: Copy>(&mut self, key: &str, choices: &[(&str, T)]) -> Option<T> {
+        let text = self.text(key)?;
+        let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(&text));
+        if chosen.is_none() {
+            let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
+            self.refuse(
+                key,
+                format!("`{text}` is not supported"),
+                format!("use one of {}", words.join(", ")),
+            );
+        }
+        chosen.map(|(_, value)| *value)
+    }
+
+    /// Reads a list, in which `\,` is a comma that does not separate entries.
+    pub(crate) fn list(&mut self, key: &str) -> Vec<String> {
+        let text = self.text(key).unwrap_or_default().replace(r"\,", "\0");
+        text.split(',').map(|it| it.trim().replace('\0', ",")).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// Accepts a property only with the value `default`, which may be a class without its package.
+    pub(crate) fn only_default(&mut self, key: &str, default: &str, alternative: &str) {
+        match self.raw(key).as_deref().map(str::trim) {
+            None => {}
+            Some(text)
+                if text.is_empty()
+                    || text.rsplit('.').next().is_some_and(|it| {
+                        !default.is_empty() && it.eq_ignore_ascii_case(default)
+                    }) =>
+            {
+                self.note_unused(key, IS_DEFAULT);
+            }
+            Some(_) if default.is_empty() => self.refuse(key, "is not supported", alternative),
+            Some(_) => self.refuse(key, format!("is supported only as `{default}`"), alternative),
+        }
+    }
+
+    /// Reads a secret. `purpose` becomes a part of its name.
+    pub(crate) fn secret(&mut self, key: &str, purpose: &str) -> Option<Value> {
+        let raw = self.raw(key).filter(|it| !it.trim().is_empty())?;
+        Some(self.secret_of(key, raw.trim(), purpose))
+    }
+
+    /// Returns a reference to the secret `raw`, which is a part of a property.
+    pub(crate) fn secret_of(&mut self, key: &str, raw: &str, purpose: &str) -> Value {
+        match Placeholder::find(raw) {
+            Some(("", Placeholder::Variable(name), "")) => return json!({"env": name}),
+            Some(("", Placeholder::File(path), "")) => return json!({"file": path}),
+            _ => {}
+        }
+        let name = format!("{}-{purpose}", self.document.get("name").as_str().unwrap_or_default());
+        let value = placeholder::resolve(raw, self.request.resolver).map(Secret::new);
+        self.import.secrets.insert(name.clone(), NewSecret { property: self.name_of(key), value });
+        json!({"secret": name})
+    }
+
+    /// Sets a key of the document from a property, which is named if the value is invalid.
+    pub(crate) fn set(&mut self, path: &str, value: impl Serialize, key: &str) {
+        let value = json!(value);
+        if !value.is_null() {
+            self.document.set(path, value);
+        }
+        self.origins.push((path.to_owned(), key.to_owned()));
+    }
+
+    /// Sets a key of the document to the value of a property.
+    pub(crate) fn copy(&mut self, key: &str, path: &str) {
+        let text = self.text(key);
+        self.set(path, text, key);
+    }
+
+    /// Lists a property as having no effect, if it is set.
+    pub(crate) fn ignore(&mut self, key: &str, reason: &'static str) {
+        if self.raw(key).is_some() {
+            self.note_unused(key, reason);
+        }
+    }
+
+    pub(crate) fn ignore_all(&mut self, prefix: &str, reason: &'static str) {
+        self.keys(prefix).iter().for_each(|key| self.ignore(key, reason));
+    }
+
+    pub(crate) fn note_unused(&mut self, key: &str, reason: &'static str) {
+        let name = self.name_of(key);
+        self.import.unused.entry(reason).or_default().insert(name);
+    }
+
+    pub(crate) fn warn(&mut self, warning: impl Into<String>) {
+        self.import.warn(warning);
+    }
+
+    pub(crate) fn refuse(&mut self, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
+        self.is_refused = true;
+        self.import.refuse(problem(&self.name_of(key), what, remedy));
+    }
+
+    /// Returns a property's name for messages.
+    pub(crate) fn name_of(&self, key: &str) -> String {
+        let name = self.written.get(key).map_or(key, String::as_str);
+        name.split_once(".salt.")
+            .map_or_else(|| name.to_owned(), |(before, _)| format!("{before}.salt.***"))
+    }
+
+    /// Accounts for the unread properties, validates the document and adds it to the import.
+    pub(crate) fn finish(mut self, inert: &[Inert], connector: Connector, worker: Worker) {
+        for (key, value) in std::mem::take(&mut self.unread) {
+            let matches = |glob: &str| NamePattern::name_or_glob(glob).matches(&key);
+            if let Some((reason, _)) =
+                inert.iter().find(|(_, globs)| globs.split_whitespace().any(matches))
+            {
+                self.note_unused(&key, reason);
+            } else if value.is_empty() && !key.contains('.') {
+                // It may be the rest of a password.
+                self.refuse(
+                    "",
+                    "has a line that is not a property",
+                    "join it to the line before it, or remove it",
+                );
+            } else {
+                let nearest = spelling::nearest(&key, self.known.iter().map(String::as_str));
+                let hint = nearest
+                    .map(|it| format!("did you mean `{it}`? Otherwise "))
+                    .unwrap_or_default();
+                self.refuse(
+                    &key,
+                    "is unknown, so its effect cannot be reproduced",
+                    format!("{hint}remove it if it does not affect the records"),
+                );
+            }
+        }
+        if !self.is_refused {
+            self.validate();
+        }
+        self.import.tasks.push(ImportedTask { document: self.document, connector, worker });
+    }
+
+    fn validate(&mut self) {
+        match Document::parse(&self.document.yaml()) {
+            Ok(document) => document.warnings.into_iter().for_each(|it| self.warn(it)),
+            Err(problems) => {
+                for it in problems.iter() {
+                    let origins = self.origins.iter().filter(|(path, _)| it.path.starts_with(path));
+                    let key = origins
+                        .max_by_key(|(path, _)| path.len())
+                        .map_or(&it.path, |(_, key)| key)
+                        .clone();
+                    self.refuse(&key, format!("as `{}`: {}", it.path, it.problem), &it.remedy);
+                }
+            }
+        }
+    }
+}

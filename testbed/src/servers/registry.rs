@@ -1,0 +1,138 @@
+//! Runs Apicurio Registry, which has Confluent's API, and decodes the records that refer to it.
+
+use std::collections::HashMap;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use apache_avro::Schema;
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::types::Value as Avro;
+use serde_json::Value;
+
+use super::cache::Cache;
+use super::{free_port, http, maven};
+use crate::guard::Scratch;
+use crate::process::Process;
+use crate::wait;
+
+/// A schema registry that keeps its schemas in memory. Stops on drop.
+#[derive(Debug)]
+pub struct Registry {
+    process: Process,
+    port: u16,
+    schemas: HashMap<u32, Schema>,
+    _folder: Scratch,
+}
+
+impl Registry {
+    /// Starts the registry on 127.0.0.1.
+    ///
+    /// # Errors
+    /// Fails if it cannot be fetched or does not start.
+    pub fn start() -> Result<Self> {
+        let (folder, port) = (Scratch::new("tidewire-registry-")?, free_port()?);
+        let mut command = Command::new("java");
+        command
+            .current_dir(folder.path())
+            .args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"])
+            .args(["-Dquarkus.http.host=127.0.0.1", "-Dquarkus.oidc.tenant-enabled=false"])
+            .arg(format!("-Dquarkus.http.port={port}"))
+            .arg("-jar")
+            .arg(maven::registry(&Cache::open()?)?);
+        let mut process =
+            Process::spawn("the registry", &mut command, &folder.path().join("registry.log"))?;
+        let subjects = format!("http://127.0.0.1:{port}/apis/ccompat/v6/subjects");
+        process.wait_ready(wait::TIMEOUT, || {
+            std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+                && http("GET", &subjects, "").is_ok()
+        })?;
+        Ok(Self { process, port, schemas: HashMap::new(), _folder: folder })
+    }
+
+    /// Returns the process ID.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    /// Returns the base URL of Confluent's API.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://127.0.0.1:{}/apis/ccompat/v6", self.port)
+    }
+
+    /// Returns the properties with which a connector writes and reads Avro in Confluent's framing.
+    #[must_use]
+    pub fn converters(&self) -> String {
+        let url = format!("url=http://127.0.0.1:{}/apis/registry/v2", self.port);
+        let settings = [
+            &url,
+            "auto-register=true",
+            "as-confluent=true",
+            "headers.enabled=false",
+            "use-id=contentId",
+        ];
+        let side = |side: &str| {
+            let lines =
+                settings.map(|it| format!("{side}.converter.apicurio.registry.{it}\n")).concat();
+            format!("{side}.converter=io.apicurio.registry.utils.converter.AvroConverter\n{lines}")
+        };
+        ["key", "value"].map(side).concat()
+    }
+
+    /// Returns the schema and the value of a key or value as JSON, or `None` if it is not framed.
+    ///
+    /// # Errors
+    /// Fails if the schema is unknown or the body does not fit it.
+    pub fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Value, Value)>> {
+        let Some((id, mut body)) = bytes.strip_prefix(&[0]).and_then(<[u8]>::split_first_chunk)
+        else {
+            return Ok(None);
+        };
+        let id = u32::from_be_bytes(*id);
+        if !self.schemas.contains_key(&id) {
+            self.schemas.insert(id, Schema::parse(&without_annotations(self.schema(id)?))?);
+        }
+        let value = GenericDatumReader::builder(self.schemas.get(&id).context("schema")?)
+            .build()?
+            .read_value(&mut body)?;
+        anyhow::ensure!(body.is_empty(), "{} bytes follow the value of schema {id}", body.len());
+        Ok(Some((id.into(), json(value))))
+    }
+
+    /// Returns the schema with this ID.
+    ///
+    /// # Errors
+    /// Fails if there is none.
+    pub fn schema(&self, id: u32) -> Result<Value> {
+        let response: Value =
+            serde_json::from_str(&http("GET", &format!("{}/schemas/ids/{id}", self.url()), "")?)?;
+        Ok(serde_json::from_str(response["schema"].as_str().context("a schema")?)?)
+    }
+}
+
+/// Removes what does not affect the binary encoding. The Rust library rejects defaults that Java's accepts.
+fn without_annotations(schema: Value) -> Value {
+    match schema {
+        Value::Array(items) => items.into_iter().map(without_annotations).collect(),
+        Value::Object(members) => {
+            let kept = members
+                .into_iter()
+                .filter(|(name, _)| !["default", "logicalType"].contains(&name.as_str()));
+            kept.map(|(name, value)| (name, without_annotations(value))).collect()
+        }
+        other => other,
+    }
+}
+
+fn json(value: Avro) -> Value {
+    match value {
+        Avro::Union(_, value) => json(*value),
+        Avro::Record(fields) => {
+            fields.into_iter().map(|(name, value)| (name, json(value))).collect()
+        }
+        Avro::Array(items) => items.into_iter().map(json).collect(),
+        // JSON has no NaN.
+        other => Value::try_from(other.clone()).unwrap_or_else(|_| format!("{other:?}").into()),
+    }
+}

@@ -1,0 +1,236 @@
+//! Runs connectors and the tasks imported from the same files, each tool with its own broker, and compares
+//! every partition of every topic.
+
+mod cases;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fs, thread};
+
+use anyhow::{Context, Result, anyhow};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::servers::connect::WorkerOptions;
+use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, WITH_EXTENSIONS};
+use tidewire_testbed::servers::{
+    Connect, Kafka, KafkaOptions, Postgres, PostgresOptions, Registry,
+};
+use tidewire_testbed::wait;
+
+use super::compare::{self, Difference};
+use super::explained::{Rule, is_at_path};
+use super::json::Json;
+use super::{fixture, until_streaming};
+use crate::{cargo, screen};
+
+/// What may differ. The list must match docs/formats/debezium-json.md.
+pub(super) const RULES: &[Rule] = &[
+    Rule {
+        reason: "processing times",
+        matches: |d| {
+            d.ours.is_some()
+                && d.theirs.is_some()
+                && !d.table.starts_with("transaction")
+                && is_at_path(d, &["value.ts_ms", "value.ts_us", "value.ts_ns", "value.__ts_ms"])
+        },
+    },
+    Rule {
+        reason: "the ID of the run",
+        matches: |d| {
+            d.path == "headers.__debezium.context.runId" && d.ours.is_some() && d.theirs.is_some()
+        },
+    },
+];
+
+/// Each tool takes its own snapshot, at its own time and position.
+const SNAPSHOT_FIELDS: [&str; 6] = ["ts_ms", "ts_us", "ts_ns", "lsn", "txId", "sequence"];
+
+pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Difference>> {
+    let binary = cargo::build_binary(cargo::Profile::Debug)?;
+    let (postgres, [theirs, ours], mut registry) =
+        screen::step("start the servers", || servers(has_extensions))?;
+    let mut client = postgres.connect()?;
+    fixture::create(&mut client)?;
+    cases::create(&mut client, has_extensions)?;
+    let connectors = cases::connectors(postgres.address(), &registry, version);
+    for (name, _) in &connectors {
+        for table in cases::UNPARTITIONED {
+            [&theirs, &ours]
+                .iter()
+                .try_for_each(|it| it.create_topic(&format!("{name}.public.{table}"), 1, &[]))?;
+        }
+    }
+    let connect = screen::step(&format!("start Debezium {version}"), || {
+        let options = WorkerOptions { plugin: ("postgres", version), ..WorkerOptions::default() };
+        let mut connect = Connect::with(
+            &theirs,
+            options,
+            &Vec::from_iter(connectors.iter().map(|it| it.1.clone())),
+        )?;
+        until_streaming(&mut client, &mut connect, connectors.len()).map(|()| connect)
+    })?;
+    let cluster =
+        Cluster::start(ClusterOptions { binary: Some(binary), ..ClusterOptions::of(1, 1) })?;
+    screen::step("import and start the tasks", || {
+        let worker = fs::read_to_string(connect.settings_file())?
+            .replace(&theirs.inner_bootstrap(), &ours.bootstrap());
+        let worker = cluster.document(worker)?;
+        connectors.iter().try_for_each(|(name, text)| {
+            let file = cluster.document(text)?;
+            cluster.apply_and_start(cluster.cli_ok(&[
+                "import",
+                &file,
+                "--worker",
+                &worker,
+                "--from-version",
+                version,
+                "--store-secrets",
+            ])?)?;
+            cluster.wait(name, "caught-up", wait::TIMEOUT)
+        })
+    })?;
+    screen::step("run the SQL workload", || {
+        cases::change(&mut client, has_extensions).and_then(|()| fixture::change(&mut client))
+    })?;
+    screen::step("read and compare", || {
+        let mut differences = Vec::new();
+        for (name, _) in &connectors {
+            let last = format!("{name}.public.finish");
+            wait::until(&format!("Debezium has written {last}"), || {
+                theirs.end_offsets(&last).map(|it| it.stable.values().sum::<u64>() > 0)
+            })
+            .with_context(|| connect.log())?;
+            cluster
+                .wait(name, "caught-up", wait::TIMEOUT)
+                .with_context(|| format!("{:#}", cluster.task(name).unwrap_or_default()))?;
+            let [theirs, ours] = [&theirs, &ours].map(|kafka| partitions(kafka, name));
+            compare_partitions(name, [theirs?, ours?], &mut registry, &mut differences)?;
+        }
+        Ok(differences)
+    })
+}
+
+fn servers(has_extensions: bool) -> Result<(Postgres, [Kafka; 2], Registry)> {
+    let pairs = |pairs: [(&str, &str); 2]| {
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
+    };
+    let broker = || {
+        let settings = pairs([("auto.create.topics.enable", "true"), ("num.partitions", "3")]);
+        thread::spawn(|| Kafka::start(KafkaOptions { settings, ..KafkaOptions::default() }))
+    };
+    let brokers = [broker(), broker()];
+    let version = if has_extensions { WITH_EXTENSIONS } else { POSTGRES_VERSION }.to_owned();
+    let postgres = Postgres::start(PostgresOptions {
+        version,
+        settings: pairs([("max_replication_slots", "60"), ("max_wal_senders", "60")]),
+    })?;
+    let [theirs, ours] =
+        brokers.map(|it| it.join().map_err(|_| anyhow!("Kafka startup panicked"))?);
+    Ok((postgres, [theirs?, ours?], Registry::start()?))
+}
+
+/// Records by `TOPIC/PARTITION`, without the prefix.
+type Partitions = BTreeMap<String, Vec<Record>>;
+
+fn partitions(kafka: &Kafka, name: &str) -> Result<Partitions> {
+    let (topics, prefix) = (kafka.topics()?, format!("{name}."));
+    let own = topics
+        .iter()
+        .map(String::as_str)
+        .filter(|it| it.starts_with(&prefix) || it.ends_with(&format!("heartbeat.{name}")));
+    let mut partitions = Partitions::new();
+    for record in Reader::all(kafka, &own.collect::<Vec<_>>())? {
+        let records = partitions
+            .entry(format!("{}/{}", record.topic.trim_start_matches(&prefix), record.partition))
+            .or_default();
+        // The number of heartbeats depends on time.
+        if records.is_empty() || !record.topic.contains("heartbeat") {
+            records.push(record);
+        }
+    }
+    Ok(partitions)
+}
+
+fn compare_partitions(
+    name: &str,
+    mut both: [Partitions; 2],
+    registry: &mut Registry,
+    into: &mut Vec<Difference>,
+) -> Result<()> {
+    anyhow::ensure!(both[0].len() > 1, "connector {name} wrote only its last record");
+    for partition in both.iter().flat_map(Partitions::keys).cloned().collect::<BTreeSet<_>>() {
+        let [mut theirs, mut ours] =
+            both.each_mut().map(|it| it.remove(&partition).unwrap_or_default());
+        let mut differ = |record, path: &str, [theirs, ours]: [Json; 2]| {
+            into.push(Difference {
+                variant: name.to_owned(),
+                table: partition.clone(),
+                record,
+                path: path.to_owned(),
+                theirs: Some(theirs),
+                ours: Some(ours),
+            });
+        };
+        for (index, (theirs, ours)) in theirs.iter_mut().zip(&mut ours).enumerate() {
+            if theirs.key != ours.key {
+                differ(
+                    index,
+                    "key bytes",
+                    [&theirs.key, &ours.key].map(|it| {
+                        Json::Text(it.as_deref().unwrap_or_default().escape_ascii().to_string())
+                    }),
+                );
+            }
+            for [theirs, ours] in
+                [[&mut theirs.key, &mut ours.key], [&mut theirs.value, &mut ours.value]]
+            {
+                let has_own_schema = theirs.as_ref().and_then(|it| it.get(..5))
+                    != ours.as_ref().and_then(|it| it.get(..5));
+                [theirs, ours]
+                    .into_iter()
+                    .flatten()
+                    .try_for_each(|bytes| normalize(bytes, registry, has_own_schema))?;
+            }
+        }
+        compare::topics(name, &partition, &theirs, &ours, into);
+    }
+    Ok(())
+}
+
+/// Turns Avro into JSON, with its schema if that is wanted, and blanks the position of a snapshot row.
+fn normalize(bytes: &mut Vec<u8>, registry: &mut Registry, shows_schema: bool) -> Result<()> {
+    if let Some((id, payload)) = registry.decode(bytes)? {
+        let schema = if shows_schema {
+            Some(registry.schema(serde_json::from_value(id.clone())?)?)
+        } else {
+            None
+        };
+        *bytes = serde_json::json!({"id": id, "schema": schema, "payload": payload})
+            .to_string()
+            .into_bytes();
+    }
+    if let Ok(mut value) = Json::parse(bytes)
+        && blank_snapshot_position(&mut value)
+    {
+        *bytes = serde_json::to_vec(&value)?;
+    }
+    Ok(())
+}
+
+fn blank_snapshot_position(value: &mut Json) -> bool {
+    let Json::Object(members) = value else { return false };
+    let is_snapshot = members.iter().any(|(name, value)| name == "op" && value.is_text("r"));
+    let mut is_changed = false;
+    for (name, value) in members {
+        match value {
+            Json::Object(source) if is_snapshot && name == "source" => {
+                let set = source.iter_mut().filter(|(name, value)| {
+                    SNAPSHOT_FIELDS.contains(&name.as_str()) && *value != Json::Null
+                });
+                set.for_each(|(_, value)| *value = Json::Bool(true));
+                is_changed = true;
+            }
+            _ => is_changed |= name == "payload" && blank_snapshot_position(value),
+        }
+    }
+    is_changed
+}
