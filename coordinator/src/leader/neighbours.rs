@@ -7,7 +7,8 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
 use tidewire_shared::spec::{
-    Managed, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRule, fill, rule_of,
+    Managed, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRewrite, TopicRule,
+    fill, rule_of,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
@@ -218,8 +219,15 @@ fn topics(spec: &PostgresTask) -> BTreeSet<String> {
 }
 
 fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
-    let exact =
-        rule.tables.iter().map(|name| rule.topic_of(database, name).replace(Outbox::ROUTE, "*"));
+    // The names are not known yet, so the rewrites get a word in place of each wildcard.
+    let rewritten = |glob: String| {
+        TopicRewrite::apply_all(&rule.topic_rewrites, glob.replace('*', "anyname"))
+            .replace("anyname", "*")
+    };
+    let exact = rule.tables.iter().map(|name| match rule.topic_of(database, name) {
+        topic if rule.routes_rows() => rewritten(topic.replace(Outbox::ROUTE, "*")),
+        topic => topic,
+    });
     let patterns = rule.patterns.iter().map(|TablePattern { schema, table }| {
         fill(&rule.topic, |variable| match variable {
             "database" => sanitize(database),
@@ -228,10 +236,7 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
             _ => "*".to_owned(),
         })
     });
-    // Which names a rewrite applies to is known only once they exist.
-    let rewrites =
-        rule.topic_rewrites.iter().filter(|_| rule.routes_rows() || !rule.patterns.is_empty());
-    exact.chain(patterns).chain(rewrites.map(|it| fill(&it.to, |_| "*"))).collect()
+    exact.chain(patterns.map(rewritten)).collect()
 }
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.

@@ -74,7 +74,7 @@ impl Registry {
     /// `Encode` if the registry rejects or lacks the schema; otherwise as for [`Self::check`].
     pub fn id(&self, subject: &str, schema: &str) -> Result<SchemaId, Fault> {
         let path = format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED));
-        let body = json!({"schema": schema}).to_string();
+        let body = json!({"schema": schema, "schemaType": "AVRO"}).to_string();
         let mut response = self.http.send(&path, Some(&body))?;
         let is_new_version = response.error_code() == Some(SCHEMA_NOT_FOUND);
         if response.status == 404 && self.registers {

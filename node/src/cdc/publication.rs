@@ -41,6 +41,8 @@ pub(crate) struct SourceObjects {
     managed: bool,
     /// Whether patterns select leaf partitions instead of partitioned tables.
     selects_leaves: bool,
+    /// Debezium counts `spatial_ref_sys` of PostGIS among the system tables.
+    skips_postgis: bool,
     /// The heartbeat table, which is excluded from pattern matching.
     heartbeat: Option<TableName>,
     tables: TaskTables,
@@ -86,6 +88,7 @@ impl SourceObjects {
             managed: source.publication == Managed::Managed,
             heartbeat: source.heartbeat.target_table(),
             selects_leaves: spec.selects_leaves(),
+            skips_postgis: spec.format.debezium.debezium_version.is_some(),
             tables,
             deferred: DeferredTables::default(),
             matched: BTreeMap::new(),
@@ -175,7 +178,11 @@ impl SourceObjects {
         listed.retain(|table| self.heartbeat.as_ref() != Some(&table.name) && !waits(table));
         let is_named =
             |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
-        listed.retain(|table| !(self.selects_leaves && table.is_partitioned) || is_named(table));
+        let needs_name = |table: &ListedTable| {
+            (self.selects_leaves && table.is_partitioned)
+                || (self.skips_postgis && table.name.table == "spatial_ref_sys")
+        };
+        listed.retain(|table| !needs_name(table) || is_named(table));
         let first = self.publications.first().filter(|_| !self.managed);
         if let Some(Publication { name, .. }) = first
             && let Some(observed) = publication::fetch(sql, name).await?

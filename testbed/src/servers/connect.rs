@@ -152,10 +152,12 @@ impl Connect {
         self.process.is_running()
     }
 
-    /// Returns the tail of the worker's log.
+    /// Returns the tail of the worker's log, without stack traces.
     #[must_use]
     pub fn log(&self) -> String {
-        process::tail(&log(self.folder.path()), 6_000)
+        let tail = process::tail(&log(self.folder.path()), 60_000);
+        let lines: Vec<_> = tail.lines().filter(|line| !line.starts_with('\t')).collect();
+        lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
     }
 }
 

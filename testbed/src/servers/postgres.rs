@@ -413,19 +413,18 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
         ensure!(programs.is_dir(), "Debian's PostgreSQL 15 is missing: install postgresql-15");
         return Ok(programs);
     }
-    let cached = match version {
-        WITH_EXTENSIONS => Cache::open()?
-            .entry("postgres-17-postgis-pgvector", |into| {
-                let mut micromamba =
-                    crate::tools::require("micromamba", "https://mamba.readthedocs.io")?;
-                micromamba
-                    .args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"])
-                    .arg(into.join("env"));
-                process::run(micromamba.args(["postgresql=17", "postgis", "pgvector"])).map(drop)
-            })?
-            .join("env"),
-        _ => maven::postgres(&Cache::open()?, version)?,
-    };
+    if version == WITH_EXTENSIONS {
+        // A conda environment cannot be moved. Micromamba has its own cache.
+        let mut micromamba = crate::tools::require("micromamba", "https://mamba.readthedocs.io")?;
+        micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        process::run(micromamba.arg(folder.join("server")).args([
+            "postgresql=17",
+            "postgis",
+            "pgvector",
+        ]))?;
+        return Ok(folder.join("server/bin"));
+    }
+    let cached = maven::postgres(&Cache::open()?, version)?;
     if !rustix::process::geteuid().is_root() {
         return Ok(cached.join("bin"));
     }

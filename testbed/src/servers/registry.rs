@@ -37,6 +37,11 @@ impl Registry {
             .args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"])
             .args(["-Dquarkus.http.host=127.0.0.1", "-Dquarkus.oidc.tenant-enabled=false"])
             .arg(format!("-Dquarkus.http.port={port}"))
+            // Its database fails on concurrent writes.
+            .args(
+                ["initial", "min", "max"]
+                    .map(|it| format!("-Dquarkus.datasource.jdbc.{it}-size=1")),
+            )
             .arg("-jar")
             .arg(maven::registry(&Cache::open()?)?);
         let mut process =
@@ -105,9 +110,8 @@ impl Registry {
     /// # Errors
     /// Fails if there is none.
     pub fn schema(&self, id: u32) -> Result<Value> {
-        let response: Value =
-            serde_json::from_str(&http("GET", &format!("{}/schemas/ids/{id}", self.url()), "")?)?;
-        Ok(serde_json::from_str(response["schema"].as_str().context("a schema")?)?)
+        let url = format!("http://127.0.0.1:{}/apis/registry/v2/ids/contentIds/{id}/", self.port);
+        Ok(serde_json::from_str(&http("GET", &url, "")?)?)
     }
 }
 

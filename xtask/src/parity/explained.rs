@@ -136,7 +136,7 @@ fn in_row(difference: &Difference) -> bool {
     row_path(difference).is_some()
 }
 
-pub(super) fn columns(difference: &Difference, table: &str, names: &[&str]) -> bool {
+fn columns(difference: &Difference, table: &str, names: &[&str]) -> bool {
     let column = row_path(difference).and_then(|path| path.split(['.', '[']).next());
     difference.table == table && column.is_some_and(|column| names.contains(&column))
 }

@@ -231,7 +231,12 @@ fn report(differences: &[Difference], rules: &[explained::Rule]) -> Result<()> {
     let mut seen = std::collections::BTreeSet::new();
     for difference in unexplained
         .iter()
-        .filter(|it| seen.insert((&it.variant, &it.table, &it.path)))
+        .filter(|it| {
+            seen.insert((
+                it.table.split('/').next(),
+                it.path.replace("before", "after").replace("payload.", ""),
+            ))
+        })
         .take(MAX_PRINTED)
     {
         screen::result(format_difference(difference))?;

@@ -40,6 +40,8 @@ struct ReadLoop<'a> {
     retry_at: BTreeMap<u32, (Instant, Duration)>,
     /// The number of attempts in a row that delivered nothing.
     futile_attempts: u32,
+    /// Estimated rows, if the last row must be marked. An empty table has none to mark, so it goes first.
+    sizes: BTreeMap<u32, u64>,
     throttle: Throttle,
     started: Instant,
     repairs: repair::Schedule,
@@ -53,6 +55,7 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         attempt: 0,
         retry_at: BTreeMap::new(),
         futile_attempts: 0,
+        sizes: BTreeMap::new(),
         throttle: Throttle::new(&snapshots.limits, 1),
         started: Instant::now(),
         repairs: repair::Schedule::default(),
@@ -89,13 +92,18 @@ impl ReadLoop<'_> {
             .filter(|it| self.retry_at.get(it).is_none_or(|(at, _)| *at <= now))
             .copied()
             .collect();
-        ready.sort_by_key(|it| (self.retry_at.get(it), !tables.scans.contains_key(it)));
+        ready.sort_by_key(|it| {
+            (self.retry_at.get(it), !tables.scans.contains_key(it), self.sizes.get(it))
+        });
         ready
     }
 
     /// Runs one attempt. `cached` keeps the connections.
     async fn read(&mut self, cached: &mut Option<TableReader>, table: u32) -> Result<(), Fault> {
         let reader = self.reader(cached).await?;
+        if !self.sizes.is_empty() && self.ready_tables().first() != Some(&table) {
+            return Ok(());
+        }
         self.begin_attempt(table).await;
         let before = self.link.view().tables;
         reader.configure(ScanOrder::Key, self.snapshots.rule(table));
@@ -122,7 +130,7 @@ impl ReadLoop<'_> {
     }
 
     async fn reader<'r>(
-        &self,
+        &mut self,
         cached: &'r mut Option<TableReader>,
     ) -> Result<&'r mut TableReader, Fault> {
         match cached.take().filter(|reader| !reader.sql().is_closed()) {
@@ -131,12 +139,16 @@ impl ReadLoop<'_> {
         }
     }
 
-    async fn connect(&self) -> Result<TableReader, Fault> {
+    async fn connect(&mut self) -> Result<TableReader, Fault> {
         let Snapshots { source, objects, owner, status, .. } = self.snapshots;
         let reader = TableReader::open(source, &objects.names()).await?;
         end_predecessor_reads(reader.sql(), owner).await?;
         let pending: Vec<_> = self.link.view().tables.pending.iter().copied().collect();
-        status.set_estimates(estimate_rows(reader.sql(), &pending).await?);
+        let estimates = estimate_rows(reader.sql(), &pending).await?;
+        if self.snapshots.task.format.debezium.debezium_version.is_some() {
+            self.sizes.clone_from(&estimates);
+        }
+        status.set_estimates(estimates);
         Ok(reader)
     }
 

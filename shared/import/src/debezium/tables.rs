@@ -113,8 +113,6 @@ fn select(it: &mut Translation<'_>) -> Selection {
         } else {
             schemas.iter().map(all_of).collect()
         };
-        // Debezium counts PostGIS's table among the system tables.
-        selection.exclude.push("*.spatial_ref_sys".to_owned());
     } else if !schemas.is_empty() {
         excluded.push(format!(r"(?!(?:{})\.).*", schemas.join("|")));
     }
@@ -142,7 +140,7 @@ fn select(it: &mut Translation<'_>) -> Selection {
             "correct the lists",
         );
     }
-    selection.exclude.extend(excluded.iter().map(|entry| format!("/(?i){entry}/")));
+    selection.exclude = excluded.iter().map(|entry| format!("/(?i){entry}/")).collect();
     selection
 }
 

@@ -21,6 +21,7 @@ CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetyp
   aggregateid text NOT NULL, type text, number serial, payload jsonb);
 INSERT INTO serial_key (amount, secret, email, story) SELECT g, 's' || g, g || '@example.com', 'once upon a time' FROM generate_series(1, 5) g;
 INSERT INTO uuid_key DEFAULT VALUES;
+ANALYZE serial_key, uuid_key;
 "#;
 
 const CHANGES: &[&str] = &[
@@ -33,7 +34,7 @@ const CHANGES: &[&str] = &[
     r#"INSERT INTO "Odd Name$" ("1st") VALUES ('a'), ('b'), ('c')"#,
     "INSERT INTO parted VALUES (1, 'a'), (101, 'b'); UPDATE parted SET id = 102 WHERE id = 1",
     r#"INSERT INTO outbox (aggregatetype, aggregateid, type, payload) VALUES
-       ('order', '1', 'created', '{"id": 1, "big": 12345678901, "price": 1.5, "none": null, "lines": [{"a": 1}, {"b": "x"}], "tags": [], "in": {"ok": true}}'),
+       ('order', '1', 'created', '{"id": 1, "big": 12345678901, "price": 1.5, "none": null, "lines": [{"a": 1}, {"a": 2, "b": "x"}], "tags": [], "in": {"ok": true}}'),
        ('order', '2', NULL, '{"id": 2}'), ('customer', 'é', 'gone', NULL)"#,
     "UPDATE outbox SET type = 'sent'; DELETE FROM outbox",
     "SELECT pg_logical_emit_message(true, 'audit', 'inside'); INSERT INTO uuid_key DEFAULT VALUES",
@@ -154,7 +155,7 @@ const CONNECTORS: &[(&str, &[&str])] = &[
         &[
             KEYS,
             FLATTEN,
-            "key.converter=STRING\nvalue.converter=STRING\ncolumn.exclude.list=.*\\\\.(amount|n)\ntransforms.flat.delete.tombstone.handling.mode=drop",
+            "key.converter=STRING\nvalue.converter=STRING\nmessage.prefix.exclude.list=.*\ncolumn.exclude.list=.*\\\\.(amount|n)\ntransforms.flat.delete.tombstone.handling.mode=drop",
         ],
     ),
     (

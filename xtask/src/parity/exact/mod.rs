@@ -39,6 +39,29 @@ pub(super) const RULES: &[Rule] = &[
             d.path == "headers.__debezium.context.runId" && d.ours.is_some() && d.theirs.is_some()
         },
     },
+    Rule {
+        reason: "tables are snapshotted in another order, so another one has the rows marked `first` and `last`",
+        matches: |d| {
+            let [theirs, ours] = [&d.theirs, &d.ours]
+                .map(|it| it.as_ref().map(|it| it.to_string().replace("_in_data_collection", "")));
+            is_at_path(d, &["value.source.snapshot"]) && theirs == ours
+        },
+    },
+    Rule {
+        reason: "`source.sequence` starts with the previous commit that the tool received",
+        matches: |d| {
+            let [theirs, ours] = [&d.theirs, &d.ours]
+                .map(|it| Some(it.as_ref()?.to_string().split_once(',')?.1.to_owned()));
+            let is_first = d.theirs.as_ref().is_some_and(|it| it.to_string().contains("null"));
+            is_at_path(d, &["value.source.sequence"])
+                && theirs == ours
+                && (is_first || d.table.starts_with("message"))
+        },
+    },
+    Rule {
+        reason: "messages are counted as `LOGICAL_DECODING_MESSAGE`, where Debezium names a Java object",
+        matches: |d| d.ours.as_ref().is_some_and(|it| it.is_text("LOGICAL_DECODING_MESSAGE")),
+    },
 ];
 
 /// Each tool takes its own snapshot, at its own time and position.
@@ -74,9 +97,9 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
         let worker = fs::read_to_string(connect.settings_file())?
             .replace(&theirs.inner_bootstrap(), &ours.bootstrap());
         let worker = cluster.document(worker)?;
-        connectors.iter().try_for_each(|(name, text)| {
+        let import = |(_, text): &(&str, String)| {
             let file = cluster.document(text)?;
-            cluster.apply_and_start(cluster.cli_ok(&[
+            cluster.cli_ok(&[
                 "import",
                 &file,
                 "--worker",
@@ -84,10 +107,25 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
                 "--from-version",
                 version,
                 "--store-secrets",
-            ])?)?;
-            cluster.wait(name, "caught-up", wait::TIMEOUT)
-        })
+            ])
+        };
+        let documents = connectors.iter().map(import).collect::<Result<Vec<_>>>()?;
+        cluster.cli_ok(&[
+            "apply",
+            "-f",
+            &cluster.document(documents.join("---\n"))?,
+            "--start",
+            "--wait=caught-up",
+            "--timeout",
+            "2m",
+        ])
     })?;
+    // The registry refuses one of two clients that create a subject at the same time.
+    let with_avro =
+        Vec::from_iter(connectors.iter().filter(|it| it.1.contains("Avro")).map(|it| it.0));
+    with_avro
+        .iter()
+        .try_for_each(|name| cluster.cli_ok(&["task", "pause", name, "--wait"]).map(drop))?;
     screen::step("run the SQL workload", || {
         cases::change(&mut client, has_extensions).and_then(|()| fixture::change(&mut client))
     })?;
@@ -95,13 +133,17 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
         let mut differences = Vec::new();
         for (name, _) in &connectors {
             let last = format!("{name}.public.finish");
-            wait::until(&format!("Debezium has written {last}"), || {
+            wait::within(wait::TIMEOUT / 3, &format!("Debezium has written {last}"), || {
                 theirs.end_offsets(&last).map(|it| it.stable.values().sum::<u64>() > 0)
             })
             .with_context(|| connect.log())?;
-            cluster
-                .wait(name, "caught-up", wait::TIMEOUT)
-                .with_context(|| format!("{:#}", cluster.task(name).unwrap_or_default()))?;
+            if with_avro.contains(name) {
+                cluster.cli_ok(&["task", "resume", name])?;
+            }
+            if let Err(error) = cluster.wait(name, "caught-up", wait::TIMEOUT) {
+                // The missing records are reported as differences.
+                screen::note(&format!("task {name} stopped: {error:#}"));
+            }
             let [theirs, ours] = [&theirs, &ours].map(|kafka| partitions(kafka, name));
             compare_partitions(name, [theirs?, ours?], &mut registry, &mut differences)?;
         }
@@ -138,7 +180,21 @@ fn partitions(kafka: &Kafka, name: &str) -> Result<Partitions> {
         .map(String::as_str)
         .filter(|it| it.starts_with(&prefix) || it.ends_with(&format!("heartbeat.{name}")));
     let mut partitions = Partitions::new();
-    for record in Reader::all(kafka, &own.collect::<Vec<_>>())? {
+    let mut all = Reader::all(kafka, &own.collect::<Vec<_>>())?;
+    // A task writes no boundaries for a transaction without records.
+    let xid = |it: &Record| {
+        it.topic
+            .ends_with(".transaction")
+            .then(|| it.json()["payload"]["id"].to_string().split(':').next().map(str::to_owned))
+            .flatten()
+    };
+    let empty: Vec<_> = all
+        .iter()
+        .filter(|it| xid(it).is_some() && it.json()["payload"]["event_count"] == 0)
+        .map(xid)
+        .collect();
+    all.retain(|it| !empty.contains(&xid(it)));
+    for record in all {
         let records = partitions
             .entry(format!("{}/{}", record.topic.trim_start_matches(&prefix), record.partition))
             .or_default();
@@ -157,6 +213,16 @@ fn compare_partitions(
     into: &mut Vec<Difference>,
 ) -> Result<()> {
     anyhow::ensure!(both[0].len() > 1, "connector {name} wrote only its last record");
+    let is_last = |it: &&Record| {
+        it.value
+            .as_deref()
+            .is_some_and(|it| String::from_utf8_lossy(it).contains(r#""snapshot":"last""#))
+    };
+    let [theirs, ours] = both.each_ref().map(|it| it.values().flatten().filter(is_last).count());
+    anyhow::ensure!(
+        theirs == ours,
+        "{name}: Debezium marks {theirs} rows as the snapshot's last, and the task {ours}"
+    );
     for partition in both.iter().flat_map(Partitions::keys).cloned().collect::<BTreeSet<_>>() {
         let [mut theirs, mut ours] =
             both.each_mut().map(|it| it.remove(&partition).unwrap_or_default());

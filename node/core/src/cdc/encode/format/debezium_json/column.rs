@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tidewire_shared::spec::DecimalMode;
 
 use super::connect::{Schema, Type};
-use super::kind::Kind;
+use super::kind::{Kind, Precision};
 use super::profile::Profile;
 use super::value::Scratch;
 use crate::cdc::batch::Image;
@@ -37,6 +37,7 @@ pub(super) struct Column {
     absent: Vec<u8>,
     /// Whether some values of its type need [`Self::substitute`].
     has_substitutes: bool,
+    is_exact: bool,
     /// Its type was dropped and `unknownTypes` is off: composite and range values are left out.
     omit_unknown: bool,
     /// `SCHEMA.TABLE.COLUMN`, and whether a lost value has been reported.
@@ -95,7 +96,9 @@ impl Column {
         let mut unavailable = match (profile.is_typed(), profile.is_exact()) {
             (false, _) => Some(kind.unavailable()),
             (true, false) => kind.typed_unavailable(&schema),
-            (true, true) => kind.typed_unavailable(&schema).filter(|it| *it == kind.unavailable()),
+            (true, true) => kind
+                .typed_unavailable(&schema)
+                .filter(|it| *it == kind.unavailable() && kind.has_substitute_in_debezium()),
         };
         if let Some(mask) = column.detail.mask.as_deref().filter(|_| profile.is_exact()) {
             schema = match mask {
@@ -126,6 +129,7 @@ impl Column {
             unavailable,
             absent,
             has_substitutes,
+            is_exact: profile.is_exact(),
             omit_unknown,
             loss,
         }
@@ -214,8 +218,9 @@ impl Values {
             kind => (kind, false),
         };
         match scalar {
-            Kind::Decimal(DecimalMode::Precise, _)
-                if memchr::memchr2(b'a', b'I', text).is_some() =>
+            Kind::Decimal(mode, _)
+                if (*mode == DecimalMode::Precise || column.is_exact)
+                    && memchr::memchr2(b'a', b'I', text).is_some() =>
             {
                 return self.lose(out, column, "NaN or an infinity").map(|()| true);
             }
@@ -223,7 +228,41 @@ impl Values {
                 self.warn(column, "Debezium does not deliver the values of its type")
             }
             _ if is_array && text.starts_with(b"{{") => {
-                self.warn(column, "its schema cannot describe an array with several dimensions")
+                self.warn(column, "its schema cannot describe an array with several dimensions");
+                if column.is_exact {
+                    // Debezium writes NULL for each inner array.
+                    let mut nested = Vec::new();
+                    column.kind.write(&mut nested, text, &mut self.scratch);
+                    let outer: Vec<serde::de::IgnoredAny> =
+                        serde_json::from_slice(&nested).unwrap_or_default();
+                    json::list(out, b"[]", outer, |out, _| out.extend_from_slice(NULL));
+                    return Ok(true);
+                }
+            }
+            Kind::Time(_) | Kind::Date(_) if column.is_exact => {
+                // The JDBC driver wraps these around in an array.
+                let mut json = Vec::new();
+                column
+                    .kind
+                    .write(&mut json, text, &mut self.scratch)
+                    .ok_or(InvalidValue { index: column.index, expected: "a value of its type" })?;
+                let wrapped = |it: &mut Option<i64>| {
+                    *it = it.map(|it| match (scalar, it) {
+                        (Kind::Time(Precision::Micros), 86_400_000_000)
+                        | (Kind::Time(Precision::Millis | Precision::Connect), 86_400_000) => 0,
+                        (Kind::Date(_), 2_146_033_979) => -622_191_234,
+                        (_, it) => it,
+                    })
+                };
+                let Ok(mut numbers) = serde_json::from_slice::<Vec<Option<i64>>>(&json) else {
+                    return Ok(false);
+                };
+                let exact = numbers.clone();
+                numbers.iter_mut().for_each(wrapped);
+                if numbers != exact {
+                    self.warn(column, "Debezium changes 24:00 and infinity in an array");
+                    return Ok(serde_json::to_writer(out, &numbers).is_ok());
+                }
             }
             _ => {}
         }

@@ -71,7 +71,11 @@ fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
             let schemas: Option<Vec<_>> = items.iter().map(|item| infer(name, item)).collect();
             let mut schemas = schemas?.into_iter().flatten();
             let first = schemas.next()?;
-            schemas.try_fold(first, merge)?.array()
+            let merged = schemas.try_fold(first.clone(), merge)?;
+            // Debezium's union of different structures is required.
+            let is_optional =
+                merged == first || items.iter().any(|it| matches!(it, Node::Scalar(Token::Null)));
+            Schema { is_optional, ..merged }.array()
         }
         Node::Object(members) => {
             let mut fields: Vec<(String, Schema)> = Vec::new();

@@ -13,6 +13,8 @@ use crate::cdc::data_type::LogicalType;
 use crate::cdc::data_type::number::Numeric;
 use crate::cdc::schema::{ColumnDetail, RelationColumn};
 
+const FIRST_USER_OID: u32 = 16_384;
+
 /// The Debezium encoding of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -129,7 +131,13 @@ impl Kind {
             "sparsevec" => Some(Self::SparseVector),
             _ => None,
         };
+        // The catalog reports the base type of the elements.
+        let declared = column.type_name.trim_start_matches('_').trim_end_matches("[]");
+        let has_domain_elements = is_array
+            && column.type_oid >= FIRST_USER_OID
+            && !name.trim_start_matches('_').starts_with(declared);
         match (base, extension) {
+            _ if has_domain_elements => Self::Array(Box::new(unknown)),
             (Base::Other, Some(kind)) if is_array => Self::Array(Box::new(kind)),
             (Base::Other, Some(kind)) => kind,
             (
@@ -142,14 +150,25 @@ impl Kind {
                 | Base::VarBit,
                 _,
             ) if is_array => Self::Omitted,
-            (Base::Bit, _) if is_array => lost(self, b"null"),
+            (Base::Bit, _) if is_array && !profile.keeps_values => {
+                lost(Self::scalar(base, &column.detail, &profile.options), b"null")
+            }
+            (Base::Int2Vector | Base::OidVector, _) if !is_array => lost(self, b"[]"),
             (Base::Name, _) if !profile.options.unknown_types => lost(self, b"null"),
             (
                 Base::Line | Base::Segment | Base::Box | Base::Path | Base::Polygon | Base::Circle,
                 _,
             ) if !profile.has(Since::GeometricTypes) => unknown,
             (Base::TsVector, _) if !profile.has(Since::TsVector) => unknown,
-            _ => self,
+            _ => match self {
+                // Debezium reads a negative scale as an unsigned number.
+                Self::Decimal(mode, Numeric::Fixed { precision, scale })
+                    if !profile.keeps_values =>
+                {
+                    Self::Decimal(mode, Numeric::Fixed { precision, scale: scale & 0x7FF })
+                }
+                other => other,
+            },
         }
     }
 

@@ -82,7 +82,9 @@ impl Kind {
                 geometry::postgis(out, text, *has_extensions, work)?
             }
             Self::Geography => geometry::postgis(out, text, false, work)?,
-            Self::Lost { json, .. } => out.extend_from_slice(json),
+            Self::Lost { json, .. } => {
+                out.extend_from_slice(if text.is_empty() { b"null" } else { json })
+            }
         }
         Some(())
     }
@@ -140,6 +142,18 @@ impl Kind {
                 Some(marker_as_numbers())
             }
             _ => None,
+        }
+    }
+
+    /// Whether Debezium has a substitute for an unchanged TOAST value, if the schema allows one.
+    pub(super) fn has_substitute_in_debezium(&self) -> bool {
+        match self {
+            Self::Array(element) => matches!(
+                **element,
+                Self::Text(_) | Self::Integer(_) | Self::Date(_) | Self::Bytes(_)
+            ),
+            Self::Bytes(mode) => matches!(mode, BinaryMode::Bytes | BinaryMode::Hex),
+            _ => true,
         }
     }
 
@@ -213,6 +227,10 @@ fn decimal(
         return Some(());
     };
     match (mode, numeric) {
+        // Only Debezium's reading of a negative scale is that large.
+        (DecimalMode::String, Numeric::Fixed { scale: 1_024.., .. }) => {
+            json::string(out, numeric.scaled(str::from_utf8(text).ok()?).as_bytes())
+        }
         (DecimalMode::String, _) => json::string(out, text),
         (DecimalMode::Double, _) => double_of(out, text)?,
         (DecimalMode::Precise, Numeric::Fixed { scale, .. }) => {
