@@ -115,7 +115,8 @@ impl RouteStartup for PostgresStartup<'_> {
         // A pinned topic is used if it exists, and may be deleted once no table needs it.
         let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
         self.state.lock().streamed_topics.retain(|topic| !is_pinned(topic));
-        let streamed = self.state.lock().streamed_topics.clone();
+        let mut streamed = self.state.lock().streamed_topics.clone();
+        streamed.extend(self.state.lock().routed_topics.iter().cloned());
         let TargetTopics { described, missing } =
             topics::resolve(self.task, &self.target, &mut tables, streamed, known.is_some())
                 .await?;

@@ -18,6 +18,8 @@ pub(super) struct State {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
     /// have those tables.
     pub(super) streamed_topics: BTreeSet<String>,
+    /// The topics that outbox rows have needed. A pinned one is needed too, so that its loss is reported.
+    pub(super) routed_topics: BTreeSet<String>,
     /// It outlives a rebuild, which can be more frequent than a large table can be compared.
     pub(super) comparison: Option<RepairComparison>,
 }

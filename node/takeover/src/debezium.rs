@@ -46,8 +46,20 @@ pub(crate) async fn take_over(
     let logs = cluster
         .logs(|topic| tables.contains(topic) || others.iter().flatten().any(|it| *it == topic))?;
     report.progress(&format!("reading the ends of {} partitions", logs.len()));
-    let tails = tails(&cluster, &logs, task, prefix)?;
+    let mut tails = tails(&cluster, &logs, task, prefix)?;
     cluster.check_quiet(&logs)?;
+    let wal_end = Some(tidewire_postgres::server::flushed_end(&sql).await?);
+    let is_foreign = |bound: &Delivered| bound.before.max(bound.lsn) > wal_end;
+    if is_foreign(&offset.delivered) {
+        return Err(Fault::new(
+            FaultKind::SourceState,
+            "the stored offset",
+            "is beyond the end of the WAL, so it belongs to another database",
+        )
+        .remedy("check the configuration, or import it without --take-over to start anew"));
+    }
+    // These records are from before a restore or a move. Their bound would drop new changes.
+    tails.iter_mut().for_each(|tail| tail.bound = tail.bound.take().filter(|it| !is_foreign(it)));
     let ends: Vec<_> = logs.iter().zip(&tails).collect();
 
     let mut bounds = vec![offset.delivered.clone()];
@@ -63,8 +75,11 @@ pub(crate) async fn take_over(
     // Each partition has a prefix of its records, so one that ends in a change has its whole snapshot.
     let mut table_ends = ends.iter().filter(|(log, _)| tables.contains(&log.topic)).peekable();
     let has_streamed =
-        table_ends.peek().is_some() && table_ends.all(|(_, tail)| tail.bound.is_some());
-    if offset.has_finished_snapshot || has_streamed {
+        table_ends.peek().is_some() && table_ends.all(|(_, tail)| tail.is_after(slot.restart_lsn));
+    if offset.has_incremental_snapshot {
+        document.set("snapshot.mode", "initial");
+        report.warn("Debezium has not finished an incremental snapshot, so the task takes a snapshot of all tables, and their rows repeat".to_owned());
+    } else if offset.has_finished_snapshot || has_streamed {
         document.set("snapshot.mode", "never");
     } else if task.snapshot.mode != SnapshotMode::Never {
         report.warn("nothing proves that Debezium finished its snapshot, so the task takes it again, and its rows repeat".to_owned());
@@ -186,6 +201,16 @@ fn partition_bounds(
              changes that Debezium delivered after it last stored its offset repeat there",
             Vec::from_iter(unknown.iter().copied()).join(", ")
         ));
+    }
+    if let Some(topic) = task
+        .format
+        .debezium
+        .transactions
+        .as_ref()
+        .map(|it| &it.topic)
+        .filter(|it| divided.contains(it))
+    {
+        report.warn(format!("topic {topic} has several partitions, so BEGIN records since the stored offset may repeat"));
     }
     let known = ends.iter().filter(|(log, _)| !unknown.contains(log.topic.as_str()));
     let bound = |(log, tail): &(&Log, &Tail)| {

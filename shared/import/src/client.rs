@@ -54,6 +54,13 @@ fn producer(it: &mut Translation<'_>, prefix: &str) {
     let alternative = "choose a `partition` policy in the document";
     it.only_default(&key("partitioner.class"), "DefaultPartitioner", alternative);
     it.only_default(&key("partitioner.ignore.keys"), "false", alternative);
+    for serializer in ["key.serializer", "value.serializer"] {
+        it.only_default(
+            &key(serializer),
+            "ByteArraySerializer",
+            "choose an encoding with a converter",
+        );
+    }
     it.copy(&key("compression.type"), "target.compression");
     let size = it.number::<u64>(&key("max.request.size")).filter(|size| *size > 1 << 20);
     it.set(

@@ -157,6 +157,19 @@ fn each_property_that_cannot_be_reproduced_is_named() {
 }
 
 #[test]
+fn only_the_default_itself_counts_as_the_default() {
+    run(&format!("{CONNECTOR}topic.delimiter=.\nheader.converter=org.apache.kafka.connect.storage.SimpleHeaderConverter"), "3.7").unwrap();
+    for property in
+        ["topic.delimiter=", "producer.override.partitioner.class=com.example.DefaultPartitioner"]
+    {
+        assert!(
+            refused(&format!("{CONNECTOR}{property}")).contains("is supported only as"),
+            "{property}"
+        );
+    }
+}
+
+#[test]
 fn secrets_become_references_and_appear_in_no_output() {
     let properties = r#"column.mask.hash.v2.SHA-256.with.salt.swordfish=a.b.c
         producer.override.security.protocol=SASL_SSL
@@ -173,6 +186,7 @@ fn secrets_become_references_and_appear_in_no_output() {
         "column.mask.hash.MD5.with.salt.swordfish=(",
         "swordfish",
         "database.sslpassword=swordfish",
+        "column.mask.hash.MD5.with.salt.swordfish=a\ncolumn.masks.hash.MD5.with.saltswordfish=a",
     ] {
         assert!(!refused(&format!("{CONNECTOR}{broken}")).contains("fish"), "{broken}");
     }

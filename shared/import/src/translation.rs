@@ -89,7 +89,7 @@ impl<'a> Translation<'a> {
 
     /// Reads a property with its placeholders.
     pub(crate) fn raw(&mut self, key: &str) -> Option<String> {
-        self.known.push(key.to_owned());
+        self.known.extend((!key.contains("salt")).then(|| key.to_owned()));
         self.unread.remove(key)
     }
 
@@ -154,16 +154,15 @@ impl<'a> Translation<'a> {
 
     /// Accepts a property only with the value `default`, which may be a class without its package.
     pub(crate) fn only_default(&mut self, key: &str, default: &str, alternative: &str) {
+        let is_default = |text: &str| {
+            let is_built_in =
+                ["org.apache.kafka.", "io.debezium."].iter().any(|it| text.starts_with(it));
+            text.eq_ignore_ascii_case(default)
+                || (is_built_in && text.ends_with(&format!(".{default}")))
+        };
         match self.raw(key).as_deref().map(str::trim) {
             None => {}
-            Some(text)
-                if text.is_empty()
-                    || text.rsplit('.').next().is_some_and(|it| {
-                        !default.is_empty() && it.eq_ignore_ascii_case(default)
-                    }) =>
-            {
-                self.note_unused(key, IS_DEFAULT);
-            }
+            Some(text) if is_default(text) => self.note_unused(key, IS_DEFAULT),
             Some(_) if default.is_empty() => self.refuse(key, "is not supported", alternative),
             Some(_) => self.refuse(key, format!("is supported only as `{default}`"), alternative),
         }
@@ -231,8 +230,8 @@ impl<'a> Translation<'a> {
     /// Returns a property's name for messages.
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = self.written.get(key).map_or(key, String::as_str);
-        name.split_once(".salt.")
-            .map_or_else(|| name.to_owned(), |(before, _)| format!("{before}.salt.***"))
+        name.split_once(".with.sa")
+            .map_or_else(|| name.to_owned(), |(before, _)| format!("{before}.with.salt.***"))
     }
 
     /// Accounts for the unread properties, validates the document and adds it to the import.

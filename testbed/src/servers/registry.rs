@@ -38,10 +38,7 @@ impl Registry {
             .args(["-Dquarkus.http.host=127.0.0.1", "-Dquarkus.oidc.tenant-enabled=false"])
             .arg(format!("-Dquarkus.http.port={port}"))
             // Its database fails on concurrent writes.
-            .args(
-                ["initial", "min", "max"]
-                    .map(|it| format!("-Dquarkus.datasource.jdbc.{it}-size=1")),
-            )
+            .arg("-Dquarkus.thread-pool.max-threads=1")
             .arg("-jar")
             .arg(maven::registry(&Cache::open()?)?);
         let mut process =

@@ -45,7 +45,7 @@ impl Stage for EncodeStage {
             match error.need.as_deref() {
                 Some(Need::Schema(request)) => self.provide_schema(request, &error).await?,
                 Some(Need::Topic(topic))
-                    if self.state.lock().streamed_topics.insert(topic.clone()) =>
+                    if self.state.lock().routed_topics.insert(topic.clone()) =>
                 {
                     // Only startup resolves topics. The kill switch cancels this stage.
                     self.kill.rebuild();

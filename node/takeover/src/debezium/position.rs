@@ -8,6 +8,7 @@ use tidewire_shared::spec::Delivered;
 pub(super) struct Offset {
     pub(super) delivered: Delivered,
     pub(super) has_finished_snapshot: bool,
+    pub(super) has_incremental_snapshot: bool,
 }
 
 impl Offset {
@@ -28,7 +29,12 @@ impl Offset {
             delivered = partly(delivered.before, xid(&offset["txId"]).zip(lsn(&offset["lsn"])));
             delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(delivered.count);
         }
-        Self { delivered, has_finished_snapshot }
+        let tables = offset["incremental_snapshot_collections"].as_str().unwrap_or_default();
+        Self {
+            delivered,
+            has_finished_snapshot,
+            has_incremental_snapshot: !["", "[]"].contains(&tables),
+        }
     }
 }
 
@@ -64,7 +70,9 @@ impl Tail {
             (self.lacks_positions, self.is_complete) = (true, true);
         } else if source["name"] == prefix && value["op"] == "r" {
             // An incremental snapshot is interleaved with changes.
-            self.is_complete |= source["snapshot"] != "incremental";
+            if source["snapshot"] != "incremental" {
+                (self.bound, self.is_complete) = (None, true);
+            }
         } else if source["name"] == prefix {
             self.lacks_keys |= key.is_none() && value["op"] != "t";
             self.deleted = key.filter(|_| value["op"] == "d").map(<[u8]>::to_vec);
@@ -76,6 +84,11 @@ impl Tail {
             self.lacks_positions |= sequence.is_null();
             self.advance(partly(lsn(&sequence[0]), xid(&source["txId"]).zip(lsn(&source["lsn"]))));
         }
+    }
+
+    /// Whether the last record is a change after `lsn`.
+    pub(super) fn is_after(&self, lsn: Option<Lsn>) -> bool {
+        self.bound.as_ref().is_some_and(|bound| bound.before.max(bound.lsn) >= lsn)
     }
 
     /// Returns the position of a record that marks the start or the end of a transaction.
@@ -153,7 +166,10 @@ mod tests {
 
     #[test]
     fn snapshot_rows_and_flattened_rows_give_no_position() {
-        assert_eq!(tail(&[("a", Some(change("r", 100)))]).bound, None);
+        assert_eq!(
+            tail(&[("a", Some(change("c", 95))), ("a", Some(change("r", 100)))]).bound,
+            None
+        );
         assert!(tail(&[("a", Some(json!({"id": 1})))]).lacks_positions);
     }
 
@@ -163,6 +179,15 @@ mod tests {
             Offset::of(&json!({"lsn": 120, "txId": 7, "lsn_commit": 120, "messageType": "COMMIT"}));
         assert_eq!(offset.delivered, partly(Some(Lsn(120)), None));
         assert!(offset.has_finished_snapshot);
+    }
+
+    #[test]
+    fn incremental_snapshot_is_noticed() {
+        assert!(
+            Offset::of(&json!({"incremental_snapshot_collections": "[{}]"}))
+                .has_incremental_snapshot
+        );
+        assert!(!Offset::of(&json!({"lsn": 5})).has_incremental_snapshot);
     }
 
     #[test]

@@ -26,6 +26,13 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
         }
     }
     let (topic, operations) = (format!("{prefix}.{{schema}}.{{table}}"), operations(it));
+    if chain.router.is_some() && operations.as_ref().is_some_and(|it| !it.contains(&"insert")) {
+        it.refuse(
+            "skipped.operations",
+            "skips the inserts that are the outbox's events",
+            "remove `c`",
+        );
+    }
     let is_outbox = |table: &TableName| {
         chain.router.as_ref().is_some_and(|router| routes(router, chain, &topic, table))
     };
@@ -39,7 +46,13 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
         it.refuse("predicates", "has a pattern that cannot be applied to table names", remedy);
     }
     let mut rules = Vec::new();
-    for (named, router) in [(outboxes, chain.router.as_ref()), (others, None)] {
+    for (named, router) in chain
+        .router
+        .as_ref()
+        .map(|router| (outboxes, Some(router)))
+        .into_iter()
+        .chain([(others, None)])
+    {
         let mut tables: Vec<_> = named.iter().map(ToString::to_string).collect();
         let mut rule = shared.clone();
         if (unrouted.is_some() || router.is_some() == chain.router.is_some())
@@ -101,13 +114,7 @@ fn select(it: &mut Translation<'_>) -> Selection {
     let mut excluded = other_tables;
     excluded.extend(other_schemas.iter().map(|schema| format!(r"(?:{schema})\..*")));
     if tables.is_empty() {
-        let all_of = |schema: &String| {
-            if is_plain(schema) {
-                format!("{schema}.*")
-            } else {
-                format!(r"/(?i)(?:{schema})\..*/")
-            }
-        };
+        let all_of = |schema: &String| format!(r"/(?i)(?:{schema})\..*/");
         selection.patterns = if schemas.is_empty() {
             vec!["*.*".to_owned()]
         } else {

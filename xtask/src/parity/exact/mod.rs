@@ -52,10 +52,13 @@ pub(super) const RULES: &[Rule] = &[
         matches: |d| {
             let [theirs, ours] = [&d.theirs, &d.ours]
                 .map(|it| Some(it.as_ref()?.to_string().split_once(',')?.1.to_owned()));
-            let is_first = d.theirs.as_ref().is_some_and(|it| it.to_string().contains("null"));
+            let is_first = [&d.theirs, &d.ours]
+                .into_iter()
+                .flatten()
+                .any(|it| it.to_string().contains("null"));
             is_at_path(d, &["value.source.sequence"])
                 && theirs == ours
-                && (is_first || d.table.starts_with("message"))
+                && (is_first || d.variant == "avro" || d.table.starts_with("message"))
         },
     },
     Rule {
@@ -72,6 +75,12 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
     let (postgres, [theirs, ours], mut registry) =
         screen::step("start the servers", || servers(has_extensions))?;
     let mut client = postgres.connect()?;
+    // The JDBC driver of Debezium 2 refuses the testbed's low iteration count.
+    let tidewire_testbed::servers::postgres::PostgresAddress { user, password, .. } =
+        postgres.address();
+    client.batch_execute(&format!(
+        "SET scram_iterations = 4096; ALTER ROLE {user} PASSWORD '{password}'"
+    ))?;
     fixture::create(&mut client)?;
     cases::create(&mut client, has_extensions)?;
     let connectors = cases::connectors(postgres.address(), &registry, version);
@@ -140,7 +149,7 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
             if with_avro.contains(name) {
                 cluster.cli_ok(&["task", "resume", name])?;
             }
-            if let Err(error) = cluster.wait(name, "caught-up", wait::TIMEOUT) {
+            if let Err(error) = cluster.wait(name, "caught-up", wait::TIMEOUT / 4) {
                 // The missing records are reported as differences.
                 screen::note(&format!("task {name} stopped: {error:#}"));
             }

@@ -100,3 +100,21 @@ fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
     assert_mentions(&task.run("tail"), &["outbox-payments"]);
     Ok(())
 }
+
+#[test]
+fn values_fit_their_embedded_schema() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, f float8[], b bytea[], n numeric(6,2));
+        ALTER TABLE t ALTER f SET STORAGE EXTERNAL, ALTER b SET STORAGE EXTERNAL";
+    let mut task = CdcTask::named("typed")
+        .schema(schema)
+        .with("format: {type: debezium_json, schemas: true}")
+        .start();
+    task.sql("INSERT INTO t VALUES (1, array_fill(0.5::float8, ARRAY[2000]), ARRAY[repeat('b', 9000)::bytea], 1)");
+    task.sql("UPDATE t SET n = 'NaN'");
+    task.catch_up();
+    let marker = b"__debezium_unavailable_value";
+    let expected =
+        json!({"id": 1, "f": marker, "b": ["X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ=="], "n": null});
+    assert_eq!(kafka().records("typed")[1].json()["payload"]["after"], expected);
+    task.wait_for_log(&["public.t.n", "NaN"]);
+}

@@ -128,6 +128,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 record_bytes,
                 dead_letters,
                 counts: transaction_topic.map(|_| EventCounts::default()),
+                counts_messages: config
+                    .format
+                    .debezium
+                    .debezium_version
+                    .is_none_or(|it| it.major >= 3),
             },
             identity_headers: config.format.identity_headers,
             marks_snapshots: match config.snapshot_marker {

@@ -15,6 +15,7 @@ use super::rejection::Rejection;
 use super::row::Row;
 use super::{EncodeError, EncodedBatch, Record, Subject, partition};
 use crate::cdc::change::{Operation, RowDefect, TransactionKind};
+use crate::cdc::schema::Purpose;
 use crate::cdc::schema::Relation;
 use crate::cdc::transform::Router;
 
@@ -44,6 +45,8 @@ pub(super) struct RecordWriter<F> {
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
     pub(super) counts: Option<EventCounts>,
+    /// Whether they include logical decoding messages, as from Debezium 3.
+    pub(super) counts_messages: bool,
 }
 
 /// The place of a record whose key is already in the batch.
@@ -118,8 +121,11 @@ impl<F: RecordFormat> RecordWriter<F> {
     /// Gives the row its topic and its number in the transaction.
     #[inline]
     fn place<'r>(&mut self, row: &Row<'r>) -> Result<Row<'r>, Rejection> {
-        let counts =
-            self.counts.as_mut().filter(|_| row.transaction.kind == TransactionKind::Committed);
+        let is_counted = self.counts_messages || !matches!(row.relation.purpose, Purpose::Messages);
+        let counts = self
+            .counts
+            .as_mut()
+            .filter(|_| is_counted && row.transaction.kind == TransactionKind::Committed);
         let order = counts.map(|counts| counts.count(row.relation));
         Ok(Row { topic: self.router.topic(row.relation, row.new)?, order, ..*row })
     }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tidewire_shared::spec::DecimalMode;
 
 use super::connect::{Schema, Type};
-use super::kind::{Kind, Precision};
+use super::deviation;
+use super::kind::Kind;
 use super::profile::Profile;
 use super::value::Scratch;
 use crate::cdc::batch::Image;
@@ -38,6 +39,9 @@ pub(super) struct Column {
     /// Whether some values of its type need [`Self::substitute`].
     has_substitutes: bool,
     is_exact: bool,
+    replacements: &'static [deviation::Replacement],
+    /// It has a geometric type that Debezium does not know.
+    is_shape: bool,
     /// Its type was dropped and `unknownTypes` is off: composite and range values are left out.
     omit_unknown: bool,
     /// `SCHEMA.TABLE.COLUMN`, and whether a lost value has been reported.
@@ -112,11 +116,17 @@ impl Column {
                     .for_each(|it| mask_json(it, mask, column));
             }
         }
-        let has_substitutes = profile.is_typed()
-            && matches!(
-                kind,
-                Kind::Decimal(DecimalMode::Precise, _) | Kind::Array(_) | Kind::Lost { .. }
-            );
+        let replacements = deviation::replacements(&kind, profile);
+        let is_shape = profile.is_exact()
+            && matches!(kind, Kind::Unknown(_))
+            && Kind::is_shape(column.logical_type());
+        let has_substitutes = !replacements.is_empty()
+            || is_shape
+            || profile.is_typed()
+                && matches!(
+                    kind,
+                    Kind::Decimal(DecimalMode::Precise, _) | Kind::Array(_) | Kind::Lost { .. }
+                );
         let omit_unknown = kind == Kind::Dropped && !profile.options.unknown_types;
         let loss = (format!("{}.{}", relation.name, column.name), AtomicBool::new(false));
         Self {
@@ -130,6 +140,8 @@ impl Column {
             absent,
             has_substitutes,
             is_exact: profile.is_exact(),
+            replacements,
+            is_shape,
             omit_unknown,
             loss,
         }
@@ -138,6 +150,10 @@ impl Column {
     /// Returns the schema of a structure with these columns.
     pub(super) fn structure<'c>(columns: impl IntoIterator<Item = &'c Self>) -> Schema {
         Schema::structure(columns.into_iter().map(|it| (&it.field, it.schema.clone())))
+    }
+
+    fn invalid(&self) -> InvalidValue {
+        InvalidValue { index: self.index, expected: "a value of its type" }
     }
 
     /// Whether `value` is written as null.
@@ -199,8 +215,7 @@ impl Values {
             (Value::Text(text), _)
                 if column.has_substitutes && self.substitute(out, column, text)? => {}
             (Value::Text(text), _) => {
-                let invalid = InvalidValue { index: column.index, expected: "a value of its type" };
-                column.kind.write(out, text, &mut self.scratch).ok_or(invalid)?;
+                column.kind.write(out, text, &mut self.scratch).ok_or(column.invalid())?;
             }
         }
         Ok(())
@@ -239,30 +254,18 @@ impl Values {
                     return Ok(true);
                 }
             }
-            Kind::Time(_) | Kind::Date(_) if column.is_exact => {
-                // The JDBC driver wraps these around in an array.
-                let mut json = Vec::new();
-                column
-                    .kind
-                    .write(&mut json, text, &mut self.scratch)
-                    .ok_or(InvalidValue { index: column.index, expected: "a value of its type" })?;
-                let wrapped = |it: &mut Option<i64>| {
-                    *it = it.map(|it| match (scalar, it) {
-                        (Kind::Time(Precision::Micros), 86_400_000_000)
-                        | (Kind::Time(Precision::Millis | Precision::Connect), 86_400_000) => 0,
-                        (Kind::Date(_), 2_146_033_979) => -622_191_234,
-                        (_, it) => it,
-                    })
-                };
-                let Ok(mut numbers) = serde_json::from_slice::<Vec<Option<i64>>>(&json) else {
-                    return Ok(false);
-                };
-                let exact = numbers.clone();
-                numbers.iter_mut().for_each(wrapped);
-                if numbers != exact {
+            _ if !column.replacements.is_empty() && deviation::is_extreme(text) => {
+                let (mut json, start) = (Vec::new(), out.len());
+                column.kind.write(&mut json, text, &mut self.scratch).ok_or(column.invalid())?;
+                deviation::replace(out, &json, column.replacements);
+                if is_array && out.get(start..) != Some(&json) {
                     self.warn(column, "Debezium changes 24:00 and infinity in an array");
-                    return Ok(serde_json::to_writer(out, &numbers).is_ok());
                 }
+                return Ok(true);
+            }
+            Kind::Unknown(_) if column.is_shape => {
+                let text = deviation::shape_text(text).ok_or(column.invalid())?;
+                return Ok(column.kind.write(out, &text, &mut self.scratch).is_some());
             }
             _ => {}
         }

@@ -191,11 +191,16 @@ impl Envelope {
         &self.now.0[0]
     }
 
-    /// Writes the members `source` and `transaction`, after a comma.
+    /// Writes the member `source`, after a comma.
     #[inline]
-    pub(super) fn write_origin(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
+    pub(super) fn write_source(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
         out.extend_from_slice(b",\"source\":");
         self.write_object(out, &self.source, names, row);
+    }
+
+    /// Writes the member `transaction`, after a comma.
+    #[inline]
+    pub(super) fn write_transaction(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
         out.extend_from_slice(b",\"transaction\":");
         match row.order {
             Some(_) => self.write_object(out, &self.transaction, names, row),

@@ -155,10 +155,13 @@ impl Kind {
             }
             (Base::Int2Vector | Base::OidVector, _) if !is_array => lost(self, b"[]"),
             (Base::Name, _) if !profile.options.unknown_types => lost(self, b"null"),
-            (
-                Base::Line | Base::Segment | Base::Box | Base::Path | Base::Polygon | Base::Circle,
-                _,
-            ) if !profile.has(Since::GeometricTypes) => unknown,
+            (Base::Time, _)
+                if self == Self::Array(Box::new(Self::Time(Precision::Connect)))
+                    && !profile.has(Since::ConnectTimeArrays) =>
+            {
+                lost(Self::Array(Box::new(Self::Time(Precision::Micros))), b"null")
+            }
+            _ if Self::is_shape(base) && !profile.has(Since::GeometricTypes) => unknown,
             (Base::TsVector, _) if !profile.has(Since::TsVector) => unknown,
             _ => match self {
                 // Debezium reads a negative scale as an unsigned number.
@@ -170,6 +173,15 @@ impl Kind {
                 other => other,
             },
         }
+    }
+
+    /// Whether a type is geometric, and not `point`.
+    pub(super) fn is_shape(base: LogicalType) -> bool {
+        use LogicalType as Base;
+        matches!(
+            base,
+            Base::Line | Base::Segment | Base::Box | Base::Path | Base::Polygon | Base::Circle
+        )
     }
 
     fn scalar(logical_type: LogicalType, detail: &ColumnDetail, options: &DebeziumOptions) -> Self {

@@ -15,6 +15,7 @@ pub(super) mod avro_reader;
 mod column;
 pub(super) mod connect;
 mod default;
+mod deviation;
 mod envelope;
 mod expand;
 mod geometry;
@@ -32,6 +33,7 @@ mod temporal;
 mod value;
 mod vector;
 
+use profile::Since;
 use tidewire_shared::spec::{DebeziumOptions, FlattenedDelete};
 
 use self::column::{Missing, Values};
@@ -246,7 +248,8 @@ impl DebeziumJson {
         } else {
             out.extend_from_slice(b"null");
         }
-        self.envelope.write_origin(out, &plan.names, row);
+        self.envelope.write_source(out, &plan.names, row);
+        self.envelope.write_transaction(out, &plan.names, row);
         self.envelope.write_end(out, &plan.names, row);
         Ok(())
     }
@@ -288,7 +291,10 @@ impl DebeziumJson {
     fn message(&mut self, out: &mut Vec<u8>, plan: &Plan, row: &Row<'_>) -> Result<(), Rejection> {
         out.extend_from_slice(b"{\"op\":\"m\",\"ts_ms\":");
         out.extend_from_slice(self.envelope.now_ms());
-        self.envelope.write_origin(out, &plan.names, row);
+        self.envelope.write_source(out, &plan.names, row);
+        if self.profile.has(Since::MessagesInTransactions) {
+            self.envelope.write_transaction(out, &plan.names, row);
+        }
         out.extend_from_slice(b",\"message\":");
         self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?;
         out.extend_from_slice(b"}}");

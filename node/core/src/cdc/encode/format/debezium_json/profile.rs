@@ -17,17 +17,26 @@ pub(super) enum Since {
     GeometryExtensions,
     GeometricTypes,
     UnescapedDefaults,
+    MessagesInTransactions,
+    Utf8ColumnNames,
+    Infinities,
+    EndOfDay,
+    ConnectTimeArrays,
 }
 
 impl Since {
     fn release(self) -> (u16, u16) {
         match self {
-            Self::PgVector => (3, 0),
+            Self::PgVector | Self::MessagesInTransactions => (3, 0),
             Self::VersionedSource | Self::AllSnapshotMarks => (3, 1),
             Self::TsVector | Self::ContextHeaders => (3, 3),
             Self::RunIdHeader | Self::GeometryExtensions => (3, 4),
-            Self::Origin => (3, 5),
-            Self::GeometricTypes | Self::UnescapedDefaults => (3, 7),
+            Self::Origin | Self::Utf8ColumnNames => (3, 5),
+            Self::Infinities
+            | Self::EndOfDay
+            | Self::ConnectTimeArrays
+            | Self::GeometricTypes
+            | Self::UnescapedDefaults => (3, 7),
         }
     }
 }
@@ -86,7 +95,15 @@ impl Profile {
     }
 
     pub(super) fn field_name(&self, name: &str) -> String {
-        self.adjust(name, self.options.field_names, false)
+        // Earlier releases take each byte of a name for a character, and extend its sign.
+        let misread =
+            |byte: u8| char::from_u32(u32::from(byte) | if byte.is_ascii() { 0 } else { 0xFF00 });
+        let name: String = if self.has(Since::Utf8ColumnNames) {
+            name.to_owned()
+        } else {
+            name.bytes().filter_map(misread).collect()
+        };
+        self.adjust(&name, self.options.field_names, false)
     }
 
     fn adjust(&self, name: &str, mode: NameAdjustment, allows_dots: bool) -> String {

@@ -8,6 +8,7 @@ use super::connect::{Schema, Serializer, Type};
 use super::envelope::{self, Field, Names};
 use super::outbox::OutboxPlan;
 use super::profile::Profile;
+use super::profile::Since;
 use crate::cdc::encode::json;
 use crate::cdc::schema::{Purpose, Relation};
 
@@ -121,6 +122,9 @@ fn message(columns: &[Column], profile: &Profile) -> Schema {
         ("transaction", envelope::transaction_schema(profile)),
         ("message", Column::structure(columns).named(&message_name("")).version(1)),
     ];
+    let fields = fields
+        .into_iter()
+        .filter(|(name, _)| *name != "transaction" || profile.has(Since::MessagesInTransactions));
     Schema::structure(fields).named(&message_name("Value")).version(1)
 }
 

@@ -82,9 +82,11 @@ impl Kind {
                 geometry::postgis(out, text, *has_extensions, work)?
             }
             Self::Geography => geometry::postgis(out, text, false, work)?,
-            Self::Lost { json, .. } => {
-                out.extend_from_slice(if text.is_empty() { b"null" } else { json })
-            }
+            Self::Lost { like, json } => out.extend_from_slice(match (text, &**like) {
+                (b"", _) => b"null",
+                (b"{}", Self::Array(_)) => b"[]",
+                _ => json,
+            }),
         }
         Some(())
     }

@@ -21,7 +21,13 @@ pub(super) fn sparse(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
     out.extend_from_slice(b"{\"dimensions\":");
     text::number(out, dimensions.parse::<i16>().ok()?);
     out.extend_from_slice(b",\"vector\":");
-    elements(out, entries.as_bytes(), |out, entry| {
+    // The order of a Java `HashMap` that was created for this many entries.
+    let mut entries: Vec<_> = entries.split(',').collect();
+    let buckets = (entries.len() * 4).div_ceil(3).next_power_of_two();
+    entries.sort_by_key(|entry| {
+        entry.split(':').next()?.parse::<usize>().ok().map(|index| index % buckets)
+    });
+    elements(out, entries.join(",").as_bytes(), |out, entry| {
         let (index, value) = entry.split_at(memchr::memchr(b':', entry)?);
         out.push(b'[');
         out.extend_from_slice(index);

@@ -1,0 +1,62 @@
+//! Values that a release of Debezium writes differently from what its documentation says.
+
+use super::kind::{Kind, Precision};
+use super::number::float;
+use super::profile::{Profile, Since};
+
+/// The JSON of a value, and what Debezium writes in its place.
+pub(super) type Replacement = (&'static str, &'static str);
+
+/// Returns the replacements for infinities and for the time 24:00, most of which come from the JDBC driver.
+pub(super) fn replacements(kind: &Kind, profile: &Profile) -> &'static [Replacement] {
+    let (kind, is_array) = match kind {
+        Kind::Array(element) => (&**element, true),
+        kind => (kind, false),
+    };
+    match kind {
+        _ if !profile.is_exact() || profile.keeps_values => &[],
+        Kind::Time(Precision::Micros) if is_array => &[("86400000000", "0")],
+        Kind::Time(Precision::Millis | Precision::Connect) if is_array => &[("86400000", "0")],
+        Kind::Date(_) if is_array => &[("2146033979", "-622191234")],
+        Kind::ZonedTime if !profile.has(Since::EndOfDay) => &[("\"24:00:00Z\"", "\"00:00:00Z\"")],
+        _ if profile.has(Since::Infinities) => &[],
+        Kind::Date(_) => &[("2146033979", "-2147472692")],
+        Kind::Timestamp(Precision::Micros) => &[
+            ("9223372036854775807", "9223372036825200000"),
+            ("-9223372036854775808", "-9223372036832400000"),
+        ],
+        Kind::Timestamp(Precision::Millis | Precision::Connect) => &[
+            ("9223372036825200000", "9223372036825200"),
+            ("-9223372036832400000", "-9223372036832400"),
+        ],
+        _ => &[],
+    }
+}
+
+/// Whether PostgreSQL's text of a date or time may need a replacement.
+pub(super) fn is_extreme(text: &[u8]) -> bool {
+    memchr::memchr(b'y', text).is_some() || text.starts_with(b"24:") || text.starts_with(b"{")
+}
+
+/// Replaces a scalar, or the elements of an array.
+pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[Replacement]) {
+    for piece in json.split_inclusive(|byte| b"[,]".contains(byte)) {
+        let (value, rest) = piece.split_at(
+            piece.len() - usize::from(piece.last().is_some_and(|byte| b"[,]".contains(byte))),
+        );
+        let replaced = replacements.iter().find(|(exact, _)| exact.as_bytes() == value);
+        out.extend([replaced.map_or(value, |(_, it)| it.as_bytes()), rest].concat());
+    }
+}
+
+/// Returns the text of a geometric value with its numbers as Java prints them.
+pub(super) fn shape_text(text: &[u8]) -> Option<Vec<u8>> {
+    let (mut out, is_punctuation) = (Vec::new(), |byte: &u8| b"(){}[]<>,".contains(byte));
+    for piece in text.chunk_by(|a, b| is_punctuation(a) == is_punctuation(b)) {
+        match piece.first().is_some_and(is_punctuation) {
+            true => out.extend_from_slice(piece),
+            false => float(&mut out, piece)?,
+        }
+    }
+    Some(out)
+}

@@ -1,0 +1,72 @@
+//! Logs in to a mock registry that requires TLS and a client certificate.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::thread;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
+use serde_json::{Value, json};
+use tidewire_registry::Registry;
+use tidewire_shared::{Fault, FaultKind};
+use tidewire_testbed::authority::Authority;
+
+/// Accepts the password `secret` of `user`, and the token `token`. Returns the URL.
+fn serve(authority: &Authority) -> String {
+    let identity = authority.server(&["127.0.0.1"]).unwrap();
+    let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate(&authority.pem())).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
+    let config = ServerConfig::builder()
+        .with_client_cert_verifier(WebPkiClientVerifier::builder(roots.into()).build().unwrap());
+    let config = Arc::new(config.with_single_cert(vec![certificate(&identity.cert)], key).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for socket in listener.incoming() {
+            let mut stream = StreamOwned::new(
+                ServerConnection::new(Arc::clone(&config)).unwrap(),
+                socket.unwrap(),
+            );
+            let head = Vec::from_iter(
+                BufReader::new(&mut stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .take_while(|it| !it.is_empty()),
+            );
+            let accepted = ["authorization: Basic dXNlcjpzZWNyZXQ=", "authorization: Bearer token"];
+            let status =
+                if head.iter().any(|it| accepted.contains(&it.as_str())) { 200 } else { 401 };
+            drop(write!(
+                stream,
+                "HTTP/1.1 {status} \r\ncontent-length: 2\r\nconnection: close\r\n\r\n[]"
+            ));
+        }
+    });
+    url
+}
+
+#[test]
+fn password_token_and_certificates_are_used() {
+    let authority = Authority::new("registry").unwrap();
+    let (url, client) = (serve(&authority), authority.client("tidewire").unwrap());
+    let check = |changes: Value| -> Result<(), Fault> {
+        let mut settings = json!({"url": url, "ca": {"value": authority.pem()}, "cert": {"value": client.cert}, "key": {"value": client.key}});
+        settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        Registry::new(&serde_json::from_value(settings).unwrap())?.check()
+    };
+    let token = json!({"value": "token"});
+    assert_eq!(check(json!({"user": "user", "password": {"value": "secret"}})), Ok(()));
+    assert_eq!(check(json!({"token": token})), Ok(()));
+
+    let rejected = check(json!({"token": {"value": "swordfish"}})).unwrap_err();
+    assert!(rejected.kind == FaultKind::TargetLogin && !rejected.to_string().contains("swordfish"));
+    assert!(check(json!({"token": token, "ca": null})).is_err());
+    assert!(check(json!({"token": token, "cert": null, "key": null})).is_err());
+}
