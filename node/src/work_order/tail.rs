@@ -57,6 +57,12 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let mut listed = topics.list_basic(METADATA_TIMEOUT)?;
     listed.retain(|topic| rules.iter().any(|rule| rule.selects(&topic.name)));
 
+    // Heartbeats would displace all other records.
+    let heartbeats = spec.as_postgres().and_then(|task| task.format.debezium.heartbeats.as_ref());
+    listed.retain(|topic| {
+        !request.topic.is_empty() || heartbeats.is_none_or(|it| it.topic != topic.name)
+    });
+
     let partitions = select_partitions(&listed, &request.topic)?;
     let reader = PageReader::new(&settings, &topics, &partitions, request.limit as usize);
     let mut page = match &request.cursor {

@@ -175,9 +175,18 @@ pub(crate) fn take_over(
         searches.get_mut(index).is_some_and(|it| it.examine(record.offset, Fingerprint::of(record)))
     })?;
     target.check_quiet(&copies)?;
+    write_start(&originals, &searches, document, report);
+    Ok(())
+}
 
+fn write_start(
+    originals: &[Log],
+    searches: &[Search],
+    document: &mut TaskDocument,
+    report: &mut dyn Report,
+) {
     let mut starts = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (Log { topic, partition, offsets }, search) in originals.iter().zip(&searches) {
+    for (Log { topic, partition, offsets }, search) in originals.iter().zip(searches) {
         let next = search.found_next.or(search.stored_next);
         if search.is_uncertain() && next.unwrap_or(offsets.start) < offsets.end {
             report.warn(format!(
@@ -193,7 +202,6 @@ pub(crate) fn take_over(
         if starts.is_empty() { "earliest".into() } else { serde_json::json!({"offsets": starts}) },
     );
     document.set("existingData", "append");
-    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::io::{BufReader, ErrorKind};
 use serde_json::Value;
 use tidewire_import::Worker;
 use tidewire_kafka::Settings;
-use tidewire_node_core::copy::Membership;
+
 use tidewire_shared::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -81,7 +81,7 @@ pub(crate) fn payload(bytes: &[u8]) -> Value {
 
 fn check_stopped(name: &str, worker: &Worker, cluster: &Cluster) -> Result<(), Fault> {
     let Some(group) = &worker.group else { return Ok(()) };
-    if cluster.topics.group_membership(REQUEST_TIMEOUT)?.get(group) != Some(&Membership::Active) {
+    if !cluster.topics.has_members(group, REQUEST_TIMEOUT)? {
         return Ok(());
     }
     let Some(topic) = &worker.status_topic else {

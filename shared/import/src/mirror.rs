@@ -66,7 +66,7 @@ pub(crate) fn flows(
         flows
             .filter(|it| name.starts_with(it))
             .max_by_key(String::len)
-            .or(cluster.filter(|_| !is_shared))
+            .or_else(|| cluster.filter(|_| !is_shared))
     };
     let mut unused: Vec<_> = all.keys().filter(|name| owner(name).is_some()).collect();
     for (source, target) in enabled {

@@ -1,5 +1,7 @@
 //! An unchanged consumer reads across a takeover from a standalone worker.
 
+use std::collections::BTreeSet;
+
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::connect::WorkerOptions;
 use tidewire_testbed::servers::postgres::PostgresAddress;
@@ -29,6 +31,20 @@ fn sink(name: &str, database: &PostgresAddress, converters: &str) -> String {
          schema.evolution=basic
          {converters}"
     )
+}
+
+fn take_over(connector: &str, connect: &Connect) {
+    let (file, worker) = (cluster().file(connector), connect.settings_file());
+    let imported = cluster().exits(
+        &format!(
+            "import {file} --worker {} --from-version 3.7 --take-over --store-secrets",
+            worker.display()
+        ),
+        0,
+        &[],
+    );
+    assert!(!imported.stderr.contains("warning"), "{}", imported.stderr);
+    cluster().apply(imported.stdout, "--start --wait");
 }
 
 #[test]
@@ -78,19 +94,7 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
 
     connect.stop(Signal::TERM);
     database.connect()?.batch_execute(CHANGES)?;
-    for source in &sources {
-        let (file, worker) = (cluster().file(source), connect.settings_file());
-        let imported = cluster().exits(
-            &format!(
-                "import {file} --worker {} --from-version 3.7 --take-over --store-secrets",
-                worker.display()
-            ),
-            0,
-            &[],
-        );
-        assert!(!imported.stderr.contains("warning"), "{}", imported.stderr);
-        cluster().apply(imported.stdout, "--start --wait");
-    }
+    sources.iter().for_each(|source| take_over(source, &connect));
     change(CHANGES, "id, note, amount, at, tag")?;
     change(
         &format!(
@@ -100,12 +104,13 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
     )?;
 
     for (name, _) in &cases {
-        let mut partitions = std::collections::BTreeMap::new();
-        kafka()
-            .records(&format!("{name}.public.items"))
-            .into_iter()
-            .for_each(|it| drop(partitions.insert(it.key, it.partition)));
-        assert_eq!(partitions.len(), 5 * 30 - 1, "each row of {name} has one key");
+        let keys = BTreeSet::from_iter(
+            kafka()
+                .records(&format!("{name}.public.items"))
+                .into_iter()
+                .map(|it| (it.key, it.partition)),
+        );
+        assert_eq!(keys.len(), 5 * 30 - 1, "each row of {name} has one key and one partition");
         (cluster(), &*name.replace('_', "-")).run("delete --yes");
     }
     Ok(())

@@ -67,9 +67,11 @@ impl Client {
         Ok(array(groups, count).iter().map(describe).collect())
     }
 
-    /// Lists the groups that the classic protocol cannot describe: those of the consumer protocol, streams
-    /// groups, share groups, and groups on which the user has no Describe.
-    pub(crate) fn non_classic_groups(&self, timeout: Duration) -> Result<Vec<String>, KafkaError> {
+    /// Lists the groups of all protocol types, each with its state in the classic protocol.
+    pub(crate) fn group_states(
+        &self,
+        timeout: Duration,
+    ) -> Result<Vec<(String, String)>, KafkaError> {
         let mut list = std::ptr::null();
         // SAFETY: the handle is live, and a null name selects all groups.
         let code = unsafe {
@@ -87,9 +89,9 @@ impl Client {
             let name = unsafe { (*group).group };
             // SAFETY: the strings live as long as the list.
             let [state, name] = [state, name].map(|text| unsafe { text_of(text) });
-            matches!(state.as_str(), "Dead" | "").then_some(name)
+            (name, state)
         };
-        let names = (0..usize::try_from(count).unwrap_or(0)).filter_map(name).collect();
+        let names = (0..usize::try_from(count).unwrap_or(0)).map(name).collect();
         if !list.is_null() {
             // SAFETY: the list is owned here and is not used again.
             unsafe { sys::rd_kafka_group_list_destroy(list) };

@@ -56,9 +56,23 @@ impl Topics {
         &self,
         timeout: Duration,
     ) -> Result<BTreeMap<String, Membership>, Fault> {
-        let others = self.client.non_classic_groups(timeout).map_err(|error| self.fault(&error))?;
-        let others = others.into_iter().map(|name| (name, Membership::Unknown));
+        let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+        // The classic protocol cannot describe groups of newer protocols, or those on which the user has no Describe.
+        let others = states.into_iter().filter(|(_, state)| matches!(state.as_str(), "Dead" | ""));
+        let others = others.map(|(name, _)| (name, Membership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
+    }
+
+    /// Whether a classic group of any protocol type, such as that of Kafka Connect's workers, has members.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any broker is unreachable.
+    pub fn has_members(&self, group: &str, timeout: Duration) -> Result<bool, Fault> {
+        let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+        Ok(states
+            .iter()
+            .any(|(name, state)| name == group && !matches!(state.as_str(), "Empty" | "Dead" | "")))
     }
 
     /// Returns all committed offsets of a group.

@@ -1,7 +1,5 @@
 //! Translates key and value converters into encodings and a schema registry.
 
-use serde_json::json;
-
 use crate::translation::Translation;
 use crate::{client, worker};
 
@@ -150,5 +148,5 @@ fn registry(it: &mut Translation<'_>, key: &str, url: &str, registers: bool) {
         it.refuse(key, "differs from the key's registry", "use one registry for keys and values");
     }
     it.set(&path, url, key);
-    it.set(&format!("{REGISTRY}.register"), (!registers).then(|| json!(false)), key);
+    it.set(&format!("{REGISTRY}.register"), (!registers).then_some(false), key);
 }

@@ -102,32 +102,10 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
     })?;
     let cluster =
         Cluster::start(ClusterOptions { binary: Some(binary), ..ClusterOptions::of(1, 1) })?;
+    let worker = fs::read_to_string(connect.settings_file())?
+        .replace(&theirs.inner_bootstrap(), &ours.bootstrap());
     screen::step("import and start the tasks", || {
-        let worker = fs::read_to_string(connect.settings_file())?
-            .replace(&theirs.inner_bootstrap(), &ours.bootstrap());
-        let worker = cluster.document(worker)?;
-        let import = |(_, text): &(&str, String)| {
-            let file = cluster.document(text)?;
-            cluster.cli_ok(&[
-                "import",
-                &file,
-                "--worker",
-                &worker,
-                "--from-version",
-                version,
-                "--store-secrets",
-            ])
-        };
-        let documents = connectors.iter().map(import).collect::<Result<Vec<_>>>()?;
-        cluster.cli_ok(&[
-            "apply",
-            "-f",
-            &cluster.document(documents.join("---\n"))?,
-            "--start",
-            "--wait=caught-up",
-            "--timeout",
-            "2m",
-        ])
+        start_tasks(&cluster, &worker, &connectors, version)
     })?;
     // The registry refuses one of two clients that create a subject at the same time.
     let with_avro =
@@ -158,6 +136,32 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
         }
         Ok(differences)
     })
+}
+
+fn start_tasks(
+    cluster: &Cluster,
+    worker: &str,
+    connectors: &[(&str, String)],
+    version: &str,
+) -> Result<()> {
+    let worker = cluster.document(worker)?;
+    let import = |(_, text): &(&str, String)| {
+        let file = cluster.document(text)?;
+        cluster.cli_ok(&[
+            "import",
+            &file,
+            "--worker",
+            &worker,
+            "--from-version",
+            version,
+            "--store-secrets",
+        ])
+    };
+    let documents = cluster
+        .document(connectors.iter().map(import).collect::<Result<Vec<_>>>()?.join("---\n"))?;
+    cluster
+        .cli_ok(&["apply", "-f", &documents, "--start", "--wait=caught-up", "--timeout", "2m"])
+        .map(drop)
 }
 
 fn servers(has_extensions: bool) -> Result<(Postgres, [Kafka; 2], Registry)> {

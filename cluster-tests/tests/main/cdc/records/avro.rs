@@ -17,7 +17,7 @@ fn avro_survives_a_registry_outage_and_stops_at_a_rejected_schema() -> Result<()
     task.insert(2..=2);
     task.catch_up();
     assert_mentions(&task.run("tail -o json"), &["old"]);
-    assert_eq!(task.query("verify")["verdict"], "match");
+    assert_eq!(task.query("verify")["result"], "match");
 
     let frozen = Frozen::new(registry.pid())?;
     task.sql("ALTER TABLE t ADD city text; INSERT INTO t VALUES (3, 'x', 'Köln')");

@@ -16,7 +16,7 @@ fn masked_values_appear_nowhere() -> Result<()> {
     task.catch_up();
     task.sql("INSERT INTO t VALUES (2, 'hidden-2', 'hidden-3', 'n'); UPDATE t SET card = 'hidden-4' WHERE id = 2");
     task.catch_up();
-    assert_eq!(task.query("verify")["verdict"], "match");
+    assert_eq!(task.query("verify")["result"], "match");
     task.sql("INSERT INTO t VALUES (3, 'hidden-5', 'hidden-6', repeat('n', 30000)); DELETE FROM t WHERE id = 2");
     task.catch_up();
 
@@ -50,7 +50,7 @@ fn flattened_rows_are_verified() {
     let records = kafka().records("flattened");
     assert_eq!(records[1].json(), json!({"id": 2, "note": "x", "__deleted": "false", "__op": "c"}));
     assert!(records[2].json()["__deleted"] == "true" && records[3].value.is_none());
-    assert_eq!(task.query("verify")["verdict"], "match");
+    assert_eq!(task.query("verify")["result"], "match");
 
     task.pause();
     kafka().send(

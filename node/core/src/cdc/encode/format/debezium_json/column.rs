@@ -215,7 +215,7 @@ impl Values {
             (Value::Text(text), _)
                 if column.has_substitutes && self.substitute(out, column, text)? => {}
             (Value::Text(text), _) => {
-                column.kind.write(out, text, &mut self.scratch).ok_or(column.invalid())?;
+                column.kind.write(out, text, &mut self.scratch).ok_or_else(|| column.invalid())?;
             }
         }
         Ok(())
@@ -256,7 +256,10 @@ impl Values {
             }
             _ if !column.replacements.is_empty() && deviation::is_extreme(text) => {
                 let (mut json, start) = (Vec::new(), out.len());
-                column.kind.write(&mut json, text, &mut self.scratch).ok_or(column.invalid())?;
+                column
+                    .kind
+                    .write(&mut json, text, &mut self.scratch)
+                    .ok_or_else(|| column.invalid())?;
                 deviation::replace(out, &json, column.replacements);
                 if is_array && out.get(start..) != Some(&json) {
                     self.warn(column, "Debezium changes 24:00 and infinity in an array");
@@ -264,7 +267,7 @@ impl Values {
                 return Ok(true);
             }
             Kind::Unknown(_) if column.is_shape => {
-                let text = deviation::shape_text(text).ok_or(column.invalid())?;
+                let text = deviation::shape_text(text).ok_or_else(|| column.invalid())?;
                 return Ok(column.kind.write(out, &text, &mut self.scratch).is_some());
             }
             _ => {}
