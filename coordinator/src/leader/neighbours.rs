@@ -236,7 +236,9 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
             _ => "*".to_owned(),
         })
     });
-    exact.chain(patterns.map(rewritten)).collect()
+    let mut topics: Vec<_> = exact.chain(patterns.map(rewritten)).collect();
+    topics.dedup();
+    topics
 }
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.
@@ -303,5 +305,10 @@ mod tests {
         assert_eq!(rule_topics(&rule, "shop"), ["shop.public.a_b", "shop.public.order_*"]);
         let plain = ObjectRule { topic: "all".into(), ..rule };
         assert_eq!(rule_topics(&plain, "shop"), ["all"]);
+        let rewrite =
+            TopicRewrite { from: r"x\.(.*)".to_owned().try_into().unwrap(), to: "y.{1}".into() };
+        let rewritten =
+            ObjectRule { topic: "x.{table}".into(), topic_rewrites: vec![rewrite], ..plain };
+        assert_eq!(rule_topics(&rewritten, "shop"), ["y.a_b", "y.order_*"]);
     }
 }

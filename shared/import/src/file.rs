@@ -8,8 +8,7 @@ use crate::mirror::Deployment;
 use crate::translation::Properties;
 use crate::{problem, strimzi};
 
-pub(crate) const FORMATS: &str =
-    "use a connector's JSON or properties file, a Strimzi resource, or mm2.properties";
+pub(crate) const FORMATS: &str = "use a connector's JSON or properties in a file of their own, a Strimzi resource, or mm2.properties";
 
 /// One thing that a file defines.
 pub(crate) enum Configuration {
@@ -59,7 +58,7 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
         let json = lines().collect::<Vec<_>>().join("\n");
         // YAML accepts trailing commas, but not repeated keys, of which Kafka Connect takes the last.
         return serde_json::from_str(&json).map(|value| vec![value]).or_else(|error| {
-            let invalid = problem("", "is not valid JSON", "correct the syntax there");
+            let invalid = problem("", "is not valid JSON", "correct the syntax there; if this is a script, save the JSON that it sends in a file of its own");
             let (line, column) = (error.line() as u64, error.column() as u64);
             parse_values(&json).map_err(|_| Problem { line, column, ..invalid })
         });

@@ -185,10 +185,11 @@ fn connector(
         "MirrorHeartbeat" | "MirrorCheckpoint" => import.warn(format!(
             "{class} is not imported, because tasks need no heartbeat or checkpoint topics; to synchronize consumer groups, set syncGroups"
         )),
-        _ => it.refuse(
+        kind if kind.ends_with("Sink") => import.warn(format!("{class} is not imported, because it only reads topics")),
+_ => it.refuse(
             "connector.class",
             format!("`{class}` is not supported"),
-            "import Debezium's PostgresConnector or a MirrorSourceConnector",
+            "remove that connector from the file; only Debezium's PostgresConnector and MirrorSourceConnector are imported",
         ),
     }
 }

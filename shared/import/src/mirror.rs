@@ -50,7 +50,7 @@ pub(crate) fn flows(
         import.refuse(problem(
             "clusters",
             "has no enabled flow",
-            "add SOURCE->TARGET.enabled=true with two of its aliases",
+            "set SOURCE->TARGET.enabled=true for two of its aliases, without quotes",
         ));
     }
     let owner = |name: &str| {
@@ -241,7 +241,12 @@ fn topics(it: &mut Translation<'_>, source: &str, target: &str) {
     let mut exclude: Vec<_> =
         list_or(it, "topics.exclude", r".*\.replica").iter().map(pattern).collect();
     // MirrorMaker never copies these, whatever the lists say.
-    match it.request.version.and_then(|it| it.split('.').next()?.parse::<u16>().ok()) {
+    let declared = it.text("strimzi.version");
+    let version = it.request.version.or(declared.as_deref());
+    if version.is_none() && selected.iter().any(|it| it.starts_with('/')) {
+        it.warn("topics that end in -internal or .internal are copied, as from Kafka 4; for an earlier release, add --from-version");
+    }
+    match version.and_then(|it| it.split('.').next()?.parse::<u16>().ok()) {
         Some(..4) => exclude.push("/.*[-.]internal/".to_owned()),
         _ => exclude.extend(["mm2*.internal", "*.checkpoints.internal"].map(str::to_owned)),
     }
@@ -303,7 +308,7 @@ fn groups(it: &mut Translation<'_>) {
         if globs.is_none() {
             it.refuse(
                 key,
-                "has a regular expression that is no glob",
+                format!("`{}` cannot be written as a glob", entries.join(",")),
                 "use only names, `.*` and `|`",
             );
         }

@@ -92,6 +92,7 @@ fn mirrors(spec: &Value) -> Properties {
         }
     }
     properties.insert("clusters".to_owned(), aliases.join(","));
+    properties.extend(renamed("", spec, &[("version", "strimzi.version")]));
     for mirror in list("mirrors").filter(|it| it.get("sourceConnector").is_some()) {
         let source =
             mirror["sourceCluster"].as_str().or_else(|| mirror["source"]["alias"].as_str());

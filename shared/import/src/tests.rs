@@ -34,7 +34,43 @@ fn refused(configuration: &str) -> String {
 
 #[test]
 fn connector_with_defaults_gets_debeziums_defaults() {
-    expect![[r#""#]].assert_eq(&run(CONNECTOR, "2.7.4").unwrap().yaml());
+    expect![[r#"
+        apiVersion: tidewire/v1
+        kind: postgres_to_kafka
+        name: orders-cdc
+        source:
+          hosts:
+          - db:5432
+          database: shop
+          user: cdc
+          password:
+            secret: orders-cdc-password
+        target:
+          brokers:
+          - k1:9092
+          - k2:9092
+          createTopics:
+            enabled: true
+            partitions: -1
+            replicationFactor: -1
+        objects:
+        - tables:
+          - "*.*"
+          topic: shop.{schema}.{table}
+        format:
+          type: debezium_json
+          debeziumVersion: 2.7.4.Final
+          keyEncoding: json_with_schema
+          messages:
+            topic: shop.message
+          topicPrefix: shop
+          unknownTypes: false
+          valueEncoding: json_with_schema
+        partition: by_record_key
+        snapshot:
+          mode: initial
+    "#]]
+    .assert_eq(&run(CONNECTOR, "2.7.4").unwrap().yaml());
 }
 
 #[test]
@@ -149,7 +185,13 @@ fn each_property_that_cannot_be_reproduced_is_named() {
     let properties = "table.inclde.list=a.b\nsnapshot.mode=always\ndecimal.handling.mode=string\nmessage.key.columns=a.b:c
         transforms=t\ntransforms.t.type=org.apache.kafka.connect.transforms.MaskField$Value\ntransforms.t.fields=x
         producer.override.partitioner.class=com.example.Own";
-    expect![[r#""#]].assert_eq(&refused(&format!("{CONNECTOR}{properties}")));
+    expect![[r#"
+        producer.override.partitioner.class: is supported only as `DefaultPartitioner`; choose a `partition` policy in the document
+        transforms.t.type: `org.apache.kafka.connect.transforms.MaskField$Value` is not supported; use column.mask.with.N.chars, or `objects[].masks`
+        snapshot.mode: `always` is not supported; use one of initial, when_needed, exported, no_data, never, schema_only
+        message.key.columns: is not supported; make those columns the table's primary key or replica identity
+        table.inclde.list: is unknown, so its effect cannot be reproduced; did you mean `table.include.list`? Otherwise remove it if it does not affect the records
+    "#]].assert_eq(&refused(&format!("{CONNECTOR}{properties}")));
     assert!(
         refused(&format!("{CONNECTOR}decimal.handling.mode=strng"))
             .starts_with("decimal.handling.mode: ")
@@ -186,6 +228,7 @@ fn secrets_become_references_and_appear_in_no_output() {
         "column.mask.hash.MD5.with.salt.swordfish=(",
         "swordfish",
         "database.sslpassword=swordfish",
+        "column.mask.hash.MD5.salt.swordfish=a",
         "column.mask.hash.MD5.with.salt.swordfish=a\ncolumn.masks.hash.MD5.with.saltswordfish=a",
     ] {
         assert!(!refused(&format!("{CONNECTOR}{broken}")).contains("fish"), "{broken}");
@@ -208,7 +251,47 @@ fn two_way_mirror_excludes_what_came_from_the_target() {
         "4.1",
     )
     .unwrap();
-    expect![[r#""#]].assert_eq(&import.tasks[1].document.yaml());
+    expect![[r#"
+        apiVersion: tidewire/v1
+        kind: kafka_to_kafka
+        name: b-to-a
+        source:
+          brokers:
+          - b:9092
+        target:
+          brokers:
+          - a:9092
+        topics:
+        - match:
+          - /pay.*/
+          - orders
+          exclude:
+          - /.*\.replica/
+          - mm2*.internal
+          - "*.checkpoints.internal"
+          - a.*
+          - "*.a.*"
+          rename: b.{topic}
+        newTopics:
+          replicationFactor: 2
+        syncAcls: true
+        syncConfigs:
+          exclude:
+          - follower.replication.throttled.replicas
+          - leader.replication.throttled.replicas
+          - message.timestamp.difference.max.ms
+          - message.timestamp.type
+          - unclean.leader.election.enable
+          - min.insync.replicas
+        syncGroups:
+          match:
+          - "*"
+          exclude:
+          - console-consumer-*
+          - connect-*
+          - __*
+    "#]]
+    .assert_eq(&import.tasks[1].document.yaml());
     assert_eq!(import.tasks[0].worker.offset_topics, ["mm2-offsets.a.internal"]);
 }
 

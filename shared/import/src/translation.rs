@@ -107,7 +107,7 @@ impl<'a> Translation<'a> {
     pub(crate) fn resolve(&mut self, key: &str, raw: &str) -> Option<String> {
         let resolved = placeholder::resolve(raw, self.request.resolver);
         if resolved.is_none() {
-            let remedy = "replace it with its value, or run `tidewire import` where its variable or file exists";
+            let remedy = "replace the placeholder with its value; only the command line reads variables and files, on its own machine";
             self.refuse(key, "has a placeholder whose value is not available", remedy);
         }
         resolved
@@ -181,6 +181,15 @@ impl<'a> Translation<'a> {
             Some(("", Placeholder::File(path), "")) => return json!({"file": path}),
             _ => {}
         }
+        if raw
+            .strip_prefix('$')
+            .is_some_and(|it| it.bytes().all(|it| it.is_ascii_uppercase() || it == b'_'))
+        {
+            self.warn(format!(
+                "{}: is taken as text; if it is a variable, write it as ${{NAME}}",
+                self.name_of(key)
+            ));
+        }
         let name = format!("{}-{purpose}", self.document.get("name").as_str().unwrap_or_default());
         let value = placeholder::resolve(raw, self.request.resolver).map(Secret::new);
         self.import.secrets.insert(name.clone(), NewSecret { property: self.name_of(key), value });
@@ -230,8 +239,15 @@ impl<'a> Translation<'a> {
     /// Returns a property's name for messages.
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = self.written.get(key).map_or(key, String::as_str);
-        name.split_once(".with.sa")
-            .map_or_else(|| name.to_owned(), |(before, _)| format!("{before}.with.salt.***"))
+        // Even in a misspelled name, whatever follows the algorithm may be a salt.
+        match name
+            .find("salt")
+            .map(|at| at + "salt".len())
+            .or_else(|| name.find(".with.").filter(|_| name.contains("hash")))
+        {
+            Some(end) => format!("{}.***", name.get(..end).unwrap_or_default()),
+            None => name.to_owned(),
+        }
     }
 
     /// Accounts for the unread properties, validates the document and adds it to the import.
@@ -242,6 +258,14 @@ impl<'a> Translation<'a> {
                 inert.iter().find(|(_, globs)| globs.split_whitespace().any(matches))
             {
                 self.note_unused(&key, reason);
+            } else if key.starts_with("column.") && key.contains("mask") {
+                let forms =
+                    "use column.mask.with.N.chars or column.mask.hash.v2.ALGORITHM.with.salt.SALT";
+                self.refuse(
+                    &key,
+                    "is not a valid mask, so Debezium delivers those columns unmasked",
+                    forms,
+                );
             } else if value.is_empty() && !key.contains('.') {
                 // It may be the rest of a password.
                 self.refuse(

@@ -12,7 +12,9 @@ const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 /// Reads a properties file, a Strimzi resource, or the environment variables of a container.
 pub(crate) fn read(text: &str) -> Result<Configuration, Problem> {
-    let found = file::read(text).map_err(|it| Problem { path: "--worker".to_owned(), ..it })?;
+    let lines: Vec<_> = text.lines().map(|line| line.trim_start_matches("export ")).collect();
+    let found = file::read(&lines.join("\n"))
+        .map_err(|it| Problem { path: "--worker".to_owned(), ..it })?;
     let properties = found.into_iter().find_map(|it| match it {
         Configuration::Worker(properties) => {
             Some(properties.into_iter().map(from_variable).collect::<Properties>())
@@ -20,7 +22,7 @@ pub(crate) fn read(text: &str) -> Result<Configuration, Problem> {
         _ => None,
     });
     properties.filter(|it| it.contains_key("bootstrap.servers")).map(Configuration::Worker).ok_or_else(|| {
-        let remedy = "use connect-distributed.properties, connect-standalone.properties or a KafkaConnect resource";
+        let remedy = "use connect-distributed.properties, connect-standalone.properties, a file of NAME=VALUE lines or a KafkaConnect resource";
         problem("--worker", "has no bootstrap.servers, so it is not the settings of a worker", remedy)
     })
 }

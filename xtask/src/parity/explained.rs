@@ -46,7 +46,7 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        reason: "with `decimal: precise`, NaN and infinite `numeric` values are text instead of \
+        reason: "with `decimal: precise` and no schema, NaN and infinite `numeric` values are text instead of \
                  null",
         matches: |d| {
             in_row(d)
@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn rules_match_documentation() {
-        let (_, rest) = PAGE.split_once("\n## Differences from Debezium\n").expect("the list");
+        let (_, rest) =
+            PAGE.split_once("\n## Differences without `debeziumVersion`\n").expect("the list");
         let list = rest.split("\n\n").nth(1).expect("its entries");
         let entries = list.trim_start_matches("* ").split("\n* ");
         let documented: Vec<String> =

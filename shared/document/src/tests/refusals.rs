@@ -230,7 +230,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "  brokers: [k1:9092]",
         "  brokers: [k1:9092]\n  createTopics: {enabled: true, partitions: 0}",
-        "11:45: target.createTopics.partitions: 0 is out of range; use a number from 1 to 10000",
+        "11:45: target.createTopics.partitions: 0 is out of range; use a positive number, or -1 for the brokers' default",
     ),
     (
         "  brokers: [k1:9092]",

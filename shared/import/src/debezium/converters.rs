@@ -144,6 +144,9 @@ fn apicurio(it: &mut Translation<'_>, prefix: &str) -> bool {
 
 fn registry(it: &mut Translation<'_>, key: &str, url: &str, registers: bool) {
     let path = format!("{REGISTRY}.url");
+    if url.contains('@') {
+        it.refuse(key, "contains credentials", "move them to the converter's basic.auth.user.info");
+    }
     if it.document.get(&path).as_str().is_some_and(|other| other != url) {
         it.refuse(key, "differs from the key's registry", "use one registry for keys and values");
     }

@@ -45,6 +45,13 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
             format!(r"list the tables by name, or write the pattern as {prefix}\.SCHEMA\.TABLE");
         it.refuse("predicates", "has a pattern that cannot be applied to table names", remedy);
     }
+    if chain.router.as_ref().is_some_and(|it| it.condition.is_none())
+        && (outboxes.len() > 1 || !patterns.is_empty())
+    {
+        it.warn(
+            "the outbox router has no predicate, so every selected table must be an outbox table",
+        );
+    }
     let mut rules = Vec::new();
     for (named, router) in chain
         .router

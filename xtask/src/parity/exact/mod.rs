@@ -22,7 +22,7 @@ use super::json::Json;
 use super::{fixture, until_streaming};
 use crate::{cargo, screen};
 
-/// What may differ. The list must match docs/formats/debezium-json.md.
+/// What may differ; docs/formats/debezium-json.md lists the same.
 pub(super) const RULES: &[Rule] = &[
     Rule {
         reason: "processing times",
