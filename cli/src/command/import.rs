@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use tidewire_client::{Admin, Exit, Failure, request_id};
 use tidewire_document::Problem;
-use tidewire_import::{Import, Placeholder, Request};
+use tidewire_import::{Import, Reference, Request};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_takeover::{Report, take_over};
@@ -49,15 +49,13 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
     )
 }
 
-fn resolve(placeholder: &Placeholder<'_>) -> Option<String> {
+fn resolve(reference: &Reference<'_>) -> Option<String> {
     let text = |path: &str| read_text(Path::new(path)).ok();
-    match placeholder {
-        Placeholder::Variable(name) => std::env::var(name).ok(),
-        Placeholder::File(path) => {
-            text(path).map(|it| it.trim_end_matches(['\r', '\n']).to_owned())
-        }
-        Placeholder::Property { path, name } => Placeholder::property(&text(path)?, name),
-        Placeholder::External => None,
+    match reference {
+        Reference::Variable(name) => std::env::var(name).ok(),
+        Reference::File(path) => text(path).map(|it| it.trim_end_matches(['\r', '\n']).to_owned()),
+        Reference::Property { path, name } => Reference::property(&text(path)?, name),
+        Reference::External => None,
     }
 }
 
@@ -112,7 +110,7 @@ fn refusal(fault: Fault) -> Failure {
             "is needed to read the position, and its value is not available here",
         )
         .remedy(
-            "replace its placeholder in the configuration with ${env:NAME}, and set that variable",
+            "replace its reference in the configuration with ${env:NAME}, and set that variable",
         ),
         _ => fault.into(),
     }

@@ -26,7 +26,7 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
     let mut form = Form { cx: &cx, problems: Vec::new(), import: None, failure: None };
     if cx.is_post {
         let optional = |name| Some(cx.params.get(name)).filter(|it| !it.is_empty());
-        // Placeholders are not resolved, because they would read the console's own files.
+        // References are not resolved, because they would read the console's own files.
         let (configuration, worker, version) =
             (cx.params.raw("configuration"), optional("worker"), optional("version"));
         let translated =

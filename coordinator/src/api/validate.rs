@@ -67,7 +67,7 @@ pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
         .await
 }
 
-/// Translates another tool's configuration. Placeholders are not resolved: they would read this server's files.
+/// Translates another tool's configuration. References are not resolved: they would read this server's files.
 pub(crate) async fn import(
     request: tidewire_proto::admin::v1::ImportConfigurationRequest,
 ) -> Result<Import, Status> {

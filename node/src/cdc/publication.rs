@@ -5,16 +5,17 @@ mod change;
 mod concurrent;
 mod current;
 mod deferred;
+mod listing;
 mod partial;
 mod removed;
 mod safety;
 mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts, TableFacts, UniqueKey};
-use tidewire_node_core::cdc::objects::{self, ListedTable};
+use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_node_core::cdc::publication_mark::{Comparison, retain_absent_tables};
 use tidewire_node_core::cdc::publish::{
     self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
@@ -25,7 +26,7 @@ use tidewire_node_core::cdc::snapshot::TaskTable;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{
-    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, SecretRef, ShardId,
+    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId,
 };
 
 use change::Change;
@@ -132,7 +133,7 @@ impl SourceObjects {
     /// anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let listed = self.list(sql).await?;
-        self.tables = TaskTables::resolve(&with_salts(&self.rules)?, &self.database, &listed)?;
+        self.tables = TaskTables::resolve(&self.rules_with_salts()?, &self.database, &listed)?;
         self.tables.remove(|name| self.deferred.has_name(name));
         let is_matched = |it: &&ListedTable| {
             self.tables.rule(&it.name).is_some() && !self.tables.names_explicitly(&it.name)
@@ -165,74 +166,6 @@ impl SourceObjects {
             [] => Ok(Vec::new()),
             names => catalog::tables(sql, names).await,
         }
-    }
-
-    /// Lists the tables that patterns may match. With an unmanaged publication, only its tables
-    /// qualify.
-    pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
-        let mut listed = catalog::list(sql).await?;
-        // A published table stays if it is attached to a table that has to wait.
-        let published = self.published();
-        let waits =
-            |it: &ListedTable| self.deferred.contains(it) && !published.contains_key(&it.oid);
-        listed.retain(|table| self.heartbeat.as_ref() != Some(&table.name) && !waits(table));
-        let is_named =
-            |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
-        let needs_name = |table: &ListedTable| {
-            (self.selects_leaves && table.is_partitioned)
-                || (self.skips_postgis && table.name.table == "spatial_ref_sys")
-        };
-        listed.retain(|table| !needs_name(table) || is_named(table));
-        let first = self.publications.first().filter(|_| !self.managed);
-        if let Some(Publication { name, .. }) = first
-            && let Some(observed) = publication::fetch(sql, name).await?
-        {
-            listed.retain(|table| observed.tables.iter().any(|entry| entry.name == table.name));
-        }
-        Ok(listed)
-    }
-
-    /// Returns the OIDs of the tables that the task selects by a pattern right now.
-    pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<u32>, Fault> {
-        let listed = self.list(sql).await?;
-        let selected = objects::resolve(&self.rules, &self.database, &listed);
-        let mut names: BTreeSet<_> = selected.iter().map(|table| &table.name).collect();
-        for named in self.rules.iter().flat_map(|rule| &rule.tables) {
-            names.remove(named);
-        }
-        Ok(listed.iter().filter(|it| names.contains(&it.name)).map(|it| it.oid).collect())
-    }
-
-    /// Finds tables that newly match a pattern, and named tables that did not exist at startup but
-    /// do now.
-    pub(crate) async fn find_new_tables(&self, sql: &mut Sql) -> Result<Vec<String>, Fault> {
-        let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
-        let absent: Vec<_> = planned.filter(|it| self.managed && it.oid == 0).collect();
-        if absent.is_empty() && !objects::has_patterns(&self.rules) {
-            return Ok(Vec::new());
-        }
-        let listed = self.list(sql).await?;
-        let now = objects::resolve(&self.rules, &self.database, &listed);
-        let is_new = |name| self.tables.rule(name).is_none() && !self.deferred.has_name(name);
-        let new = now.iter().filter(|table| is_new(&table.name));
-        let returned = absent.into_iter().filter(|it| listed.iter().any(|now| now.name == it.name));
-        let mut tables: Vec<_> = new.map(|table| table.name.to_string()).collect();
-        tables.extend(returned.map(|table| table.name.to_string()));
-        tables.extend(self.recreated_tables(&listed));
-        Ok(tables)
-    }
-
-    /// Returns pattern-matched tables whose OID differs from that of the published table with the
-    /// same name.
-    fn recreated_tables(&self, listed: &[ListedTable]) -> Vec<String> {
-        let published = self.published();
-        let names: BTreeSet<&TableName> = published.values().collect();
-        let is_recreated = |now: &ListedTable| {
-            names.contains(&now.name)
-                && !published.contains_key(&now.oid)
-                && !self.tables.names_explicitly(&now.name)
-        };
-        listed.iter().filter(|now| is_recreated(now)).map(|now| now.name.to_string()).collect()
     }
 
     /// Returns the tables whose row filter or column list must change because their replica
@@ -617,15 +550,4 @@ async fn missing_oids(sql: &mut Sql, oids: &[u32]) -> Result<Vec<u32>, Fault> {
     let exist = catalog::tables_by_oid(sql, oids).await?;
     let missing = oids.iter().filter(|oid| exist.iter().all(|table| table.oid != **oid));
     Ok(missing.copied().collect())
-}
-
-/// Returns the rules with the values of their salts.
-fn with_salts(rules: &[ObjectRule]) -> Result<Vec<ObjectRule>, Fault> {
-    let mut rules = rules.to_vec();
-    for hash in
-        rules.iter_mut().flat_map(|rule| &mut rule.masks).filter_map(|mask| mask.hash.as_mut())
-    {
-        hash.salt = SecretRef::Value(tidewire_secret::resolve(&hash.salt)?.expose().to_owned());
-    }
-    Ok(rules)
 }

@@ -10,7 +10,7 @@ mod debezium;
 mod document;
 mod file;
 mod mirror;
-mod placeholder;
+mod reference;
 mod strimzi;
 mod translation;
 mod worker;
@@ -26,7 +26,7 @@ use tidewire_shared::Secret;
 
 pub use document::TaskDocument;
 use file::Configuration;
-pub use placeholder::{Placeholder, Resolver};
+pub use reference::{Reference, Resolver};
 
 /// What to import.
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ pub struct Request<'a> {
     pub worker: Option<&'a str>,
     /// The release of Debezium, or of Kafka for MirrorMaker 2.
     pub version: Option<&'a str>,
-    /// Finds the values of placeholders. Without it, only secrets may have placeholders.
+    /// Finds the values of references. Without it, only secrets may have references.
     pub resolver: Option<Resolver<'a>>,
 }
 

@@ -9,7 +9,7 @@ use tidewire_document::{API_VERSION, Document};
 use tidewire_shared::spec::NamePattern;
 use tidewire_shared::{Secret, spelling};
 
-use crate::placeholder::{self, Placeholder};
+use crate::reference::{self, Reference};
 use crate::{Connector, Import, ImportedTask, NewSecret, Request, TaskDocument, Worker, problem};
 
 /// Leaves space for a suffix within the 64 characters of a secret's name.
@@ -87,7 +87,7 @@ impl<'a> Translation<'a> {
         self.unread.contains_key(key)
     }
 
-    /// Reads a property with its placeholders.
+    /// Reads a property with its references.
     pub(crate) fn raw(&mut self, key: &str) -> Option<String> {
         self.known.extend((!key.contains("salt")).then(|| key.to_owned()));
         self.unread.remove(key)
@@ -103,12 +103,12 @@ impl<'a> Translation<'a> {
         self.text_or_empty(key).filter(|text| !text.is_empty())
     }
 
-    /// Replaces the placeholders in a part of a property that is not a secret.
+    /// Replaces the references in a part of a property that is not a secret.
     pub(crate) fn resolve(&mut self, key: &str, raw: &str) -> Option<String> {
-        let resolved = placeholder::resolve(raw, self.request.resolver);
+        let resolved = reference::resolve(raw, self.request.resolver);
         if resolved.is_none() {
-            let remedy = "replace the placeholder with its value; only the command line reads variables and files, on its own machine";
-            self.refuse(key, "has a placeholder whose value is not available", remedy);
+            let remedy = "replace the reference with its value; only the command line reads variables and files, on its own machine";
+            self.refuse(key, "has a reference whose value is not available", remedy);
         }
         resolved
     }
@@ -176,9 +176,9 @@ impl<'a> Translation<'a> {
 
     /// Returns a reference to the secret `raw`, which is a part of a property.
     pub(crate) fn secret_of(&mut self, key: &str, raw: &str, purpose: &str) -> Value {
-        match Placeholder::find(raw) {
-            Some(("", Placeholder::Variable(name), "")) => return json!({"env": name}),
-            Some(("", Placeholder::File(path), "")) => return json!({"file": path}),
+        match Reference::find(raw) {
+            Some(("", Reference::Variable(name), "")) => return json!({"env": name}),
+            Some(("", Reference::File(path), "")) => return json!({"file": path}),
             _ => {}
         }
         if raw
@@ -191,7 +191,7 @@ impl<'a> Translation<'a> {
             ));
         }
         let name = format!("{}-{purpose}", self.document.get("name").as_str().unwrap_or_default());
-        let value = placeholder::resolve(raw, self.request.resolver).map(Secret::new);
+        let value = reference::resolve(raw, self.request.resolver).map(Secret::new);
         self.import.secrets.insert(name.clone(), NewSecret { property: self.name_of(key), value });
         json!({"secret": name})
     }

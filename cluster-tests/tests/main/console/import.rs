@@ -64,6 +64,6 @@ fn api_imports_without_reading_the_servers_files() -> Result<()> {
     );
 
     let refused = import(format!("{CONNECTOR}\ndatabase.user=${{env:PATH}}")).unwrap_err();
-    assert_mentions(refused.message(), &["database.user", "placeholder"]);
+    assert_mentions(refused.message(), &["database.user", "reference"]);
     Ok(())
 }

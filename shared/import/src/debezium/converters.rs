@@ -99,7 +99,7 @@ fn confluent(it: &mut Translation<'_>, prefix: &str) -> bool {
         "provide a token in bearer.auth.token",
     );
     if let Some(raw) = it.raw(&login).filter(|it| !it.trim().is_empty()) {
-        // A placeholder has colons of its own.
+        // A reference has colons of its own.
         let end = if raw.starts_with("${") { raw.find('}').unwrap_or_default() } else { 0 };
         let colon = raw.match_indices(':').map(|(at, _)| at).find(|at| *at > end);
         let whole =

@@ -1,11 +1,11 @@
-//! The placeholders of Kafka's configuration providers, and of `envsubst`.
+//! References such as `${env:NAME}`, as Kafka's configuration providers and `envsubst` write them.
 
-/// Returns the value of a placeholder, if it is available here.
-pub type Resolver<'a> = &'a dyn Fn(&Placeholder<'_>) -> Option<String>;
+/// Returns the value of a reference, if it is available here.
+pub type Resolver<'a> = &'a dyn Fn(&Reference<'_>) -> Option<String>;
 
 /// What `${…}` refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Placeholder<'a> {
+pub enum Reference<'a> {
     /// An environment variable.
     Variable(&'a str),
     /// The content of the file at this path.
@@ -21,12 +21,12 @@ pub enum Placeholder<'a> {
     External,
 }
 
-impl<'a> Placeholder<'a> {
-    /// Returns the first placeholder in `text`, with the text before and after it.
+impl<'a> Reference<'a> {
+    /// Returns the first reference in `text`, with the text before and after it.
     pub(crate) fn find(text: &'a str) -> Option<(&'a str, Self, &'a str)> {
         let (before, rest) = text.split_once("${")?;
         let (inner, after) = rest.split_once('}')?;
-        let placeholder = match inner.splitn(3, ':').collect::<Vec<_>>()[..] {
+        let reference = match inner.splitn(3, ':').collect::<Vec<_>>()[..] {
             [name] | ["env" | "strimzienv", name] => Self::Variable(name),
             ["dir" | "directory" | "strimzidir", path, name] => {
                 Self::File(format!("{}/{name}", path.trim_end_matches('/')))
@@ -34,7 +34,7 @@ impl<'a> Placeholder<'a> {
             ["file" | "strimzifile", path, name] => Self::Property { path, name },
             _ => Self::External,
         };
-        Some((before, placeholder, after))
+        Some((before, reference, after))
     }
 
     /// Returns the value of a property in the text of a properties file.
@@ -44,13 +44,13 @@ impl<'a> Placeholder<'a> {
     }
 }
 
-/// Replaces all placeholders. Returns `None` if one has no value.
+/// Replaces all references. Returns `None` if one has no value.
 pub(crate) fn resolve(mut text: &str, resolver: Option<Resolver<'_>>) -> Option<String> {
     let mut resolved = String::new();
-    while let Some((before, placeholder, after)) = Placeholder::find(text) {
+    while let Some((before, reference, after)) = Reference::find(text) {
         // The outbox router's own variable.
-        let is_route = placeholder == Placeholder::Variable("routedByValue");
-        let value = if is_route { "${routedByValue}".to_owned() } else { resolver?(&placeholder)? };
+        let is_route = reference == Reference::Variable("routedByValue");
+        let value = if is_route { "${routedByValue}".to_owned() } else { resolver?(&reference)? };
         resolved.extend([before, &value]);
         text = after;
     }
