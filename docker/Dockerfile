@@ -4,17 +4,17 @@ FROM rust:1.95-slim-bookworm AS build
 # librdkafka is compiled from source.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends build-essential cmake pkg-config perl \
-       libcurl4-openssl-dev libssl-dev libzstd-dev zlib1g-dev \
+       libcurl4-openssl-dev libkrb5-dev libsasl2-dev libssl-dev libzstd-dev zlib1g-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --package tidewire \
+RUN cargo build --release --locked --package tidewire --features kerberos \
     && install -D target/release/tidewire /out/tidewire
 
 FROM debian:bookworm-slim
 # curl is for health checks.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates curl libssl3 zlib1g \
+    && apt-get install --yes --no-install-recommends ca-certificates curl libsasl2-modules-gssapi-mit libssl3 zlib1g \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 tidewire \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/tidewire --shell /usr/sbin/nologin tidewire \

@@ -139,7 +139,10 @@ pub(crate) fn measure(servers: &mut Servers, rows: u64, rounds: usize) -> Result
     let titles =
         tasks.iter().map(Task::title).chain(BASELINES.map(|baseline| baseline.title.to_owned()));
     let mut readers: Vec<(String, Vec<Run>)> = titles.map(|title| (title, Vec::new())).collect();
-    for task in &tasks { task::pause(&cluster, task)?; } for round in 1..=rounds {
+    for task in &tasks {
+        task::pause(&cluster, task)?;
+    }
+    for round in 1..=rounds {
         for slot in &slots {
             let create = "SELECT pg_create_logical_replication_slot($1, 'pgoutput')";
             sql.execute(create, &[&slot])?;

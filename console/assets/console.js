@@ -294,8 +294,11 @@ function updateFields() {
   }
   for (const field of all("[data-only-with]")) {
     const form = field.closest("form");
-    const value = form && new FormData(form).get(field.dataset.onlyWith ?? "");
-    if (typeof value === "string") field.hidden = !field.dataset.values?.split(" ").includes(value);
+    const name = field.dataset.onlyWith ?? "";
+    const value = form && new FormData(form).get(name);
+    if (typeof value !== "string") continue;
+    const isOtherHidden = document.getElementById(`field:${name}`)?.hidden === true;
+    field.hidden = isOtherHidden || !field.dataset.values?.split(" ").includes(value);
   }
 }
 

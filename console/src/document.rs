@@ -29,6 +29,9 @@ const FIRST_KEYS: [&str; 14] = [
     "mode",
 ];
 
+/// The forms of a role's password that have keys of their own.
+pub(crate) const TOKEN_SOURCES: [&str; 2] = ["oauth", "awsIam"];
+
 /// The JSON form of a task, connection or channel. Keys are addressed as in `objects[0].topic`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Document(Value);
@@ -117,11 +120,27 @@ impl Document {
         pruned
     }
 
-    /// Whether a key may be set, given the value of the sibling on which it depends.
+    /// Returns the path of the key on which a key or its section depends, and the values with which it applies.
+    pub(crate) fn condition(&self, path: &str) -> Option<(String, Vec<String>)> {
+        let (section, name) = path.rsplit_once('.').unwrap_or(("", path));
+        match self.key(path).as_ref().and_then(Key::only_with) {
+            Some((sibling, values)) => {
+                Some((join(section, sibling), values.into_iter().map(str::to_owned).collect()))
+            }
+            None if section == "password" && TOKEN_SOURCES.contains(&name) => {
+                Some((section.to_owned(), vec![name.to_owned()]))
+            }
+            None if section.is_empty() => None,
+            None => self.condition(section),
+        }
+    }
+
+    /// Whether a key may be set, given the keys on which it depends.
     pub(crate) fn applies(&self, path: &str) -> bool {
-        self.key(path).as_ref().and_then(Key::only_with).is_none_or(|(sibling, values)| {
-            let actual = self.effective(&join(parent(path), sibling));
-            actual.as_ref().and_then(Value::as_str).is_some_and(|it| values.contains(&it))
+        self.condition(path).is_none_or(|(other, values)| {
+            let actual = self.effective(&other).unwrap_or_default();
+            self.applies(&other)
+                && values.iter().any(|it| actual == *it || actual.get(it).is_some())
         })
     }
 
@@ -191,11 +210,6 @@ pub(crate) fn check_digest(params: &Params, current: &str) -> Result<(), Failure
         "is out of date, because the settings were changed elsewhere",
     )
     .remedy("reload the page, and repeat your edits"))
-}
-
-/// Returns the path of the section that contains a key.
-pub(crate) fn parent(path: &str) -> &str {
-    path.rsplit_once('.').map_or("", |(parent, _)| parent)
 }
 
 pub(crate) fn join(section: &str, key: &str) -> String {

@@ -34,6 +34,9 @@ pub struct NodeConfig {
     /// Environment variables that documents may read, as names or `PREFIX*`.
     #[serde(default)]
     pub allow_env: Option<Vec<String>>,
+    /// Allow documents to log in with this machine's own AWS identity.
+    #[serde(default)]
+    pub allow_cloud_identity: bool,
     /// Certificates for TLS. Without them, all traffic is plaintext.
     #[serde(default)]
     pub tls: Option<tidewire_tls::TlsConfig>,

@@ -35,7 +35,8 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// If the node cannot start, or its certificate is revoked.
 pub fn run_blocking(config: NodeConfig) -> Result<(), Fault> {
     let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
-    let allowed = AllowList::new(files, variables, config.tls.is_some())?;
+    let allowed = AllowList::new(files, variables, config.tls.is_some())?
+        .with_cloud_identity(config.allow_cloud_identity);
     let tls_key = config.tls.iter().map(|tls| tls.key.clone());
     restrict_node(allowed.excluding(tls_key).excluding(config.join_token_file.clone()))?;
     let system = actix_rt::System::with_tokio_rt(|| {

@@ -59,10 +59,10 @@ pub(crate) async fn run(
             cdc::work_order::wal::measure(node, cluster, order).await.map(Outcome::WalWeighed)
         }
         Some(Work::RewindLog(order)) => {
-            cdc::work_order::rewind(node, cluster, log, order).await.map(Outcome::Rewind)
+            Box::pin(cdc::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
         }
         Some(Work::RewindCopy(order)) => {
-            copy::work_order::rewind(node, cluster, log, order).await.map(Outcome::Rewind)
+            Box::pin(copy::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
         }
         Some(Work::ReadSourceEnd(order)) => {
             source_end::read(cluster, order).await.map(Outcome::SourceEnd)
@@ -171,7 +171,7 @@ async fn precheck(
 fn check_secrets(spec: &TaskSpec) -> Result<(), Fault> {
     let mut spec = spec.clone();
     let mut secrets = spec.secrets_mut().into_iter().flatten().flatten();
-    secrets.try_for_each(|entry| tidewire_secret::resolve(entry).map(drop))
+    secrets.try_for_each(|entry| tidewire_secret::resolve_bytes(entry).map(drop))
 }
 
 fn other_task(other: pb::Neighbour) -> OtherTask {

@@ -11,10 +11,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::ConnectionName;
-use crate::schema::{Brokers, Database, Hosts, Property, allowed};
+use crate::schema::{Brokers, Database, Hosts, Property, RolePassword, allowed};
 use crate::secret::SecretRef;
 use crate::spec::{
-    Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, Sasl, TaskSpec, Tls,
+    Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls, TokenSource,
 };
 
 pub use report::{
@@ -73,8 +73,13 @@ pub struct PostgresEndpoint {
     pub database: Option<String>,
     /// Role with LOGIN and REPLICATION.
     pub user: String,
-    /// The role's password, if any.
+    /// The role's password, or the source of tokens that replace it.
+    #[schemars(with = "Option<RolePassword>")]
     pub password: Option<SecretRef>,
+    /// The source of tokens that replace the password. Documents write it as `password`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub password_token: Option<Box<TokenSource>>,
     /// Encryption of the connection.
     #[serde(default)]
     pub tls: Tls,
@@ -120,17 +125,6 @@ impl Connection {
         }
     }
 
-    /// Returns all secret fields, in a fixed order for each connection kind.
-    pub fn secrets_mut(&mut self) -> [Option<&mut SecretRef>; 4] {
-        match &mut self.endpoint {
-            Endpoint::Postgres(to) => {
-                let Tls { ca, cert, key, .. } = &mut to.tls;
-                [to.password.as_mut(), ca.as_mut(), cert.as_mut(), key.as_mut()]
-            }
-            Endpoint::Kafka(to) => kafka_secrets(&mut to.security),
-        }
-    }
-
     /// Redacts inline secrets for display.
     #[must_use]
     pub fn redacted(mut self) -> Self {
@@ -146,34 +140,6 @@ impl TaskSpec {
         self.secrets_mut().into_iter().flatten().flatten().for_each(redact);
         self
     }
-
-    /// Returns the secret fields of the source, the target, the schema registry and the masks.
-    pub fn secrets_mut(&mut self) -> [Vec<Option<&mut SecretRef>>; 4] {
-        match self {
-            Self::PostgresToKafka(task) => {
-                let Tls { ca, cert, key, .. } = &mut task.source.tls;
-                let source =
-                    vec![task.source.password.as_mut(), ca.as_mut(), cert.as_mut(), key.as_mut()];
-                let registry = task.format.debezium.schema_registry.iter_mut().flat_map(|it| {
-                    [&mut it.password, &mut it.token, &mut it.ca, &mut it.cert, &mut it.key]
-                        .map(Option::as_mut)
-                });
-                let masks = task.objects.iter_mut().flat_map(|rule| &mut rule.masks);
-                let salts = masks.map(|mask| mask.hash.as_mut().map(|it| &mut it.salt));
-                [
-                    source,
-                    kafka_secrets(&mut task.target.security).into(),
-                    registry.collect(),
-                    salts.collect(),
-                ]
-            }
-            Self::KafkaToKafka(task) => {
-                let [source, target] =
-                    [&mut task.source.security, &mut task.target.security].map(kafka_secrets);
-                [source.into(), target.into(), Vec::new(), Vec::new()]
-            }
-        }
-    }
 }
 
 impl SecretRef {
@@ -182,12 +148,6 @@ impl SecretRef {
     pub fn is_redacted(&self) -> bool {
         matches!(self, Self::Value(text) if text == REDACTED)
     }
-}
-
-fn kafka_secrets(security: &mut KafkaSecurity) -> [Option<&mut SecretRef>; 4] {
-    let KafkaSecurity { sasl, ca, cert, key, .. } = security;
-    let password = sasl.as_mut().map(|Sasl::Password(login)| &mut login.password);
-    [password, ca.as_mut(), cert.as_mut(), key.as_mut()]
 }
 
 /// Replaces an inline secret with [`REDACTED`].
@@ -209,6 +169,7 @@ impl PostgresEndpoint {
         }
         source.user.clone_from(&self.user);
         source.password.clone_from(&self.password);
+        source.password_token.clone_from(&self.password_token);
         source.tls.clone_from(&self.tls);
         source.flavor = self.flavor;
     }
@@ -266,6 +227,7 @@ mod tests {
             database: Some("shop".into()),
             user: "tidewire".into(),
             password: Some(SecretRef::Value("secret".into())),
+            password_token: None,
             tls: Tls::default(),
             flavor: Flavor::Auto,
         }

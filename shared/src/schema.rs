@@ -122,7 +122,7 @@ syntaxes! {
     Mailbox,
     /// Offsets by topic and partition.
     Offsets,
-    /// A file path or a secret reference.
+    /// A file path or a secret reference, for PEM or a Java key store.
     Pem,
     /// One phase or a list of phases.
     Phases,
@@ -130,6 +130,8 @@ syntaxes! {
     Property,
     /// The URLs of a schema registry.
     RegistryUrl,
+    /// A secret reference or a token source.
+    RolePassword,
     /// The `slot` section.
     Slot,
     /// A topic name that may contain `{database}`, `{schema}`, `{table}` and `{route}`.

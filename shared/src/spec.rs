@@ -7,6 +7,7 @@
 mod debezium;
 mod format;
 mod kafka_task;
+mod login;
 mod name_regex;
 mod objects;
 mod postgres_task;
@@ -35,6 +36,9 @@ pub use kafka_task::{
     BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
     StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of,
 };
+pub use login::{
+    AwsIam, Kerberos, OAuth, Sasl, SaslKeys, SaslMechanism, SaslPassword, TokenSource,
+};
 pub use name_regex::{InvalidRegex, NameRegex, fill};
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
@@ -49,8 +53,7 @@ pub use source::{
     WalBudget, WalState,
 };
 pub use target::{
-    Compression, CreateTopics, KafkaSecurity, KafkaTarget, Sasl, SaslMechanism, SaslPassword,
-    SecurityProtocol, TopicChange,
+    Compression, CreateTopics, KafkaSecurity, KafkaTarget, SecurityProtocol, TopicChange,
 };
 pub use transform::{HashAlgorithm, Mask, MaskHash, Outbox, OutboxColumn, TopicRewrite};
 

@@ -8,7 +8,8 @@ use std::fmt;
 
 use crate::connection::{Connection, Endpoint};
 use crate::spec::{
-    CreateTopics, KafkaSecurity, NamePattern, ObjectRule, PartitionedTables, PostgresTask, TaskSpec,
+    CreateTopics, KafkaSecurity, NamePattern, ObjectRule, PartitionedTables, PostgresTask, Sasl,
+    TaskSpec, Tls,
 };
 
 /// The version of release 0.1.0, which reports none.
@@ -80,6 +81,9 @@ impl Feature {
     pub const OFFSET_MAPS: Self = Self { version: 3, name: "translating offsets for a cutover" };
     /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in docs/guides/upgrades.md.
     pub const MIGRATION: Self = Self { version: 3, name: "the keys that `tidewire import` writes" };
+    /// Logins with tokens or Kerberos, and the passwords of Java key stores.
+    pub const LOGINS: Self =
+        Self { version: 3, name: "OAuth, AWS IAM, Kerberos or a Java key store" };
 }
 
 impl fmt::Display for Feature {
@@ -100,6 +104,7 @@ impl TaskSpec {
                     .then_some(Feature::SNAPSHOTS)
                     .max(repairs)
                     .max(announces)
+                    .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
             }
             Self::KafkaToKafka(task) => {
@@ -130,7 +135,7 @@ impl Connection {
     #[must_use]
     pub fn newest_feature(&self) -> Option<Feature> {
         match &self.endpoint {
-            Endpoint::Postgres(_) => None,
+            Endpoint::Postgres(to) => of_postgres(to.password_token.is_some(), &to.tls),
             Endpoint::Kafka(kafka) => of_kafka(&kafka.security),
         }
     }
@@ -157,5 +162,15 @@ fn uses_migration_keys(task: &PostgresTask) -> bool {
 }
 
 fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {
-    security.skip_hostname_verification.then_some(Feature::SKIP_HOSTNAME_VERIFICATION)
+    let is_new_login = matches!(security.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
+        || security.ca_password.is_some()
+        || security.key_password.is_some();
+    is_new_login
+        .then_some(Feature::LOGINS)
+        .max(security.skip_hostname_verification.then_some(Feature::SKIP_HOSTNAME_VERIFICATION))
+}
+
+fn of_postgres(uses_tokens: bool, tls: &Tls) -> Option<Feature> {
+    (uses_tokens || tls.ca_password.is_some() || tls.key_password.is_some())
+        .then_some(Feature::LOGINS)
 }

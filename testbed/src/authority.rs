@@ -1,5 +1,9 @@
 //! A test certificate authority that issues server and client certificates.
 
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
 use anyhow::{Error, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -8,6 +12,8 @@ use rcgen::{
 use x509_cert::der::asn1::BitString;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::{Certificate, Version};
+
+use crate::process;
 
 /// A self-signed certificate authority.
 #[derive(Debug)]
@@ -96,4 +102,52 @@ fn server(names: &[&str]) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(names)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(params)
+}
+
+/// Writes a Java store of type `kind`, `JKS` or `PKCS12`, with the JDK's keytool. It has the key of `identity`
+/// under `password`, or else the certificate of `authority`. The password of a JKS store is another one.
+///
+/// # Errors
+/// Fails if keytool or OpenSSL does.
+pub fn write_store(
+    path: &Path,
+    kind: &str,
+    password: &str,
+    authority: &Authority,
+    identity: Option<&Identity>,
+) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let run = |program: &str, arguments: &str| {
+        process::run(Command::new(program).current_dir(&folder).args(arguments.split(' ')))
+            .map(drop)
+    };
+    let own = if kind == "JKS" { "another" } else { password };
+    match identity {
+        Some(Identity { cert, key }) => {
+            fs::write(folder.path().join("pem"), format!("{key}{cert}{}", authority.pem()))?;
+            run(
+                "openssl",
+                &format!("pkcs12 -export -in pem -out p12 -name client -passout pass:{password}"),
+            )?;
+            let target = format!(
+                "-destkeystore store -deststoretype {kind} -deststorepass {own} -destkeypass {password}"
+            );
+            run(
+                "keytool",
+                &format!(
+                    "-importkeystore -srckeystore p12 -srcstorepass {password} -srcalias client {target}"
+                ),
+            )?;
+        }
+        None => {
+            fs::write(folder.path().join("pem"), authority.pem())?;
+            run(
+                "keytool",
+                &format!(
+                    "-importcert -noprompt -file pem -keystore store -storetype {kind} -storepass {own}"
+                ),
+            )?;
+        }
+    }
+    Ok(fs::copy(folder.path().join("store"), path).map(drop)?)
 }

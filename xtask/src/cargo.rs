@@ -9,6 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use indicatif::HumanDuration;
 use tidewire_testbed::cluster;
+use tidewire_testbed::servers::kerberos;
 
 use crate::screen;
 
@@ -52,7 +53,7 @@ pub(crate) enum Profile {
     Debug,
     /// A debug build with the `fault-points` feature, stored separately from the normal binary.
     FaultPoints,
-    /// A release build.
+    /// A release build, with Kerberos.
     Release,
 }
 
@@ -64,7 +65,10 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     let (options, folder): (&[&str], _) = match profile {
         Profile::Debug => (&[], "debug"),
         Profile::FaultPoints => (&["--features", "fault-points"], "debug"),
-        Profile::Release => (&["--release"], "release"),
+        Profile::Release => {
+            kerberos::install_libraries()?;
+            (&["--release", "--features", "kerberos"], "release")
+        }
     };
     let build = ["build", "--package", "tidewire", "--bin", "tidewire"];
     run("build", &[&build[..], options].concat(), &[])?;

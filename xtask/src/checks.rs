@@ -8,7 +8,7 @@ use std::{fs, thread};
 use anyhow::{Result, bail};
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
-use tidewire_testbed::servers::{maven, postgres};
+use tidewire_testbed::servers::{kerberos, maven, postgres};
 use tidewire_testbed::{previous_release, process, tools};
 
 use crate::{cargo, dependencies, screen, test_map, tidy};
@@ -20,7 +20,18 @@ pub(crate) fn verify() -> Result<()> {
     check_shell_scripts()?;
     dependencies::check()?;
     check_web_assets()?;
-    let clippy = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
+    kerberos::install_libraries()?;
+    let clippy = [
+        "clippy",
+        "--quiet",
+        "--workspace",
+        "--all-targets",
+        "--features",
+        FEATURES,
+        "--",
+        "-D",
+        "warnings",
+    ];
     cargo::run("lints", &clippy, &[])
 }
 
@@ -63,17 +74,18 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
         ("chromedriver", "chromium-driver"),
     ])?;
     tools::unpacked("prometheus", "prometheus")?;
+    kerberos::install_kdc()?;
     verify()?;
     if scope == TestScope::All {
         // Compiling during the cluster tests would cause timeouts.
         previous_release::binary()?;
     }
-    // Build with the whole workspace's features plus the fault points that cluster tests need, so
+    // Build with the whole workspace's features plus those that cluster tests need, so
     // that nothing is compiled twice. Fault points are inert unless enabled by name. Use four
     // threads, because most tests wait for their own server. Skip doctests: there are none, and
     // searching for them rebuilds every crate.
     let mut crates =
-        vec!["test", "--workspace", "--exclude", CLUSTER_TESTS, "--features", FAULT_POINTS];
+        vec!["test", "--workspace", "--exclude", CLUSTER_TESTS, "--features", FEATURES];
     crates.extend(["--tests", "--no-fail-fast", "--", "--test-threads=4"]);
     let long = (scope == TestScope::All).then_some("--include-ignored");
     crates.extend(long);
@@ -86,7 +98,7 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     // libtest reports each test's time only with an unstable option, which the variable enables for
     // the test process alone.
     let runner = "target.'cfg(all())'.runner='env RUSTC_BOOTSTRAP=1'";
-    let mut clusters = vec!["test", "--workspace", "--features", FAULT_POINTS, "--config", runner];
+    let mut clusters = vec!["test", "--workspace", "--features", FEATURES, "--config", runner];
     clusters.extend(["--test", CLUSTER_TARGET, "--", cluster_threads()]);
     clusters.extend(["-Zunstable-options", "--report-time"]);
     clusters.extend(long);
@@ -121,7 +133,7 @@ fn quick_java() -> (&'static str, &'static str) {
 const CLUSTER_TESTS: &str = "tidewire-cluster-tests";
 /// No other package has a test target of this name.
 const CLUSTER_TARGET: &str = "main";
-const FAULT_POINTS: &str = "tidewire/fault-points";
+const FEATURES: &str = "tidewire/fault-points,tidewire/kerberos";
 
 /// Builds the binary for cluster tests. Its fault points pause a node at exact steps of startup or
 /// commit, which an external signal cannot hit reliably. The demo and benchmarks use the normal

@@ -120,6 +120,10 @@ pub(crate) struct NodeArgs {
     #[command(flatten)]
     #[serde(skip_serializing_if = "TlsArgs::is_empty")]
     pub(crate) tls: TlsArgs,
+    /// Allow documents to log in with this machine's own AWS identity.
+    #[arg(long, env = "TIDEWIRE_ALLOW_CLOUD_IDENTITY")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_cloud_identity: bool,
     /// Allow `tidewire drill` to kill or freeze this process.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

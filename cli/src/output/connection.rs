@@ -53,7 +53,7 @@ pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
         .column("USER", |it| match &it.connection.endpoint {
             Endpoint::Postgres(to) => to.user.as_str(),
             Endpoint::Kafka(to) => {
-                to.security.sasl.as_ref().map_or("", |Sasl::Password(login)| &login.user)
+                to.security.sasl.as_ref().and_then(Sasl::account).unwrap_or_default()
             }
         })
         .column("DATABASE", |it| match &it.connection.endpoint {

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use tidewire_document::Key;
 
 use super::{Control, Field};
-use crate::document::Document;
+use crate::document::{Document, TOKEN_SOURCES};
 use crate::params::Params;
 
 /// The choice for a value that the console stores as a cluster secret when the form is saved. Until
@@ -56,7 +56,10 @@ impl Input {
             None | Some(Value::Bool(false)) => Default::default(),
             Some(Value::Array(entries)) => (entries.iter().map(text_of).collect(), String::new()),
             Some(Value::Object(variant)) => {
-                let text = variant.iter().find(|(name, _)| *name != INLINE).map(|it| text_of(it.1));
+                let text = variant
+                    .iter()
+                    .find(|(name, _)| *name != INLINE && !TOKEN_SOURCES.contains(&name.as_str()))
+                    .map(|it| text_of(it.1));
                 (variant.keys().cloned().collect(), text.unwrap_or_default())
             }
             Some(keyword) => (vec![text_of(&keyword)], String::new()),
@@ -78,6 +81,11 @@ impl Input {
         Self { chosen, text: text.replace("\r\n", "\n") }
     }
 
+    /// Whether a source of tokens is selected, whose keys have fields of their own.
+    pub(super) fn is_token_source(&self) -> bool {
+        self.chosen.iter().any(|it| TOKEN_SOURCES.contains(&it.as_str()))
+    }
+
     /// Whether the user has neither typed a secret nor chosen to remove it.
     pub(super) fn keeps_secret(&self) -> bool {
         self.text.is_empty() && self.chosen != [NO_SECRET]
@@ -91,6 +99,7 @@ impl Input {
         let variants = key.map(Key::variants).unwrap_or_default();
         let has_value = variants.iter().any(|variant| variant.name == choice && variant.has_value);
         let value = match &field.control {
+            Control::Secret if TOKEN_SOURCES.contains(&choice) => return Some(json!({choice: {}})),
             Control::Secret | Control::Pem if text.is_empty() || choice == NO_SECRET => {
                 return field.required.then(|| json!({"secret": ""}));
             }

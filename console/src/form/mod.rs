@@ -77,13 +77,23 @@ impl Field {
 
     fn apply(&self, document: &mut Document, params: &Params) {
         let input = Input::submitted(self, params);
+        let shown = Input::shown(self, document);
         let is_missing = self.required && document.get(&self.path).is_none();
+        // The hidden fields of a token source would overwrite the password.
+        let is_hidden = document
+            .condition(&self.path)
+            .is_some_and(|(on, values)| on == "password" && values != params.all(&on));
         // An untouched field keeps its value, even one that the control cannot express.
-        if self.control == Control::Fixed || (input == Input::shown(self, document) && !is_missing)
-        {
+        if self.control == Control::Fixed || is_hidden || (input == shown && !is_missing) {
             return;
         }
-        if self.is_secret() && !is_missing && input.keeps_secret() {
+        let changes_form =
+            input.chosen != shown.chosen && (input.is_token_source() || shown.is_token_source());
+        if self.is_secret()
+            && !is_missing
+            && !changes_form
+            && (input.keeps_secret() || input.is_token_source())
+        {
             return;
         }
         let key = document.key(&self.path);

@@ -60,11 +60,13 @@ fn problems_appear_at_their_fields_and_secrets_are_not_echoed() {
         field("brokers", "", List).required(),
         field("properties", "", Map),
         field("security.protocol", "", Select),
+        field("security.mechanism", "", Select).required(),
         field("security.password", "", Secret).required(),
     ];
     let form = [
         ("properties", "linger.ms"),
         ("security.protocol", "sasl_ssl"),
+        ("security.mechanism", "PLAIN"),
         ("security.password", NEW_SECRET),
         ("security.password:value", " hunter2 "),
     ];
@@ -87,4 +89,30 @@ fn secret_is_removed_only_on_request() {
     }
     submit(&mut document, &fields, &[("password", "none")]);
     assert_eq!(document.get("password"), None);
+}
+
+#[test]
+fn password_changes_between_a_secret_and_a_token_source() {
+    let mut document = Document::new("postgres_connection");
+    let fields = [
+        field("password", "", Secret),
+        field("password.oauth.clientId", "", Text),
+        field("password.awsIam.region", "", Text).required(),
+    ];
+    let mut choose = |choice: &str, text: &str| {
+        let form = [
+            ("password", choice),
+            ("password:value", text),
+            ("password.oauth.clientId", "app"),
+            ("password.awsIam.region", "eu-west-1"),
+        ];
+        submit(&mut document, &fields, &form);
+        document.get("password").cloned()
+    };
+    assert_eq!(choose("env", "P"), Some(json!({"env": "P"})));
+    for _ in 0..2 {
+        assert_eq!(choose("awsIam", "P"), Some(json!({"awsIam": {"region": "eu-west-1"}})));
+    }
+    assert_eq!(choose("oauth", ""), Some(json!({"oauth": {"clientId": "app"}})));
+    assert_eq!(choose(NEW_SECRET, ""), None);
 }

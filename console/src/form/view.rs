@@ -8,7 +8,7 @@ use tidewire_shared::key_path::is_within;
 
 use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS};
 use super::{Control, Field, Group};
-use crate::document::{Document, join, parent};
+use crate::document::{Document, TOKEN_SOURCES};
 use crate::format::Text;
 use crate::params::Params;
 
@@ -125,7 +125,7 @@ impl FieldView {
             }
             (None, _) => key.map(Key::description).unwrap_or_default(),
         };
-        let only_with = key.and_then(Key::only_with);
+
         Self {
             text_name: field.text_name(),
             text,
@@ -133,7 +133,7 @@ impl FieldView {
             help,
             options: options(&field, key, &chosen),
             is_checked: !chosen.is_empty(),
-            only_with: only_with.map(|(key, on)| (join(parent(&field.path), key), on.join(" "))),
+            only_with: document.condition(&field.path).map(|(path, on)| (path, on.join(" "))),
             applies: document.applies(&field.path),
             errors: Vec::new(),
             field,
@@ -184,7 +184,19 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
                 option(value, label, description, if is_hidden { "password" } else { "text" })
             };
             let none = (!field.required).then(|| option(NO_SECRET, "None", "", ""));
-            SECRET_SOURCES.map(source).into_iter().chain(none).collect()
+            let variants = key.map(Key::variants).unwrap_or_default();
+            let tokens = TOKEN_SOURCES
+                .into_iter()
+                .zip(["OAuth token", "AWS IAM token"])
+                .filter_map(|(name, label)| {
+                    Some(option(
+                        name,
+                        label,
+                        &variants.iter().find(|it| it.name == name)?.description,
+                        "",
+                    ))
+                });
+            SECRET_SOURCES.map(source).into_iter().chain(tokens).chain(none).collect()
         }
         _ => {
             let variants = key.map(Key::variants).unwrap_or_default();

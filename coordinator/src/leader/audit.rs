@@ -89,25 +89,13 @@ impl Access {
     }
 
     fn of_task(verb: &'static str, mut spec: TaskSpec) -> Self {
-        let source = match &spec {
-            TaskSpec::PostgresToKafka(task) => &task.source.hosts,
-            TaskSpec::KafkaToKafka(task) => &task.source.brokers,
-        };
-        let registry =
-            spec.as_postgres().and_then(|task| task.format.debezium.schema_registry.as_ref());
-        let hosts = source
-            .iter()
-            .chain(&spec.target().brokers)
-            .chain(registry.map(|it| &it.url))
-            .cloned()
-            .collect();
+        let hosts = spec.destinations();
         let secrets = references(spec.secrets_mut().into_iter().flatten());
         Self { object: format!("task {}", spec.name()), verb, hosts, secrets }
     }
 
     fn of_connection(verb: &'static str, mut connection: Connection) -> Self {
-        let (hosts, secrets) =
-            (connection.addresses().to_vec(), references(connection.secrets_mut()));
+        let (hosts, secrets) = (connection.destinations(), references(connection.secrets_mut()));
         Self { object: format!("connection {}", connection.name), verb, hosts, secrets }
     }
 

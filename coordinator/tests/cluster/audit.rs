@@ -77,6 +77,7 @@ fn connection(hosts: Vec<String>) -> connection_pb::Connection {
         database: source.database,
         user: source.user,
         password: named("shop"),
+        password_token: None,
         tls: source.tls,
         flavor: source.flavor,
     };

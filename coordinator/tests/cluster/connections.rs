@@ -24,6 +24,7 @@ fn shop_db(password: &str) -> pb::Connection {
             database: account.database,
             user: account.user,
             password: value(password),
+            password_token: None,
             tls: account.tls,
             flavor: account.flavor,
         })),

@@ -18,7 +18,7 @@ async fn apply(group: &Group, at: &str, spec: TaskSpec) -> Result<ApplyTaskRespo
     let mut request = Request::new(ApplyTaskRequest { spec: Some(spec), ..Default::default() });
     let caller = "ann@laptop".parse().expect("ascii");
     request.metadata_mut().insert(CALLER_METADATA, caller);
-    Ok(group.client(at).apply_task(request).await?.into_inner())
+    Ok(Box::pin(group.client(at).apply_task(request)).await?.into_inner())
 }
 
 fn with_table(name: &str, table: &str) -> TaskSpec {

@@ -153,7 +153,9 @@ async fn apply_task(group: &Group, task: PostgresTask) -> Result<(), Status> {
     let request_id = rand::random::<u64>().to_string();
     let request = ApplyTaskRequest { request_id, spec: Some(into_spec(task)), waive: None };
     // Large requests can delay a keepalive ping until the coordinator closes the connection.
-    definite(async || group.client("c1").apply_task(request.clone()).await).await.map(drop)
+    Box::pin(definite(async || group.client("c1").apply_task(request.clone()).await))
+        .await
+        .map(drop)
 }
 
 fn assert_invalid<T>(result: Result<T, Status>, message: &str) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget};
+use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 use crate::limits::SourceLimits;
@@ -59,6 +59,7 @@ pub struct Settings {
     max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
     security: Secrets,
+    sasl: Option<Sasl>,
 }
 
 impl Settings {
@@ -134,6 +135,7 @@ impl Settings {
             max_batch_bytes: u64::MAX,
             properties: BTreeMap::new(),
             security: security::properties(security, side)?,
+            sasl: security.sasl.clone(),
         })
     }
 
@@ -147,6 +149,10 @@ impl Settings {
     #[must_use]
     pub fn brokers(&self) -> &str {
         &self.brokers
+    }
+
+    pub(crate) fn sasl(&self) -> Option<&Sasl> {
+        self.sasl.as_ref()
     }
 
     /// Returns a copy with `broker` as the only bootstrap broker.

@@ -185,7 +185,9 @@ fn remedy_of(code: Code, side: Side) -> String {
             "grant the task's user the required ACL on the cluster resource"
         }
         Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism => {
-            &format!("check the SASL user, password and mechanism in {security}")
+            &format!(
+                "check the SASL mechanism and its credentials in {security}, and that the brokers know the account"
+            )
         }
         Code::SSL => &format!(
             "set {security}.ca to the CA that signed the broker certificates; use the host \

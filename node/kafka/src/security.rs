@@ -4,11 +4,18 @@
 //! names are verified unless `skipHostnameVerification` is set. Keys and certificates are passed as
 //! PEM text, never as paths.
 
+mod kerberos;
+mod renewal;
+mod token;
+
+use tidewire_login::Certificates;
 use tidewire_secret::resolve;
 use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SaslPassword, SecurityProtocol};
-use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
+use tidewire_shared::{Fault, FaultKind, Secret};
 
 use crate::side::Side;
+
+pub(crate) use renewal::log_in;
 
 /// librdkafka properties whose values are redacted in output.
 pub(crate) type Secrets = Vec<(&'static str, Secret)>;
@@ -34,6 +41,8 @@ pub(crate) fn properties(security: &KafkaSecurity, side: Side) -> Result<Secrets
         };
         match sasl {
             Sasl::Password(login) => add_password(login, side, &mut properties)?,
+            Sasl::Token(_) => properties.push(plain("sasl.mechanism", "OAUTHBEARER")),
+            Sasl::Kerberos(login) => properties.extend(kerberos::properties(login)),
         }
     }
     Ok(properties)
@@ -47,11 +56,12 @@ fn add_tls(security: &KafkaSecurity, side: Side, properties: &mut Secrets) -> Re
     properties.push(plain("enable.ssl.certificate.verification", "true"));
     let identification = if security.skip_hostname_verification { "none" } else { "https" };
     properties.push(plain("ssl.endpoint.identification.algorithm", identification));
-    match &security.ca {
+    let Certificates { ca, cert, key } = Certificates::of_kafka(security, &side.key("security"))?;
+    match ca {
         Some(ca) => properties.push(("ssl.ca.pem", pem(ca, side, "ca", "CERTIFICATE")?)),
         None => properties.push(plain("ssl.ca.location", "probe")),
     }
-    match (&security.cert, &security.key) {
+    match (cert, key) {
         (Some(cert), Some(key)) => {
             properties.push(("ssl.certificate.pem", pem(cert, side, "cert", "CERTIFICATE")?));
             properties.push(("ssl.key.pem", pem(key, side, "key", "PRIVATE KEY")?));
@@ -70,9 +80,9 @@ fn add_tls(security: &KafkaSecurity, side: Side, properties: &mut Secrets) -> Re
 
 fn add_password(login: &SaslPassword, side: Side, properties: &mut Secrets) -> Result<(), Fault> {
     let mechanism = match login.mechanism {
-        SaslMechanism::Plain => "PLAIN",
         SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
         SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
+        _ => "PLAIN",
     };
     let password = resolve(&login.password)?;
     if password.expose().contains('\0') {
@@ -87,9 +97,8 @@ fn add_password(login: &SaslPassword, side: Side, properties: &mut Secrets) -> R
     Ok(())
 }
 
-/// Resolves a secret and checks that it contains a PEM block of type `kind`.
-fn pem(reference: &SecretRef, side: Side, field: &str, kind: &str) -> Result<Secret, Fault> {
-    let text = resolve(reference)?;
+/// Checks that `text` contains a PEM block of type `kind`.
+fn pem(text: Secret, side: Side, field: &str, kind: &str) -> Result<Secret, Fault> {
     let is_begin_line = |line: &str| line.starts_with("-----BEGIN ") && line.ends_with("-----");
     let has_block =
         text.expose().lines().any(|line| is_begin_line(line.trim_end()) && line.contains(kind));
@@ -113,6 +122,8 @@ fn invalid_setting(side: Side, field: &str, message: impl std::fmt::Display) -> 
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::SecretRef;
+
     use super::*;
 
     const CERT: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";

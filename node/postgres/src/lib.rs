@@ -20,6 +20,7 @@ mod fault;
 pub mod heartbeat;
 pub mod inheritance;
 mod partitions;
+mod password;
 pub mod precheck;
 mod privilege;
 pub mod publication;

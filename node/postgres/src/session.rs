@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use tidewire_shared::Secret;
 use tidewire_shared::spec::Flavor;
 
+use crate::password::Password;
 use crate::tls::TlsPolicy;
 
 /// Pins the text form of values (docs/formats/README.md) and turns silent row filtering by RLS
@@ -63,7 +63,7 @@ impl Host {
 pub(crate) struct Login {
     pub(crate) database: String,
     pub(crate) user: String,
-    pub(crate) password: Option<Secret>,
+    pub(crate) password: Password,
     pub(crate) tls: TlsPolicy,
     pub(crate) flavor: Flavor,
     pub(crate) application_name: String,

@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_secret::resolve;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::fault::{connection_error, standby};
+use crate::password::Password;
 use crate::session::{Host, Login, Session};
 use crate::tls::TlsPolicy;
 use crate::transport::Transport;
@@ -61,7 +61,7 @@ impl Source {
         let login = Login {
             database: spec.database.clone(),
             user: spec.user.clone(),
-            password: spec.password.as_ref().map(resolve).transpose()?,
+            password: Password::new(spec)?,
             tls: TlsPolicy::new(&spec.tls)?,
             flavor: spec.flavor,
             application_name: application_name.to_owned(),
@@ -176,6 +176,8 @@ impl Source {
     {
         let mut faults = Vec::new();
         for host in self.hosts.iter() {
+            // Fills the token cache, so that a slow token endpoint does not use up the host's timeout.
+            self.login.password.get(host, &self.login.user).await?;
             let attempt = async {
                 let session = self.session(host, &open).await?;
                 if session.in_recovery() {

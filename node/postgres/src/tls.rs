@@ -23,9 +23,9 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
-use tidewire_secret::resolve;
+use tidewire_login::Certificates;
 use tidewire_shared::spec::{Tls, TlsMode};
-use tidewire_shared::{Fault, FaultKind, SecretRef};
+use tidewire_shared::{Fault, FaultKind, Secret};
 use webpki::RawPublicKeyEntity;
 use x509_cert::der::{Decode, Encode, oid::ObjectIdentifier};
 
@@ -52,13 +52,14 @@ impl TlsPolicy {
     /// not match, and `Configuration` if only one of `cert` and `key` is set.
     pub fn new(tls: &Tls) -> Result<Self, Fault> {
         let provider = Arc::new(ring::default_provider());
-        let verifier = verifier(tls, &provider)?;
+        let Certificates { ca, cert, key } = Certificates::of_postgres(tls, "tls")?;
+        let verifier = verifier(tls, ca.as_ref(), &provider)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| certificate_error("tls", error))?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        let config = match (&tls.cert, &tls.key) {
+        let config = match (&cert, &key) {
             (Some(cert), Some(key)) => {
                 builder.with_client_cert_resolver(Arc::new(identity(cert, key)?))
             }
@@ -82,9 +83,10 @@ fn certificate_error(object: &str, message: impl fmt::Display) -> Fault {
 
 fn verifier(
     tls: &Tls,
+    ca: Option<&Secret>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, Fault> {
-    let trusted = match &tls.ca {
+    let trusted = match ca {
         Some(ca) => certificates(ca, "tls.ca")?,
         None => Vec::new(),
     };
@@ -117,11 +119,7 @@ fn roots(trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, Fault> {
 /// Replaces the PEM parser's errors, which quote lines that may hold a private key.
 const INVALID_PEM: &str = "is not valid PEM; check its line breaks";
 
-fn certificates(
-    reference: &SecretRef,
-    object: &str,
-) -> Result<Vec<CertificateDer<'static>>, Fault> {
-    let pem = resolve(reference)?;
+fn certificates(pem: &Secret, object: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let found = CertificateDer::pem_slice_iter(pem.expose().as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| certificate_error(object, INVALID_PEM))?;
@@ -132,8 +130,7 @@ fn certificates(
     }
 }
 
-fn private_key(reference: &SecretRef) -> Result<PrivateKeyDer<'static>, Fault> {
-    let pem = resolve(reference)?;
+fn private_key(pem: &Secret) -> Result<PrivateKeyDer<'static>, Fault> {
     PrivateKeyDer::pem_slice_iter(pem.expose().as_bytes())
         .next()
         .transpose()
@@ -142,7 +139,7 @@ fn private_key(reference: &SecretRef) -> Result<PrivateKeyDer<'static>, Fault> {
 }
 
 /// Loads the client certificate and checks that the key matches it.
-fn identity(cert: &SecretRef, key: &SecretRef) -> Result<SingleCertAndKey, Fault> {
+fn identity(cert: &Secret, key: &Secret) -> Result<SingleCertAndKey, Fault> {
     let chain = certificates(cert, "tls.cert")?;
     let key = ring::sign::any_supported_type(&private_key(key)?);
     let client_key =
@@ -286,6 +283,8 @@ mod tests {
     use tidewire_testbed::authority::Authority;
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+    use tidewire_shared::SecretRef;
+
     use super::*;
 
     /// Self-signed, P-256, by ecdsa-with-SHA384.
@@ -304,7 +303,7 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
 
     #[test]
     fn channel_binding_uses_signature_hash() {
-        let found = certificates(&SecretRef::Value(PEM.into()), "cert").expect("certificate");
+        let found = certificates(&Secret::new(PEM.into()), "cert").expect("certificate");
         let hash = server_end_point(&found[0]).expect("binding");
         assert_eq!(hash, Sha384::digest(&found[0]).to_vec());
         assert_eq!(server_end_point(b"no certificate"), None);
@@ -312,7 +311,7 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
 
     #[test]
     fn malformed_pem_is_not_quoted() {
-        let one_line = SecretRef::Value(r"-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n".into());
+        let one_line = Secret::new(r"-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n".into());
         assert_eq!(private_key(&one_line).expect_err("malformed").message, INVALID_PEM);
         assert_eq!(certificates(&one_line, "cert").expect_err("malformed").message, INVALID_PEM);
     }
@@ -321,12 +320,12 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
     async fn certificate_requires_matching_key() {
         let authority = Authority::new("ours").unwrap();
         let issue = || authority.server(&["db"]).unwrap();
-        let tls = Tls { mode: TlsMode::Require, ca: None, cert: None, key: None };
+        let tls = Tls { mode: TlsMode::Require, ..Tls::default() };
         let connector = TlsConnector::from(TlsPolicy::new(&tls).unwrap().config);
         for shown in [issue(), authority.reissue_as_v1(issue()).unwrap()] {
-            let cert = SecretRef::Value(shown.cert);
+            let cert = Secret::new(shown.cert);
             for (key, key_matches) in [(shown.key, true), (issue().key, false)] {
-                let key = SecretRef::Value(key);
+                let key = Secret::new(key);
                 assert_eq!(identity(&cert, &key).is_ok(), key_matches);
                 let key = ring::sign::any_supported_type(&private_key(&key).unwrap()).unwrap();
                 let held = CertifiedKey::new(certificates(&cert, "cert").unwrap(), key);
@@ -348,7 +347,7 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
     #[test]
     fn client_certificate_without_key_is_rejected() {
         let cert = Some(SecretRef::Value(PEM.into()));
-        let tls = Tls { mode: TlsMode::Require, ca: None, cert, key: None };
+        let tls = Tls { mode: TlsMode::Require, cert, ..Tls::default() };
         assert_eq!(TlsPolicy::new(&tls).expect_err("no key").kind, FaultKind::Configuration);
     }
 }

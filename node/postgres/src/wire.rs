@@ -79,7 +79,7 @@ impl Wire {
         purpose: Purpose,
     ) -> Result<Self, Fault> {
         let mut wire = Self::new(login, host, transport);
-        wire.pid = login::log_in(&mut wire, login, purpose).await?;
+        wire.pid = login::log_in(&mut wire, login, host, purpose).await?;
         Ok(wire)
     }
 

@@ -1,19 +1,20 @@
 //! Sends requests to the first URL of a registry that answers, with its credentials.
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tidewire_login::{Certificates, http, oauth};
 use tidewire_shared::spec::SchemaRegistry;
-use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
+use tidewire_shared::{Fault, FaultKind, Secret};
 use ureq::Agent;
-use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const SECTION: &str = "format.schemaRegistry";
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 const MESSAGE_CHARS_MAX: usize = 600;
+/// The headers in which Confluent Cloud's registry expects the extensions of an OAuth login.
+const EXTENSION_HEADERS: [(&str, &str); 2] =
+    [("logicalCluster", "target-sr-cluster"), ("identityPoolId", "confluent-identity-pool-id")];
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 #[derive(Clone, Debug)]
@@ -50,22 +51,7 @@ impl Response {
 
 impl Http {
     pub(crate) fn new(settings: &SchemaRegistry) -> Result<Self, Fault> {
-        let roots = settings.ca.as_ref().map(|ca| certificates(ca, "ca")).transpose()?;
-        let mut tls = TlsConfig::builder()
-            .root_certs(roots.map_or(RootCerts::WebPki, |it| RootCerts::new_with_certs(&it)));
-        if let Some((cert, key)) = settings.cert.as_ref().zip(settings.key.as_ref()) {
-            let key = PrivateKey::from_pem(tidewire_secret::resolve(key)?.expose().as_bytes())
-                .map_err(|_| invalid_pem("key"))?;
-            tls = tls
-                .client_cert(Some(ClientCert::new_with_certs(&certificates(cert, "cert")?, key)));
-        }
-        let config = Agent::config_builder()
-            .tls_config(tls.build())
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .timeout_global(Some(TIMEOUT))
-            .user_agent(concat!("tidewire/", env!("CARGO_PKG_VERSION")));
+        let config = http::client(&Certificates::of_registry(settings, SECTION)?, SECTION)?;
         Ok(Self { agent: config.build().new_agent(), settings: settings.clone() })
     }
 
@@ -80,13 +66,14 @@ impl Http {
             let url = format!("{}{path}", base.trim().trim_end_matches('/'));
             problem = match self.send_to(&url, body, authorization.as_ref()) {
                 Ok(Response { status: 401, .. }) => {
+                    self.settings.oauth.iter().for_each(oauth::report_rejection);
                     return Err(Fault::new(
                         FaultKind::TargetLogin,
                         self.object(),
                         "rejected the credentials",
                     )
                     .remedy(
-                        "correct the user and password, or the token, in format.schemaRegistry",
+                        "correct the user and password, the token or oauth in format.schemaRegistry",
                     ));
                 }
                 Ok(response @ Response { status: 408 | 429 | 500.., .. }) => format!(
@@ -104,7 +91,13 @@ impl Http {
 
     /// Reads the secret for each request, so that a rotated token is used at once.
     fn authorization(&self) -> Result<Option<Secret>, Fault> {
-        let SchemaRegistry { user, password, token, .. } = &self.settings;
+        let SchemaRegistry { user, password, token, oauth, .. } = &self.settings;
+        if let Some(settings) = oauth {
+            return Ok(Some(Secret::new(format!(
+                "Bearer {}",
+                oauth::token(settings)?.value.expose()
+            ))));
+        }
         let Some(secret) = password.as_ref().or(token.as_ref()) else { return Ok(None) };
         let secret = tidewire_secret::resolve(secret)?;
         Ok(Some(Secret::new(match user {
@@ -125,6 +118,13 @@ impl Http {
         if let Some(authorization) = authorization {
             request = request.header("authorization", authorization.expose());
         }
+        for (extension, header) in EXTENSION_HEADERS {
+            if let Some(value) =
+                self.settings.oauth.as_ref().and_then(|it| it.extensions.get(extension))
+            {
+                request = request.header(header, value);
+            }
+        }
         let mut response = match body {
             Some(body) => self
                 .agent
@@ -137,20 +137,4 @@ impl Http {
             body: serde_json::from_slice(&body).unwrap_or_default(),
         })
     }
-}
-
-fn certificates(pem: &SecretRef, key: &str) -> Result<Vec<Certificate<'static>>, Fault> {
-    let pem = tidewire_secret::resolve(pem)?;
-    let certificates = parse_pem(pem.expose().as_bytes()).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
-    });
-    Some(certificates.collect::<Vec<_>>())
-        .filter(|it| !it.is_empty())
-        .ok_or_else(|| invalid_pem(key))
-}
-
-fn invalid_pem(key: &str) -> Fault {
-    Fault::new(FaultKind::Configuration, format!("format.schemaRegistry.{key}"), "is not valid PEM")
-        .remedy("provide it in PEM format, without a passphrase")
 }

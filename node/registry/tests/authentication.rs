@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,6 +16,9 @@ use serde_json::{Value, json};
 use tidewire_registry::Registry;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::authority::Authority;
+use tidewire_testbed::servers::identity_provider::{
+    Answer, CLIENT_ID, CLIENT_SECRET, IdentityProvider,
+};
 
 /// Accepts the password `secret` of `user`, and the token `token`. Returns the URL.
 fn serve(authority: &Authority) -> String {
@@ -64,6 +68,11 @@ fn password_token_and_certificates_are_used() {
     let token = json!({"value": "token"});
     assert_eq!(check(json!({"user": "user", "password": {"value": "secret"}})), Ok(()));
     assert_eq!(check(json!({"token": token})), Ok(()));
+
+    let provider = IdentityProvider::start(Duration::from_secs(3_600)).unwrap();
+    provider.state().answer = Answer::Opaque("token".to_owned());
+    let oauth = json!({"tokenUrl": provider.url, "clientId": CLIENT_ID, "clientSecret": {"value": CLIENT_SECRET}});
+    assert_eq!(check(json!({"oauth": oauth})), Ok(()));
 
     let rejected = check(json!({"token": {"value": "swordfish"}})).unwrap_err();
     assert!(rejected.kind == FaultKind::TargetLogin && !rejected.to_string().contains("swordfish"));

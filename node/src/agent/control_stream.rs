@@ -54,17 +54,19 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
         Ok(response) => response.into_inner(),
         Err(status) => return redirect_or_error(&status),
     };
-    Session {
-        agent,
-        expected_cluster,
-        out,
-        heartbeats: 0,
-        sent,
-        lease_ms: 0,
-        last_ack: Instant::now(),
-        period: DEFAULT_HEARTBEAT_INTERVAL,
-    }
-    .run(inbound, endpoint, channel)
+    Box::pin(
+        Session {
+            agent,
+            expected_cluster,
+            out,
+            heartbeats: 0,
+            sent,
+            lease_ms: 0,
+            last_ack: Instant::now(),
+            period: DEFAULT_HEARTBEAT_INTERVAL,
+        }
+        .run(inbound, endpoint, channel),
+    )
     .await
 }
 

@@ -156,6 +156,7 @@ mod tests {
             database: None,
             user: "nobody".into(),
             password: None,
+            password_token: None,
             tls: Tls::default(),
             flavor: Flavor::default(),
         });

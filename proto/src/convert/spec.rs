@@ -4,21 +4,24 @@
 //! zero that release 0.1.0 accepted keeps its meaning, so a field has a default only if its zero
 //! was rejected or had no effect.
 
+use std::collections::BTreeMap;
+
 use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::{
-    AddedField, AtLimit, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression,
+    AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression,
     CreateTopics, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered, Delivery, Encoding,
     ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind, HashAlgorithm, Heartbeat,
     HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource,
-    KafkaStart, KafkaTarget, KafkaTask, KeyChange, Limits, Managed, Mask, MaskHash, MessageRecords,
-    NameAdjustment, NamePattern, NameRegex, NewTopics, ObjectRule, OnDrift, Operations, Outbox,
-    OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource, PostgresTask, RecordKey,
-    Rename, Retry, Sasl, SaslMechanism, SaslPassword, SchemaChanges, SchemaRegistry,
-    SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt,
-    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
-    TlsMode, TopicChange, TopicRewrite, TopicRule, TransactionRecords, WalBudget,
+    KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits, Managed, Mask, MaskHash,
+    MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule, OnDrift,
+    Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource,
+    PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges,
+    SchemaRegistry, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode,
+    StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
+    TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite, TopicRule,
+    TransactionRecords, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -121,15 +124,53 @@ map_value!(CreateTopics => pb::CreateTopics,
     })
 });
 map_message!(KafkaSecurity => pb::KafkaSecurity {
-    protocol, sasl, ca, cert, key, skip_hostname_verification,
+    protocol, sasl, ca, cert, key, ca_password, key_password, skip_hostname_verification,
 });
 map_enum!(SecurityProtocol => pb::SecurityProtocol, [Plaintext, Ssl, SaslPlaintext, SaslSsl]);
+
+// Logins.
+
 map_value!(Sasl => pb::Sasl,
-    |sasl| match sasl { Self::Password(login) => login.encode() },
-    |wire, decoder| SaslPassword::decode(wire, decoder).map(Self::Password)
+    |sasl| SaslKeys::from(sasl).encode(),
+    |wire, decoder| {
+        let keys = SaslKeys::decode(wire, decoder)?;
+        decoder.check(keys.try_into())
+    }
 );
-map_message!(SaslPassword => pb::Sasl { mechanism, user, password });
-map_enum!(required SaslMechanism => pb::SaslMechanism, [Plain, ScramSha256, ScramSha512]);
+map_message!(SaslKeys => pb::Sasl { mechanism, user, password, oauth, aws_iam, kerberos });
+map_enum!(required SaslMechanism => pb::SaslMechanism,
+    [Plain, ScramSha256, ScramSha512, OauthBearer, AwsMskIam, Gssapi]
+);
+map_oneof!(TokenSource => pb::token_source::Kind,
+    [OAuth as Oauth = "oauth", AwsIam as AwsIam = "aws_iam"]
+);
+map_value!(TokenSource => Box<pb::TokenSource>,
+    |source| Box::new(pb::TokenSource { kind: source.encode() }),
+    |wire, decoder| Self::decode(wire.kind, decoder)
+);
+map_value!(OAuth => Box<pb::OAuth>,
+    |it| Box::new(it.into()),
+    |wire, decoder| Self::decode(*wire, decoder)
+);
+map_value!(AwsIam => Box<pb::AwsIam>,
+    |it| Box::new(it.into()),
+    |wire, decoder| Self::decode(*wire, decoder)
+);
+map_message!(OAuth => pb::OAuth {
+    token_url, client_id, client_secret, scope, token, extensions, ca, ca_password,
+});
+// A map field would cost the released messages that contain it their `Eq` and `Hash`.
+map_value!(BTreeMap<String, String> => Vec<String>,
+    |map| map.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+    |wire, decoder| {
+        let pair = |text: &String| text.split_once('=').map(|(name, value)| (name.into(), value.into()));
+        decoder.check(wire.iter().map(pair).collect::<Option<_>>().ok_or("needs the form NAME=VALUE"))
+    }
+);
+map_message!(AwsIam => pb::AwsIam { region, role, access_key_id, secret_access_key, session_token });
+map_message!(Kerberos => pb::Kerberos {
+    principal, keytab, service_name = Self::default_service_name(),
+});
 
 // CDC tasks.
 
@@ -160,15 +201,15 @@ map_value!(BadRecord => String,
 );
 
 map_message!(PostgresSource => pb::PostgresSource {
-    connection, hosts, database, user, password, tls, flavor,
+    connection, hosts, database, user, password, password_token, tls, flavor,
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
     slot_failover, heartbeat, wal_budget,
-});
+} prepare one_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
 map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);
-map_message!(Tls => pb::Tls { mode, ca, cert, key });
+map_message!(Tls => pb::Tls { mode, ca, cert, key, ca_password, key_password });
 map_enum!(TlsMode => pb::TlsMode, [Disable, Prefer, Require, VerifyCa, VerifyFull]);
 map_message!(Heartbeat => pb::Heartbeat {
     mode, interval as interval_ms = Self::default().interval, table,
@@ -240,7 +281,7 @@ map_message!(DebeziumOptions => pb::DebeziumOptions {
 map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
 map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);
 map_message!(SchemaRegistry => pb::SchemaRegistry {
-    url, register = true, user, password, token, ca, cert, key,
+    url, register = true, user, password, token, oauth, ca, cert, key, ca_password, key_password,
 });
 map_value!(bool => Option<bool>, |value| Some(value), |wire, _| wire);
 map_enum!(NameAdjustment => pb::NameAdjustment, [Auto, None, Avro, AvroUnicode]);
@@ -367,8 +408,8 @@ map_oneof!(Endpoint => connection::connection::Endpoint,
     [Postgres as Postgres = "postgres", Kafka as Kafka = "kafka"]
 );
 map_message!(PostgresEndpoint => connection::PostgresEndpoint {
-    hosts, database, user, password, tls, flavor,
-});
+    hosts, database, user, password, password_token, tls, flavor,
+} prepare one_endpoint_password);
 map_message!(KafkaEndpoint => connection::KafkaEndpoint { brokers, security, properties });
 
 // Channels.
@@ -381,3 +422,23 @@ map_message!(Webhook => alert::Webhook { url, shape, sign, ca });
 map_enum!(Shape => alert::Shape, [Plain, Slack, DingTalk, Feishu, WeCom]);
 map_message!(Mail => alert::Mail { server, security, user, password, from, to, ca });
 map_enum!(MailSecurity => alert::MailSecurity, [StartTls, Tls, None]);
+
+fn one_source_password(wire: pb::PostgresSource, decoder: &mut Decoder) -> pb::PostgresSource {
+    one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
+    wire
+}
+
+fn one_endpoint_password(
+    wire: connection::PostgresEndpoint,
+    decoder: &mut Decoder,
+) -> connection::PostgresEndpoint {
+    one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
+    wire
+}
+
+fn one_password(has_both: bool, decoder: &mut Decoder) {
+    decoder.constrain(
+        "password_token",
+        if has_both { Err("cannot be combined with password") } else { Ok(()) },
+    );
+}

@@ -129,7 +129,9 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     let mut values = Map::new();
     // A key that depends on the value of another is read after it.
     let mut keys: Vec<_> = keys(schema).collect();
-    keys.sort_by_key(|(_, key)| key.get(ONLY_WITH).is_some());
+    let condition =
+        |key: &&Value| key[ONLY_WITH]["key"].as_str().map(|it| &schema["properties"][it]);
+    keys.sort_by_key(|(_, key)| std::iter::successors(Some(*key), condition).count());
     for (name, key) in keys {
         let sibling = key[ONLY_WITH]["key"].as_str();
         if sibling

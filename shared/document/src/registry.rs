@@ -198,13 +198,14 @@ impl Steps<'_> {
         })
     }
 
-    /// Moves the keys of the nested `field` up into this section. They inherit its `only_with`.
+    /// Moves the keys of the nested `field` up into this section. Those without an `only_with` inherit its.
     pub(crate) fn flatten<T: JsonSchema>(mut self, field: &'static str) -> Self {
         let nested = T::json_schema(self.generator).to_value();
         let outer = schema::remove_key(self.schema(), field);
         for (key, schema) in schema::keys(&nested) {
             self.schema()["properties"][key] = schema.clone();
-            self.schema()["properties"][key][ONLY_WITH] = outer[ONLY_WITH].clone();
+            self.schema()["properties"][key][ONLY_WITH] =
+                schema.get(ONLY_WITH).unwrap_or_else(|| &outer[ONLY_WITH]).clone();
         }
         schema::strings(&nested["required"])
             .into_iter()

@@ -7,6 +7,7 @@ mod cdc;
 mod copy;
 mod debezium;
 mod kafka;
+mod login;
 mod objects;
 mod postgres;
 mod secret;
@@ -54,6 +55,7 @@ pub(crate) fn register(types: &mut Registry) {
     copy::register(types);
     debezium::register(types);
     kafka::register(types);
+    login::register(types);
     objects::register(types);
     postgres::register(types);
     secret::register(types);

@@ -12,6 +12,7 @@ use super::{Document, Explained};
 mod channels;
 mod connections;
 mod input;
+mod logins;
 mod reference;
 mod refusals;
 mod settings;

@@ -1,13 +1,11 @@
 //! The properties of Kafka's Java clients.
 
-use fancy_regex::Regex;
 use serde_json::{Value, json};
 
+use crate::login;
 use crate::translation::Translation;
 
 pub(crate) const TUNING: &str = "they tune Kafka's Java client";
-const AS_PEM: &str =
-    "export the store as PEM with keytool or openssl, then set the type to PEM and name that file";
 
 pub(crate) fn is_connection_setting(name: &str) -> bool {
     ["bootstrap.servers", "security.protocol", "sasl.", "ssl."]
@@ -29,7 +27,7 @@ pub(crate) fn translate(it: &mut Translation<'_>, prefix: &str, side: &str) {
     let protocol = it.choice(&key("security.protocol"), &protocols).filter(|it| *it != "plaintext");
     it.set(&format!("{side}.security.protocol"), protocol, &key("security.protocol"));
     if protocol.is_some_and(|it| it.starts_with("sasl")) {
-        login(it, prefix, side);
+        login::translate(it, prefix, side, &servers);
     }
     if protocol.is_some_and(|it| it.ends_with("ssl")) {
         certificates(it, prefix, &format!("{side}.security"), side);
@@ -70,44 +68,6 @@ fn producer(it: &mut Translation<'_>, prefix: &str) {
     );
 }
 
-fn login(it: &mut Translation<'_>, prefix: &str, side: &str) {
-    let (mechanism, key) = (format!("{prefix}sasl.mechanism"), format!("{prefix}sasl.jaas.config"));
-    if !it.has(&mechanism) {
-        it.add(&mechanism, &mechanism, "GSSAPI");
-    }
-    let chosen =
-        it.choice(&mechanism, &["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"].map(|it| (it, it)));
-    it.set(&format!("{side}.security.mechanism"), chosen, &mechanism);
-    let mut module = it.raw(&key).unwrap_or_default();
-    if !module.contains("password") {
-        module = it.resolve(&key, &module).unwrap_or_default();
-    }
-    match (option(&module, "username"), option(&module, "password")) {
-        (Some(user), Some(password)) => {
-            let (user, password) = (
-                it.resolve(&key, &user),
-                it.secret_of(&key, &password, &format!("{side}-password")),
-            );
-            it.set(&format!("{side}.security.user"), user, &key);
-            it.set(&format!("{side}.security.password"), password, &key);
-        }
-        _ if chosen.is_some() => it.refuse(
-            &key,
-            "has no username and password",
-            "add the login module with both options",
-        ),
-        _ => {}
-    }
-}
-
-/// Returns an option of a JAAS login module.
-fn option(module: &str, name: &str) -> Option<String> {
-    let syntax = format!(r#"\b{name}\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#);
-    let groups = Regex::new(&syntax).ok()?.captures(module).ok()??;
-    let value = groups.iter().skip(1).flatten().next()?.as_str();
-    Some(value.split(r"\\").map(|it| it.replace("\\\"", "\"")).collect::<Vec<_>>().join(r"\"))
-}
-
 /// Translates the trust store and the key store into `ca`, `cert` and `key` of a section.
 pub(crate) fn certificates(it: &mut Translation<'_>, prefix: &str, section: &str, purpose: &str) {
     let key = |name: &str| format!("{prefix}ssl.{name}");
@@ -119,21 +79,33 @@ pub(crate) fn certificates(it: &mut Translation<'_>, prefix: &str, section: &str
         let secret = it.secret(&key(name), &format!("{purpose}-{field}"));
         it.set(&format!("{section}.{field}"), secret, &key(name));
     }
-    for (store, fields) in [("truststore", &["ca"][..]), ("keystore", &["cert", "key"])] {
-        let is_pem = it
-            .text(&key(&format!("{store}.type")))
-            .is_some_and(|it| it.eq_ignore_ascii_case("pem"));
+    for (store, fields, password) in
+        [("truststore", &["ca"][..], "caPassword"), ("keystore", &["cert", "key"], "keyPassword")]
+    {
+        let is_pem = it.choice(
+            &key(&format!("{store}.type")),
+            &[("PEM", true), ("JKS", false), ("PKCS12", false)],
+        );
         let location = key(&format!("{store}.location"));
-        match it.text(&location) {
-            Some(path) if is_pem => fields
-                .iter()
-                .for_each(|field| it.set(&format!("{section}.{field}"), file(&path), &location)),
-            Some(_) => it.refuse(&location, "is a Java key store, which tasks cannot read", AS_PEM),
-            None => {}
+        let Some(path) = it.text(&location) else { continue };
+        fields
+            .iter()
+            .for_each(|field| it.set(&format!("{section}.{field}"), file(&path), &location));
+        if is_pem != Some(true) {
+            let own = Some(key("key.password")).filter(|name| {
+                store == "keystore" && it.peek(name).is_some_and(|it| !it.is_empty())
+            });
+            let name = own.unwrap_or_else(|| key(&format!("{store}.password")));
+            let secret = it.secret(&name, &format!("{purpose}-{store}"));
+            it.set(&format!("{section}.{password}"), secret, &name);
         }
     }
     if !it.document.get(&format!("{section}.key")).is_null() {
-        it.only_default(&key("key.password"), "", "use a key without a passphrase");
+        it.only_default(
+            &key("key.password"),
+            "",
+            "use a key without a passphrase, or a PKCS#12 store",
+        );
     }
 }
 

@@ -100,8 +100,15 @@ fn source(it: &mut Translation<'_>) {
             false => it.copy(key, &format!("source.tls.{field}")),
         }
     }
-    if it.document.get("source.tls.key").is_string() {
-        it.warn("database.sslkey: tasks read keys as PEM; convert a DER key with `openssl pkey -inform DER`");
+    let key = it.document.get("source.tls.key").as_str().map(str::to_owned);
+    if let Some(store) =
+        key.as_ref().filter(|path| path.ends_with(".p12") || path.ends_with(".pfx"))
+    {
+        it.set("source.tls.cert", store, "database.sslkey");
+        let password = it.secret("database.sslpassword", "keystore");
+        it.set("source.tls.keyPassword", password, "database.sslpassword");
+    } else if key.is_some() {
+        it.warn("database.sslkey: tasks read keys as PEM or PKCS#12; convert a DER key with `openssl pkey -inform DER`");
     }
 }
 

@@ -9,6 +9,7 @@ mod client;
 mod debezium;
 mod document;
 mod file;
+mod login;
 mod mirror;
 mod reference;
 mod strimzi;

@@ -40,10 +40,7 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
     set("group.id", default_group.to_owned());
     set("offset.storage.topic", format!("{default_group}-offsets"));
     set("status.storage.topic", format!("{default_group}-status"));
-    let secret = |source: &Value, key: &str| {
-        let [name, key] = ["secretName", key].map(|it| source[it].as_str().unwrap_or_default());
-        format!("${{secrets:{name}:{key}}}")
-    };
+
     let (login, uses_tls) = (&spec["authentication"], spec.get("tls").is_some());
     let mechanism = login["type"].as_str().filter(|it| *it != "tls");
     let protocol = match (mechanism, uses_tls) {
@@ -58,8 +55,7 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
             "sasl.mechanism",
             if mechanism == "oauth" { "OAUTHBEARER".to_owned() } else { mechanism.to_uppercase() },
         );
-        let password = secret(&login["passwordSecret"], "password");
-        set("sasl.jaas.config", format!("username={} password=\"{password}\"", login["username"]));
+        set("sasl.jaas.config", login_module(login));
     }
     if let Some(certificate) = spec["tls"]["trustedCertificates"].get(0) {
         set("ssl.truststore.certificates", secret(certificate, "certificate"));
@@ -77,6 +73,39 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
     ];
     properties.extend(renamed(prefix, spec, &names));
     properties
+}
+
+/// Returns a reference to the entry of a Kubernetes secret that `source` names under `key`.
+fn secret(source: &Value, key: &str) -> String {
+    let [name, key] = ["secretName", key].map(|it| source[it].as_str().unwrap_or_default());
+    format!("${{secrets:{name}:{key}}}")
+}
+
+/// Returns the options of the JAAS login module.
+fn login_module(login: &Value) -> String {
+    let texts = [
+        ("username", "username"),
+        ("tokenEndpointUri", "oauth.token.endpoint.uri"),
+        ("clientId", "oauth.client.id"),
+        ("scope", "oauth.scope"),
+        ("audience", "oauth.audience"),
+        ("accessTokenLocation", "oauth.access.token.location"),
+        ("clientAssertionLocation", "oauth.client.assertion.location"),
+    ];
+    let secrets = [
+        ("/passwordSecret", "password", "password"),
+        ("/clientSecret", "key", "oauth.client.secret"),
+        ("/accessToken", "key", "oauth.access.token"),
+        ("/refreshToken", "key", "oauth.refresh.token"),
+        ("/clientAssertion", "key", "oauth.client.assertion"),
+        ("/tlsTrustedCertificates/0", "certificate", "oauth.ssl.truststore.certificates"),
+    ];
+    let mut options = renamed("", login, &texts);
+    options.extend(secrets.iter().filter_map(|(path, key, name)| {
+        Some(((*name).to_owned(), secret(login.pointer(path)?, key)))
+    }));
+    options.extend(flat("oauth.sasl.extension.", &login["saslExtensions"]));
+    options.into_iter().map(|(name, value)| format!("{name}={} ", Value::from(value))).collect()
 }
 
 fn mirrors(spec: &Value) -> Properties {

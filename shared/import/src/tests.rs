@@ -330,3 +330,54 @@ fn mirror_that_changes_records_is_refused() {
         "{problems}"
     );
 }
+
+#[test]
+fn logins_and_key_stores_are_translated() {
+    let security = |lines: &str| {
+        let lines = format!("security.protocol=SASL_SSL\n{lines}");
+        let lines: String =
+            lines.lines().map(|it| format!("producer.override.{}\n", it.trim())).collect();
+        let import = run(&format!("{CONNECTOR}{lines}"), "3.7").unwrap();
+        assert!(!format!("{import:?}{}", import.yaml()).contains("fish"));
+        import.tasks[0].document.get("target.security").clone()
+    };
+    let oauth = security(
+        r#"sasl.mechanism=OAUTHBEARER
+        sasl.login.callback.handler.class=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler
+        sasl.oauthbearer.token.endpoint.url=https://id/token
+        sasl.jaas.config=OAuthBearerLoginModule required clientId='a' clientSecret="swordfish" scope="b c" extension_logicalCluster="lkc";
+        ssl.truststore.location=/trust.jks
+        ssl.keystore.location=/keys.jks
+        ssl.keystore.password=${env:STORE}
+        ssl.key.password=${env:KEY}"#,
+    );
+    assert_eq!(
+        oauth,
+        json!({
+            "protocol": "sasl_ssl", "mechanism": "OAUTHBEARER",
+            "oauth": {
+                "tokenUrl": "https://id/token", "clientId": "a", "scope": "b c", "extensions": {"logicalCluster": "lkc"},
+                "clientSecret": {"secret": "orders-cdc-target-client-secret"},
+            },
+            "ca": {"file": "/trust.jks"}, "cert": {"file": "/keys.jks"}, "key": {"file": "/keys.jks"}, "keyPassword": {"env": "KEY"},
+        })
+    );
+    let file = security(
+        "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=file:///run/token",
+    );
+    assert_eq!(file["oauth"], json!({"token": {"file": "/run/token"}}));
+    let msk = security(
+        r#"sasl.mechanism=AWS_MSK_IAM
+        bootstrap.servers=b-1.shop.a1.c2.kafka.eu-west-1.amazonaws.com:9098
+        sasl.jaas.config=IAMLoginModule required awsRoleArn="arn:aws:iam::1:role/a";"#,
+    );
+    assert_eq!(msk["awsIam"], json!({"region": "eu-west-1", "role": "arn:aws:iam::1:role/a"}));
+    let kerberos = security(
+        r#"sasl.kerberos.service.name=broker
+        sasl.jaas.config=Krb5LoginModule required useKeyTab=true keyTab="/a.keytab" principal="a@B";"#,
+    );
+    assert_eq!(
+        kerberos["kerberos"],
+        json!({"principal": "a@B", "keytab": "/a.keytab", "serviceName": "broker"})
+    );
+}

@@ -17,6 +17,9 @@ const OWN_VARIABLES: [&str; 2] = ["TIDEWIRE_TOKEN", "TIDEWIRE_JOIN_TOKEN"];
 #[derive(Clone, Debug, Default)]
 pub struct AllowList {
     restricted: bool,
+    /// Whether documents come from other people, who must not act as this machine.
+    is_server: bool,
+    has_cloud_identity: bool,
     files: Vec<PathBuf>,
     variables: Vec<String>,
     own_files: Vec<PathBuf>,
@@ -76,7 +79,24 @@ impl AllowList {
             );
         }
         let (files, variables) = (files.to_vec(), variables.to_vec());
-        Ok(Self { restricted, files, variables, own_files: Vec::new() })
+        Ok(Self { restricted, is_server: true, files, variables, ..Self::default() })
+    }
+
+    /// Sets whether a server's own cloud identity may be used.
+    #[must_use]
+    pub fn with_cloud_identity(self, has_cloud_identity: bool) -> Self {
+        Self { has_cloud_identity, ..self }
+    }
+
+    pub(crate) fn allows_cloud_identity(&self) -> bool {
+        self.has_cloud_identity || !self.is_server
+    }
+
+    pub(crate) fn check_keytab(&self, path: &Path) -> Result<PathBuf, Refusal> {
+        if self.is_server {
+            self.resolve_listed(path)?;
+        }
+        self.check_file(path)
     }
 
     /// Excludes the server's own keys and data, under any name and whatever the list allows.

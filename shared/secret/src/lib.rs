@@ -2,12 +2,13 @@
 //!
 //! Every file and environment variable that a document names is read here, including certificates
 //! and keys, which the client libraries receive as text. An [`AllowList`] therefore covers them all.
+//! Keytabs and cloud identities, which libraries read themselves, are only checked here.
 
 mod allow_list;
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
@@ -30,6 +31,11 @@ pub enum Reader {
 }
 
 impl Reader {
+    fn file_fault(self, path: &str, refusal: &Refusal) -> Fault {
+        let allow = "use an absolute path without `..`, and add the file or the target of its link to allowFiles (--allow-file)";
+        self.fault(format!("file {path}"), refusal, allow)
+    }
+
     /// Builds the error for `object`. `allow` explains how to add it to the allow list.
     fn fault(self, object: String, refusal: &Refusal, allow: &str) -> Fault {
         let (role, required_on) = match self {
@@ -77,7 +83,54 @@ pub fn restrict_node(allowed: AllowList) -> Result<(), Fault> {
 /// # Errors
 /// See [`resolve_by`].
 pub fn resolve(reference: &SecretRef) -> Result<Secret, Fault> {
-    resolve_by(Reader::Node, NODE_ALLOW_LIST.get_or_init(AllowList::default), reference)
+    resolve_by(Reader::Node, node_allow_list(), reference)
+}
+
+/// Like [`resolve`], but returns the exact content of a file, which need not be text.
+///
+/// # Errors
+/// See [`resolve_by`].
+pub fn resolve_bytes(reference: &SecretRef) -> Result<Vec<u8>, Fault> {
+    match reference {
+        SecretRef::File(path) => read_bytes(node_allow_list(), Path::new(path))
+            .map_err(|refusal| Reader::Node.file_fault(path, &refusal)),
+        _ => resolve(reference).map(|text| text.expose().as_bytes().to_vec()),
+    }
+}
+
+/// Returns the path under which a library may open a keytab. A server must list it, even if it allows all
+/// other files.
+///
+/// # Errors
+/// `NodeState` if the file is not allowed or not readable.
+pub fn check_keytab(path: &str) -> Result<PathBuf, Fault> {
+    let readable = |path: PathBuf| Ok(File::open(&path).map(|_| path)?);
+    node_allow_list().check_keytab(Path::new(path)).and_then(readable).map_err(|refusal| {
+        let fault = Reader::Node.file_fault(path, &refusal);
+        match refusal {
+            Refusal::NotListed => fault.remedy(
+                "add the keytab to allowFiles (--allow-file) on every node that may run the task",
+            ),
+            _ => fault,
+        }
+    })
+}
+
+/// Checks that documents may log in with this machine's own cloud identity.
+///
+/// # Errors
+/// `NodeState` if they may not.
+pub fn check_cloud_identity() -> Result<(), Fault> {
+    if node_allow_list().allows_cloud_identity() {
+        return Ok(());
+    }
+    Err(Fault::new(FaultKind::NodeState, "the AWS identity", "is not allowed by this node's configuration").remedy(
+        "set allowCloudIdentity (--allow-cloud-identity) on every node that may run the task, or set awsIam.accessKeyId and secretAccessKey",
+    ))
+}
+
+fn node_allow_list() -> &'static AllowList {
+    NODE_ALLOW_LIST.get_or_init(AllowList::default)
 }
 
 /// Resolves a secret from an environment variable, a file (without its trailing newline) or an
@@ -97,11 +150,9 @@ pub fn resolve_by(
             let allow = "add it to allowEnv (--allow-env)";
             reader.fault(format!("environment variable {name}"), &refusal, allow)
         }),
-        SecretRef::File(path) => read_file(allowed, Path::new(path)).map_err(|refusal| {
-            let allow = "use an absolute path without `..`, and add the file or the target of its \
-                         link to allowFiles (--allow-file)";
-            reader.fault(format!("file {path}"), &refusal, allow)
-        }),
+        SecretRef::File(path) => {
+            read_file(allowed, Path::new(path)).map_err(|refusal| reader.file_fault(path, &refusal))
+        }
         SecretRef::Stored(name) => {
             let message = "is stored by the coordinators, which release it only to nodes";
             Err(Fault::new(FaultKind::Configuration, format!("secret {name}"), message).remedy(
@@ -118,13 +169,16 @@ fn read_variable(allowed: &AllowList, name: &str) -> Result<String, Refusal> {
     std::env::var(name).map_err(|_| Refusal::Unset)
 }
 
-fn read_file(allowed: &AllowList, path: &Path) -> Result<String, Refusal> {
+fn read_bytes(allowed: &AllowList, path: &Path) -> Result<Vec<u8>, Refusal> {
     let mut file = File::open(allowed.check_file(path)?)?.take(FILE_BYTES_MAX + 1);
-    let mut text = String::new();
-    file.read_to_string(&mut text)?;
-    if file.limit() == 0 {
-        return Err(Refusal::Unreadable(ErrorKind::FileTooLarge));
-    }
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 { Err(Refusal::Unreadable(ErrorKind::FileTooLarge)) } else { Ok(bytes) }
+}
+
+fn read_file(allowed: &AllowList, path: &Path) -> Result<String, Refusal> {
+    let text = String::from_utf8(read_bytes(allowed, path)?)
+        .map_err(|_| Refusal::Unreadable(ErrorKind::InvalidData))?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::NameRegex;
+use super::OAuth;
 use crate::schema::{Pem, RegistryUrl, Topic, between, needs};
 use crate::secret::SecretRef;
 use crate::unit::Period;
@@ -103,15 +104,26 @@ pub struct SchemaRegistry {
     pub password: Option<SecretRef>,
     /// Bearer token.
     pub token: Option<SecretRef>,
-    /// Certificates to trust, PEM; the public authorities when absent.
+    /// The source of bearer tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oauth: Option<OAuth>,
+    /// Certificates to trust, as PEM or a Java trust store; the public authorities when absent.
     #[schemars(with = "Option<Pem>")]
     pub ca: Option<SecretRef>,
-    /// Client certificate, PEM.
+    /// Client certificate, as PEM or a Java key store.
     #[schemars(with = "Option<Pem>", transform = needs("key"))]
     pub cert: Option<SecretRef>,
-    /// Key of the client certificate, PEM.
+    /// Key of the client certificate, as PEM or the same key store.
     #[schemars(with = "Option<Pem>", transform = needs("cert"))]
     pub key: Option<SecretRef>,
+    /// Password of the trust store in `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("ca"))]
+    pub ca_password: Option<SecretRef>,
+    /// Password of the key in the key store that `cert` and `key` name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("key"))]
+    pub key_password: Option<SecretRef>,
 }
 
 impl SchemaRegistry {

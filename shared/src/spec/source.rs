@@ -3,10 +3,12 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::TableName;
+use super::{TableName, TokenSource};
 use crate::fault::{Fault, FaultKind};
 use crate::id::ConnectionName;
-use crate::schema::{Database, Hosts, Pem, Slot, between, inline_only, needs, only_with};
+use crate::schema::{
+    Database, Hosts, Pem, RolePassword, Slot, between, inline_only, needs, only_with,
+};
 use crate::secret::SecretRef;
 use crate::unit::{ByteSize, Period};
 
@@ -29,9 +31,13 @@ pub struct PostgresSource {
     #[serde(default)]
     #[schemars(!default, transform = inline_only())]
     pub user: String,
-    /// The role's password, if any.
-    #[schemars(transform = inline_only())]
+    /// The role's password, or the source of tokens that replace it.
+    #[schemars(with = "Option<RolePassword>", transform = inline_only())]
     pub password: Option<SecretRef>,
+    /// The source of tokens that replace the password. Documents write it as `password`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub password_token: Option<Box<TokenSource>>,
     /// Encryption of the connection.
     #[serde(default)]
     #[schemars(transform = inline_only())]
@@ -268,16 +274,24 @@ impl SlotFailover {
 pub struct Tls {
     /// Equivalent to libpq's `sslmode`.
     pub mode: TlsMode,
-    /// Certificates to trust, PEM; the system's roots when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's roots when absent.
     #[schemars(with = "Option<Pem>", transform = only_with("mode", TlsMode::VERIFYING))]
     pub ca: Option<SecretRef>,
-    /// Client certificate, PEM.
+    /// Client certificate, as PEM or a Java key store.
     #[schemars(with = "Option<Pem>", transform = needs("key"))]
     #[schemars(transform = only_with("mode", TlsMode::ENCRYPTING))]
     pub cert: Option<SecretRef>,
-    /// Key of the client certificate, PEM.
+    /// Key of the client certificate, as PEM or the same key store.
     #[schemars(with = "Option<Pem>", transform = needs("cert"))]
     pub key: Option<SecretRef>,
+    /// Password of the trust store in `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("ca"))]
+    pub ca_password: Option<SecretRef>,
+    /// Password of the key in the key store that `cert` and `key` name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("key"))]
+    pub key_password: Option<SecretRef>,
 }
 
 /// `sslmode`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{Sasl, SaslKeys};
 use crate::id::ConnectionName;
 use crate::schema::{
     Brokers, Pem, Property, TopicCreation, allowed, inline_only, needs, only_with,
@@ -85,20 +86,28 @@ pub struct KafkaSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
     /// SASL credentials. Present if and only if the protocol uses SASL.
-    #[schemars(with = "Option<SaslPassword>")]
+    #[schemars(with = "Option<SaslKeys>")]
     #[schemars(transform = only_with("protocol", SecurityProtocol::SASL))]
     pub sasl: Option<Sasl>,
-    /// Certificates to trust, PEM; the system's roots when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's roots when absent.
     #[schemars(with = "Option<Pem>", transform = only_with("protocol", SecurityProtocol::TLS))]
     pub ca: Option<SecretRef>,
-    /// Client certificate, PEM.
+    /// Client certificate, as PEM or a Java key store.
     #[schemars(with = "Option<Pem>", transform = needs("key"))]
     #[schemars(transform = only_with("protocol", SecurityProtocol::TLS))]
     pub cert: Option<SecretRef>,
-    /// Key of the client certificate, PEM.
+    /// Key of the client certificate, as PEM or the same key store.
     #[schemars(with = "Option<Pem>", transform = needs("cert"))]
     #[schemars(transform = only_with("protocol", SecurityProtocol::TLS))]
     pub key: Option<SecretRef>,
+    /// Password of the trust store in `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("ca"))]
+    pub ca_password: Option<SecretRef>,
+    /// Password of the key in the key store that `cert` and `key` name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("key"))]
+    pub key_password: Option<SecretRef>,
     /// Accepts a broker certificate for any host name, provided that `ca` signed it. Requires
     /// cluster version 2.
     // Omitted from stored JSON when false, because release 0.1.0 rejects unknown fields.
@@ -114,12 +123,16 @@ impl KafkaSecurity {
         SecurityProtocol::TLS.contains(&self.protocol) && self.ca.is_some()
     }
 
-    /// Returns the principal under Kafka's default mapping, or `None` if it derives from the client
-    /// certificate.
+    /// Returns the principal under Kafka's default mapping, or `None` if it derives from a client
+    /// certificate or a token.
     #[must_use]
     pub fn principal(&self) -> Option<String> {
         match (&self.sasl, self.protocol) {
             (Some(Sasl::Password(login)), _) => Some(format!("User:{}", login.user)),
+            (Some(Sasl::Kerberos(it)), _) => {
+                it.principal.split(['/', '@']).next().map(|name| format!("User:{name}"))
+            }
+            (Some(Sasl::Token(_)), _) => None,
             (None, SecurityProtocol::Ssl) if self.cert.is_some() => None,
             (None, _) => Some("User:ANONYMOUS".to_owned()),
         }
@@ -156,43 +169,6 @@ pub enum SecurityProtocol {
 impl SecurityProtocol {
     const TLS: [Self; 2] = [Self::Ssl, Self::SaslSsl];
     const SASL: [Self; 2] = [Self::SaslSsl, Self::SaslPlaintext];
-}
-
-/// How a client authenticates with SASL, with one variant for each kind of credentials.
-///
-/// JSON has no variant tag. Each variant has a `mechanism` key, whose values identify it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "sasl needs a supported mechanism and its credentials")]
-pub enum Sasl {
-    /// PLAIN or SCRAM.
-    Password(SaslPassword),
-}
-
-/// SASL credentials.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(rename = "Sasl")]
-pub struct SaslPassword {
-    /// Authentication mechanism.
-    pub mechanism: SaslMechanism,
-    /// User name.
-    pub user: String,
-    /// Password.
-    pub password: SecretRef,
-}
-
-/// `sasl.mechanism`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum SaslMechanism {
-    /// Sends the password unhashed.
-    #[serde(rename = "PLAIN")]
-    Plain,
-    /// SCRAM with SHA-256.
-    #[serde(rename = "SCRAM-SHA-256")]
-    ScramSha256,
-    /// SCRAM with SHA-512.
-    #[serde(rename = "SCRAM-SHA-512")]
-    ScramSha512,
 }
 
 /// Compression of record batches.
@@ -278,18 +254,5 @@ pub enum TopicChange {
 impl TopicChange {
     fn is_default(&self) -> bool {
         *self == Self::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_sasl_has_no_variant_tag() {
-        let stored = r#"{"mechanism":"SCRAM-SHA-256","user":"ann","password":{"env":"P"}}"#;
-        let sasl: Sasl = serde_json::from_str(stored).unwrap();
-        assert_eq!(serde_json::to_string(&sasl).unwrap(), stored);
-        assert!(serde_json::from_str::<Sasl>(&stored.replace("SCRAM-SHA-256", "GSSAPI")).is_err());
     }
 }

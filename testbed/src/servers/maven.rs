@@ -243,6 +243,11 @@ pub fn install(programs: &[(&str, &str)]) -> Result<()> {
         .filter(|(program, _)| !installed(program))
         .map(|(_, package)| *package)
         .collect();
+    install_packages(&missing)
+}
+
+/// Installs Debian packages.
+pub(super) fn install_packages(missing: &[&str]) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
@@ -257,7 +262,7 @@ pub fn install(programs: &[(&str, &str)]) -> Result<()> {
         Command::new("apt-get")
             .env("DEBIAN_FRONTEND", "noninteractive")
             .args(["install", "-y", "-qq", "--no-install-recommends"])
-            .args(&missing),
+            .args(missing),
     )
     .map(drop)
 }

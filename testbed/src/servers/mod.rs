@@ -9,11 +9,13 @@ use rand::Rng as _;
 
 pub mod cache;
 pub mod connect;
+pub mod identity_provider;
 pub mod java;
 pub mod kafka;
 pub mod kafka_admin;
 mod kafka_plan;
 pub mod kafka_security;
+pub mod kerberos;
 pub mod mail;
 pub mod maven;
 pub mod mirror;

@@ -20,6 +20,9 @@ fn create_kafka_connection(browser: &Browser, side: &str, name: &str) -> Result<
     browser.select("Security protocol", "sasl_ssl")?;
     assert!(browser.offers("Password")?);
     inspect(browser, "connection-kafka")?;
+    browser.select("SASL mechanism", "OAUTHBEARER")?;
+    assert!(browser.offers("Token endpoint")? && !browser.offers("Password")?);
+    inspect(browser, "connection-oauth")?;
     browser.select("Security protocol", "plaintext")?;
     browser.click("Save")
 }

@@ -2,7 +2,9 @@
 
 mod allow_list;
 mod enrollment;
+mod kerberos;
 mod leaks;
+mod login_tokens;
 mod renewal;
 mod revocation;
 mod secrets;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use tidewire_cluster_tests::prelude::*;
-use tidewire_testbed::authority::{Authority, Identity};
+use tidewire_testbed::authority::{Authority, Identity, write_store};
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
@@ -27,6 +27,19 @@ fn write_pem_files(
     keys.join(", ")
 }
 
+/// Like [`write_pem_files`], with Java stores of type `kind`.
+fn write_stores(folder: &Path, kind: &str, authority: &Authority, client: &Identity) -> String {
+    let [trust, keys] = [("trust", None), ("keys", Some(client))].map(|(name, identity)| {
+        let path = folder.join(format!("{name}.{kind}"));
+        write_store(&path, kind, PASSWORD, authority, identity).unwrap();
+        path.display().to_string()
+    });
+    let password = format!("{{value: {PASSWORD}}}");
+    format!(
+        "ca: {trust}, caPassword: {password}, cert: {keys}, key: {keys}, keyPassword: {password}"
+    )
+}
+
 /// Returns the `source` or `target` of a task for the SASL_SSL listener.
 fn with_sasl(folder: &Path, kafka: &SecuredKafka) -> String {
     let files = write_pem_files(folder, "login", &kafka.authority, None);
@@ -38,7 +51,7 @@ fn with_sasl(folder: &Path, kafka: &SecuredKafka) -> String {
 /// Returns the `source` or `target` of a task for the mutual TLS listener.
 fn with_certificate(folder: &Path, kafka: &SecuredKafka) -> String {
     let identity = kafka.authority.client(USER).unwrap();
-    let files = write_pem_files(folder, "mutual", &kafka.authority, Some(&identity));
+    let files = write_stores(folder, "JKS", &kafka.authority, &identity);
     format!("{{brokers: ['127.0.0.1:{}'], security: {{protocol: ssl, {files}}}}}", kafka.mutual)
 }
 
@@ -54,10 +67,13 @@ fn cdc_with_tls_and_sasl_survives_failover() -> Result<()> {
         "hostnossl {} all 127.0.0.1/32 scram-sha-256",
     ])?;
     let identity = authority.client("postgres")?;
-    let files = write_pem_files(folder.path(), "source", &authority, Some(&identity));
+    let sources = [
+        write_pem_files(folder.path(), "source", &authority, Some(&identity)),
+        write_stores(folder.path(), "PKCS12", &authority, &identity),
+    ];
     let targets = [with_sasl, with_certificate].map(|target| target(folder.path(), &secured));
     let kafka = Broker::from(secured.kafka);
-    for (name, target) in ["login", "mutual"].into_iter().zip(targets) {
+    for ((name, target), files) in ["login", "mutual"].into_iter().zip(targets).zip(sources) {
         let keys = format!("source.tls: {{mode: verify-full, {files}}}\ntarget: {target}");
         let builder = CdcTask::named(name).workload().server(&server).kafka(&kafka).with(&keys);
         let mut task = builder.cluster(TestCluster::start(1, 2)).start();

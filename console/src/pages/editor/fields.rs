@@ -1,7 +1,7 @@
 //! The fields of each kind of connection and channel.
 
 use crate::form::Control::{Checkbox, Fixed, List, Map, Pem, Secret, Select, Text};
-use crate::form::{Group, field, group};
+use crate::form::{Field, Group, field, group};
 
 /// Returns the form of a kind of document, or `None` if it has none.
 pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<Group>> {
@@ -33,7 +33,10 @@ fn postgres() -> Vec<Group> {
         field("tls.ca", "CA certificate", Pem),
         field("tls.cert", "Client certificate", Pem),
         field("tls.key", "Client key", Pem),
+        field("tls.caPassword", "Trust store password", Secret),
+        field("tls.keyPassword", "Key store password", Secret),
     ];
+    let server = server.into_iter().chain(token_sources("password"));
     vec![group("Server", server), group("TLS and server product", tls).advanced()]
 }
 
@@ -44,15 +47,42 @@ fn kafka() -> Vec<Group> {
         field("security.mechanism", "SASL mechanism", Select).required(),
         field("security.user", "User", Text).required(),
         field("security.password", "Password", Secret).required(),
+    ];
+    let others = [
+        field("security.oauth.extensions", "SASL extensions", Map),
+        field("security.kerberos.principal", "Principal", Text).required(),
+        field("security.kerberos.keytab", "Keytab", Text).required(),
+        field("security.kerberos.serviceName", "Service name", Text),
         field("security.ca", "CA certificate", Pem),
     ];
+    let cluster = cluster.into_iter().chain(token_sources("security")).chain(others);
     let advanced = [
         field("security.cert", "Client certificate", Pem),
         field("security.key", "Client key", Pem),
+        field("security.caPassword", "Trust store password", Secret),
+        field("security.keyPassword", "Key store password", Secret),
         field("security.skipHostnameVerification", "Skip host name verification", Checkbox),
         field("properties", "Client properties", Map),
     ];
     vec![group("Cluster", cluster), group("Advanced", advanced).advanced()]
+}
+
+fn token_sources(section: &str) -> [Field; 11] {
+    let field = |key: &str, label, control| field(format!("{section}.{key}"), label, control);
+    [
+        field("oauth.tokenUrl", "Token endpoint", Text),
+        field("oauth.clientId", "Client ID", Text),
+        field("oauth.clientSecret", "Client secret", Secret),
+        field("oauth.scope", "Scope", Text),
+        field("oauth.ca", "CA certificate of the endpoint", Pem),
+        field("oauth.token", "Token, in place of an endpoint", Secret),
+        field("awsIam.region", "Region", Text).required(),
+        field("awsIam.role", "Role", Text),
+        field("awsIam.accessKeyId", "Access key ID", Secret)
+            .help("Without a key, nodes use their own identity if they allow that."),
+        field("awsIam.secretAccessKey", "Secret access key", Secret),
+        field("awsIam.sessionToken", "Session token", Secret),
+    ]
 }
 
 fn webhook() -> Vec<Group> {

@@ -74,7 +74,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
         return Ok(None);
     };
     if cx.params.has("apply") {
-        return apply(cx, draft, spec).await.map(Some);
+        return Box::pin(apply(cx, draft, spec)).await.map(Some);
     }
     update_waivers(&mut draft.waive, &cx.params);
     let object = format!("task {}", spec.name());

@@ -103,14 +103,14 @@ fn with_restored_secrets(
 ) -> Result<Connection, Rejection> {
     let mut connection = requested.clone();
     let mut current = current.filter(|it| it.kind() == requested.kind()).cloned();
-    let known = current.as_ref().map(|it| it.addresses().to_vec()).unwrap_or_default();
-    let new_address = requested.addresses().iter().find(|it| !known.contains(it));
+    let known = current.as_ref().map(Connection::destinations).unwrap_or_default();
+    let new_address = requested.destinations().into_iter().find(|it| !known.contains(it));
     let stored = current.as_mut().map(Connection::secrets_mut);
     restore_secrets(
         &object(&requested.name),
         connection.secrets_mut(),
         stored,
-        new_address.map(String::as_str),
+        new_address.as_deref(),
     )?;
     Ok(connection)
 }

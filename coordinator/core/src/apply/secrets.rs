@@ -1,7 +1,7 @@
 //! Restores redacted secrets, so that a document returned by the API can be applied again.
 
-use std::mem;
 use std::sync::Arc;
+use std::{iter, mem};
 
 use tidewire_shared::connection::REDACTED;
 use tidewire_shared::{SecretRef, TaskSpec};
@@ -15,6 +15,16 @@ const NO_STORED_VALUE: &str = "there is no stored value to reuse";
 fn refused(object: &str, reason: &str) -> Rejection {
     let message = format!("a secret is redacted as `{REDACTED}`, but {reason}");
     Rejection::new(RejectionCode::Invalid, object, message).with_remedy("provide the actual secret")
+}
+
+type Field<'d> = Option<&'d mut SecretRef>;
+
+/// Pairs each requested field with the stored one, if there is one.
+fn paired<'d>(
+    requested: impl IntoIterator<Item = Field<'d>>,
+    stored: impl IntoIterator<Item = Field<'d>>,
+) -> impl Iterator<Item = (Field<'d>, Field<'d>)> {
+    requested.into_iter().zip(stored.into_iter().chain(iter::repeat_with(|| None)))
 }
 
 /// Replaces a redacted secret with its stored value.
@@ -49,7 +59,7 @@ pub(super) fn restore_task_secrets(
     let mut current = current.clone();
     let sides = spec.secrets_mut().into_iter().zip(current.secrets_mut());
     for (((secrets, stored), is_unchanged), changed) in sides.zip(unchanged).zip(ENDPOINT_CHANGED) {
-        for (secret, stored) in secrets.into_iter().zip(stored) {
+        for (secret, stored) in paired(secrets, stored) {
             let Some(secret) = secret.filter(|secret| secret.is_redacted()) else { continue };
             restore(secret, stored, &object)?;
             if !is_unchanged {
@@ -75,7 +85,8 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
     let source = match (&a, &b) {
         (TaskSpec::PostgresToKafka(a), TaskSpec::PostgresToKafka(b)) => {
             let (a, b) = (&a.source, &b.source);
-            (&a.hosts, &a.user, &a.tls) == (&b.hosts, &b.user, &b.tls)
+            (&a.hosts, &a.user, &a.tls, &a.password_token)
+                == (&b.hosts, &b.user, &b.tls, &b.password_token)
         }
         (TaskSpec::KafkaToKafka(a), TaskSpec::KafkaToKafka(b)) => {
             (&a.source.brokers, &a.source.security) == (&b.source.brokers, &b.source.security)
@@ -99,14 +110,13 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
 
 /// Restores redacted secrets from `current`. Fails if there is a `new_address`, because anyone
 /// allowed to modify the document could otherwise send its secrets to their own server.
-pub(super) fn restore_secrets<const N: usize>(
+pub(super) fn restore_secrets<'d, F: IntoIterator<Item = Field<'d>>>(
     object: &str,
-    requested: [Option<&mut SecretRef>; N],
-    current: Option<[Option<&mut SecretRef>; N]>,
+    requested: F,
+    current: Option<F>,
     new_address: Option<&str>,
 ) -> Result<(), Rejection> {
-    let current = current.unwrap_or([const { None }; N]);
-    for (secret, stored) in requested.into_iter().zip(current) {
+    for (secret, stored) in paired(requested, current.into_iter().flatten()) {
         let Some(secret) = secret.filter(|secret| secret.is_redacted()) else { continue };
         restore(secret, stored, object)?;
         if let Some(other) = new_address {

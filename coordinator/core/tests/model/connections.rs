@@ -8,7 +8,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint, REDACTED};
 use tidewire_shared::spec::{
-    Flavor, KafkaSecurity, KafkaTarget, PostgresSource, PostgresTask, Tls,
+    Flavor, KafkaSecurity, KafkaTarget, OAuth, PostgresSource, PostgresTask, Tls, TokenSource,
 };
 use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};
 
@@ -24,6 +24,7 @@ fn shop_db(password: &str) -> Connection {
             database: Some("shop".to_owned()),
             user: "tidewire".to_owned(),
             password: Some(SecretRef::Value(password.to_owned())),
+            password_token: None,
             tls: Tls::default(),
             flavor: Flavor::Auto,
         }),
@@ -265,4 +266,28 @@ fn redacted_connection_secret_is_restored() {
     let stored = cluster.state.connections().next().expect("registered").document();
     let expected = Connection { display_name: "The shop".to_owned(), ..shop_db("old") };
     assert_eq!(**stored, expected);
+}
+
+#[test]
+fn redacted_client_secret_is_not_restored_for_another_token_endpoint() {
+    let with_endpoint = |url: &str, secret: &str| {
+        let (mut connection, client_secret) =
+            (shop_db(""), Some(SecretRef::Value(secret.to_owned())));
+        let oauth = OAuth { token_url: Some(url.to_owned()), client_secret, ..OAuth::default() };
+        if let Endpoint::Postgres(to) = &mut connection.endpoint {
+            (to.password, to.password_token) = (None, Some(TokenSource::OAuth(oauth).into()));
+        }
+        connection
+    };
+    let mut cluster = Cluster::new();
+    register(&mut cluster, shop_db("old")).expect("registered");
+    register(&mut cluster, with_endpoint("https://id", REDACTED)).expect_err("nothing is stored");
+    register(&mut cluster, with_endpoint("https://id", "secret")).expect("registered");
+    assert_eq!(
+        register(&mut cluster, with_endpoint("https://id", REDACTED)),
+        Ok(Outcome::Unchanged)
+    );
+    let refused =
+        register(&mut cluster, with_endpoint("https://other", REDACTED)).expect_err("refused");
+    assert!(refused.message.contains("for the new address https://other"), "{refused}");
 }

@@ -37,6 +37,7 @@ fn shop_db() -> CommandKind {
         database: Some("shop".to_owned()),
         user: "tidewire".to_owned(),
         password: Some(SecretRef::Stored("shop".parse().expect("a name"))),
+        password_token: None,
         tls: Tls::default(),
         flavor: Flavor::Auto,
     };

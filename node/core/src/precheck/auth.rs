@@ -6,22 +6,30 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::{Finding, counted};
 
-/// Describes a successful login and warns if the password is sent unencrypted.
+/// Describes a successful login and warns if a password or token is sent unencrypted.
 fn login(side: &str, security: &KafkaSecurity) -> Finding {
     let found = match (&security.sasl, &security.cert) {
         (Some(Sasl::Password(login)), _) => format!("user {}", login.user),
+        (Some(Sasl::Kerberos(login)), _) => format!("principal {}", login.principal),
+        (Some(sasl @ Sasl::Token(_)), _) => sasl
+            .account()
+            .map_or_else(|| "a token".to_owned(), |account| format!("a token of {account}")),
         (None, Some(_)) => "a client certificate".to_owned(),
         (None, None) => "no authentication".to_owned(),
     };
-    let plain = matches!(&security.sasl, Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain);
-    if plain && security.protocol == SecurityProtocol::SaslPlaintext {
-        return Finding::warn(
+    match security.sasl.as_ref().filter(|_| security.protocol == SecurityProtocol::SaslPlaintext) {
+        Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain => Finding::warn(
             format!("{found}, PLAIN without TLS"),
             "the password is sent unencrypted",
             format!("set {side}.security.protocol: sasl_ssl, or mechanism: SCRAM-SHA-512"),
-        );
+        ),
+        Some(Sasl::Token(_)) => Finding::warn(
+            format!("{found}, without TLS"),
+            "the token is sent unencrypted",
+            format!("set {side}.security.protocol: sasl_ssl"),
+        ),
+        _ => Finding::pass(found),
     }
-    Finding::pass(found)
 }
 
 /// Checks connectivity and authentication for one cluster. Omits the authentication item if the

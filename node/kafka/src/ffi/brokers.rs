@@ -78,7 +78,9 @@ unsafe extern "C" fn on_thread_start(
     // SAFETY: librdkafka's name is a string that outlives the callback.
     let name = unsafe { text_of(name) };
     // SAFETY: `opaque` is the address given at installation.
-    unsafe { callback_state(opaque) }.brokers.thread_started(&name);
+    let state = unsafe { callback_state(opaque) };
+    state.login.enter_thread();
+    state.brokers.thread_started(&name);
     Resp::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 

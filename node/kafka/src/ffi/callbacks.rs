@@ -15,7 +15,7 @@ use tidewire_shared::spec::Compression;
 use super::brokers::{self, BrokerThreads};
 use super::request_tracker::{self, RequestTracker};
 use super::transaction::FailedDelivery;
-use super::{lock, sys, text_of};
+use super::{Login, lock, sys, text_of};
 use crate::fault::{KafkaError, kind_of, with_tls_details};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
 use crate::text::parse_missing_topic;
@@ -26,6 +26,7 @@ use crate::text::release::{ApiVersions, VERSIONS_LINE};
 pub(super) struct CallbackState {
     /// The comma-separated bootstrap brokers, which identify the cluster.
     pub(super) bootstrap: String,
+    pub(super) login: Login,
     pub(super) requests: RequestTracker,
     pub(super) brokers: BrokerThreads,
     /// Offset of the last delivered marked record, or -1 if there is none.
@@ -47,9 +48,10 @@ pub(super) struct CallbackState {
 }
 
 impl CallbackState {
-    pub(super) fn new(bootstrap: &str) -> Self {
+    pub(super) fn new(bootstrap: &str, login: Login) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
+            login,
             requests: RequestTracker::default(),
             brokers: BrokerThreads::default(),
             marked_offset: AtomicI64::new(-1),
@@ -138,6 +140,9 @@ pub(super) unsafe extern "C" fn on_error(
         *missing_topic = Some((topic.to_owned(), KafkaError { code, text }));
         return;
     }
+    if matches!(code, Code::Authentication | Code::SaslAuthenticationFailed) {
+        state.login.report_rejection();
+    }
     state.record_error(KafkaError { code, text });
 }
 
@@ -222,7 +227,7 @@ mod tests {
     #[test]
     fn authentication_error_persists_until_login_succeeds() {
         const API_VERSIONS: i16 = 18;
-        let state = CallbackState::new("k1:9092");
+        let state = CallbackState::new("k1:9092", Login::Fixed);
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
             state.requests.sent(api_key);

@@ -14,9 +14,10 @@ use tidewire_shared::spec::Compression;
 use super::callbacks::{CallbackState, is_auth_error};
 use super::conf::{Kind, create_handle};
 use super::metadata::MetadataScope;
-use super::{c_string, lock, millis, sys};
+use super::{Login, c_string, lock, millis, sys};
 use crate::config::{Properties, Settings};
 use crate::fault::KafkaError;
+use crate::security;
 
 /// Timeout of each metadata request while connecting. Connection errors are checked between
 /// requests.
@@ -40,10 +41,14 @@ unsafe impl Sync for Client {}
 
 impl Client {
     /// Creates a client, which connects in the background.
-    pub(crate) fn new(kind: Kind, properties: &Properties) -> Result<Self, KafkaError> {
+    pub(crate) fn new(
+        kind: Kind,
+        properties: &Properties,
+        login: Login,
+    ) -> Result<Self, KafkaError> {
         let bootstrap = properties.get("bootstrap.servers").unwrap_or_default();
         let bootstrap_brokers = c_string(bootstrap)?;
-        let state = Arc::new(CallbackState::new(bootstrap));
+        let state = Arc::new(CallbackState::new(bootstrap, login));
         let native = create_handle(kind, properties, &state)?;
         let detects_release = properties.get("debug").is_some_and(|it| it.contains("feature"));
         Ok(Self { native, bootstrap_brokers, detects_release, state })
@@ -216,9 +221,11 @@ impl Drop for Client {
 impl Settings {
     /// Creates a client from properties derived from these settings. It connects in the background.
     pub(crate) fn client(&self, kind: Kind, properties: &Properties) -> Result<Arc<Client>, Fault> {
-        Client::new(kind, properties)
-            .map(Arc::new)
-            .map_err(|error| error.fault_at(self.side(), self.side().key("properties")))
+        security::log_in(self.sasl(), self.side(), |login| {
+            Client::new(kind, properties, login)
+                .map(Arc::new)
+                .map_err(|error| error.fault_at(self.side(), self.side().key("properties")))
+        })
     }
 }
 
@@ -234,7 +241,8 @@ mod tests {
         let cut = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
         properties.set("ssl.ca.pem", cut);
         for _ in 0..3 {
-            let error = Client::new(Kind::Producer, &properties).expect_err("no certificate");
+            let error =
+                Client::new(Kind::Producer, &properties, Login::Fixed).expect_err("no certificate");
             assert_eq!(error.code, Code::SSL, "{}", error.text);
             assert!(error.text.contains("ssl.ca.pem"), "{}", error.text);
         }

@@ -14,7 +14,10 @@ mod configs;
 mod consumer;
 mod describe;
 mod groups;
+#[cfg(feature = "kerberos")]
+pub(crate) mod krb5;
 mod log_reader;
+mod login;
 mod manage;
 mod message;
 mod metadata;
@@ -33,6 +36,7 @@ pub use configs::{Changes, Config};
 pub(crate) use consumer::ConsumerQueue;
 pub(crate) use describe::{Described, DescribedTopic};
 pub(crate) use log_reader::PartitionReader;
+pub(crate) use login::Login;
 pub(crate) use manage::AdminMode;
 pub use manage::NewTopic;
 pub use message::HeaderList;

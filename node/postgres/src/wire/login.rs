@@ -9,12 +9,12 @@ use postgres_protocol::authentication::sasl::{
 };
 use postgres_protocol::message::backend::{AuthenticationSaslBody, Message};
 use postgres_protocol::message::frontend;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Secret};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use super::{Purpose, Received, Wire};
 use crate::fault::{ServerError, protocol_error};
-use crate::session::{Login, PINNED, TIMEOUT_OPTIONS};
+use crate::session::{Host, Login, PINNED, TIMEOUT_OPTIONS};
 
 pub(super) async fn send_startup(
     wire: &mut Wire,
@@ -41,9 +41,17 @@ pub(super) async fn send_startup(
 }
 
 /// Logs in and returns the backend's process ID.
-pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> Result<i32, Fault> {
+pub(super) async fn log_in(
+    wire: &mut Wire,
+    login: &Login,
+    host: &Host,
+    purpose: Purpose,
+) -> Result<i32, Fault> {
+    let password = login.password.get(host, &login.user).await?;
     send_startup(wire, login, purpose).await?;
-    authenticate(wire, login).await?;
+    authenticate(wire, &login.user, password.as_ref())
+        .await
+        .map_err(|fault| login.password.rejected(fault))?;
     let mut pid = 0;
     loop {
         match next(wire).await? {
@@ -54,7 +62,7 @@ pub(super) async fn log_in(wire: &mut Wire, login: &Login, purpose: Purpose) -> 
     }
 }
 
-async fn authenticate(wire: &mut Wire, login: &Login) -> Result<(), Fault> {
+async fn authenticate(wire: &mut Wire, user: &str, secret: Option<&Secret>) -> Result<(), Fault> {
     loop {
         match next(wire).await? {
             Message::AuthenticationOk => return Ok(()),
@@ -66,15 +74,15 @@ async fn authenticate(wire: &mut Wire, login: &Login) -> Result<(), Fault> {
                         "set tls.mode to require or stricter, or use scram-sha-256 in pg_hba.conf",
                     ));
                 }
-                let password = password(wire, login)?;
+                let password = password(wire, secret)?;
                 send_password(wire, password.as_bytes()).await?;
             }
             Message::AuthenticationMd5Password(body) => {
-                let password = password(wire, login)?;
-                let hash = md5_hash(login.user.as_bytes(), password.as_bytes(), body.salt());
+                let password = password(wire, secret)?;
+                let hash = md5_hash(user.as_bytes(), password.as_bytes(), body.salt());
                 send_password(wire, hash.as_bytes()).await?;
             }
-            Message::AuthenticationSasl(body) => scram(wire, login, &body).await?,
+            Message::AuthenticationSasl(body) => scram(wire, secret, &body).await?,
             _ => {
                 return Err(denied(
                     wire,
@@ -88,7 +96,7 @@ async fn authenticate(wire: &mut Wire, login: &Login) -> Result<(), Fault> {
 
 async fn scram(
     wire: &mut Wire,
-    login: &Login,
+    secret: Option<&Secret>,
     offer: &AuthenticationSaslBody,
 ) -> Result<(), Fault> {
     let mechanisms = offer.mechanisms().map(|name| Ok(name.to_owned())).collect::<Vec<_>>();
@@ -104,7 +112,7 @@ async fn scram(
         None if offers(SCRAM_SHA_256) => (SCRAM_SHA_256, ChannelBinding::unsupported()),
         _ => return Err(unexpected(wire)),
     };
-    let mut exchange = ScramSha256::new(password(wire, login)?.as_bytes(), binding);
+    let mut exchange = ScramSha256::new(password(wire, secret)?.as_bytes(), binding);
     let mut message = BytesMut::new();
     frontend::sasl_initial_response(mechanism, exchange.message(), &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
@@ -148,9 +156,8 @@ async fn send_password(wire: &mut Wire, password: &[u8]) -> Result<(), Fault> {
     wire.send(&message).await
 }
 
-fn password<'a>(wire: &Wire, login: &'a Login) -> Result<&'a str, Fault> {
-    let secret = login.password.as_ref().map(tidewire_shared::Secret::expose);
-    secret.ok_or_else(|| {
+fn password<'a>(wire: &Wire, secret: Option<&'a Secret>) -> Result<&'a str, Fault> {
+    secret.map(Secret::expose).ok_or_else(|| {
         denied(
             wire,
             "the server requires a password, but none is configured",

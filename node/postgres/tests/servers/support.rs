@@ -44,7 +44,7 @@ pub(crate) fn spec(server: &Postgres) -> PostgresSource {
         database: address.database.clone(),
         user: address.user.clone(),
         password: Some(SecretRef::Value(address.password.clone())),
-        tls: Tls { mode: TlsMode::Disable, ca: None, cert: None, key: None },
+        tls: Tls { mode: TlsMode::Disable, ..Tls::default() },
         slot: Managed::Managed,
         publication: Managed::Managed,
         ..PostgresSource::default()

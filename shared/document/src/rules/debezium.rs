@@ -50,14 +50,15 @@ fn url(text: &str) -> Result<(), Problem> {
 }
 
 fn registry(at: &Cursor<'_>, registry: &mut SchemaRegistry) {
-    if registry.password.is_some() && registry.token.is_some() {
-        at.error("has both a password and a token", "keep one of them");
+    let logins = [registry.password.is_some(), registry.token.is_some(), registry.oauth.is_some()];
+    if logins.into_iter().filter(|is_set| *is_set).count() > 1 {
+        at.error("has more than one of password, token and oauth", "keep one of them");
     }
     let is_plain = registry.url.to_ascii_lowercase().contains("http://");
     if is_plain && (registry.ca.is_some() || registry.cert.is_some()) {
         at.key("url")
             .error("is not encrypted, so the certificates would not be used", "use https://");
-    } else if is_plain && (registry.password.is_some() || registry.token.is_some()) {
+    } else if is_plain && logins.contains(&true) {
         at.key("url").warn("is not encrypted, so the credentials are sent in plain text");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use tidewire_shared::connection::KafkaEndpoint;
 use tidewire_shared::schema::{CopyTarget, Property, TopicCreation};
 use tidewire_shared::spec::{
-    Compression, CreateTopics, KafkaSecurity, KafkaSource, KafkaTarget, SaslPassword,
+    Compression, CreateTopics, KafkaSecurity, KafkaSource, KafkaTarget, SaslKeys,
 };
 
 use super::address::expand_listeners;
@@ -27,7 +27,7 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<KafkaEndpoint>().expand(expand_listeners);
     types.of::<KafkaSource>().expand(expand_listeners);
     types.of::<KafkaTarget>().expand(expand_listeners);
-    types.of::<KafkaSecurity>().flatten::<SaslPassword>("sasl").check(security);
+    types.of::<KafkaSecurity>().flatten::<SaslKeys>("sasl").check(security);
     *types.of::<Property>().schema() =
         json!({"type": ["string", "integer", "number", "boolean"], "minLength": 0});
     types

@@ -37,11 +37,16 @@ struct Slot {
 }
 
 pub(super) fn register(types: &mut Registry) {
-    types.of::<PostgresEndpoint>().expand(expand_url).key::<String>("url", URL);
+    types
+        .of::<PostgresEndpoint>()
+        .expand(expand_url)
+        .key::<String>("url", URL)
+        .split("password", "passwordToken");
     types
         .of::<PostgresSource>()
         .expand(expand_url)
         .key::<String>("url", URL)
+        .split("password", "passwordToken")
         .split("slot", "slotFailover")
         .check(source);
     types.of::<Database>().expand(|at| {

@@ -19,7 +19,7 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<WebhookUrl>().form(webhook_url);
 }
 
-fn reject_string(at: &Cursor<'_>) -> Option<Node> {
+pub(super) fn reject_string(at: &Cursor<'_>) -> Option<Node> {
     at.node.text()?;
     at.fail(
         "must be a secret reference, not a string",
@@ -27,8 +27,8 @@ fn reject_string(at: &Cursor<'_>) -> Option<Node> {
     )
 }
 
-fn warn_if_inline(at: &Cursor<'_>, secret: &mut SecretRef) {
-    let is_certificate = matches!(at.path.rsplit('.').next(), Some("ca" | "cert"));
+pub(super) fn warn_if_inline(at: &Cursor<'_>, secret: &mut SecretRef) {
+    let is_certificate = matches!(at.path.rsplit('.').next(), Some("ca" | "cert" | "accessKeyId"));
     if matches!(secret, SecretRef::Value(_)) && !is_certificate {
         at.warn(INLINE);
     }

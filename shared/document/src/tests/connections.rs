@@ -129,6 +129,7 @@ fn connections() -> impl Strategy<Value = Connection> {
             database,
             user: source.user,
             password: source.password,
+            password_token: source.password_token,
             tls: source.tls,
             flavor: source.flavor,
         })

@@ -93,11 +93,10 @@ fn confluent(it: &mut Translation<'_>, prefix: &str) -> bool {
         "USER_INFO",
         "provide the credentials in basic.auth.user.info",
     );
-    it.only_default(
-        &key("bearer.auth.credentials.source"),
-        "STATIC_TOKEN",
-        "provide a token in bearer.auth.token",
-    );
+    let sources = [("STATIC_TOKEN", false), ("OAUTHBEARER", true)];
+    if it.choice(&key("bearer.auth.credentials.source"), &sources) == Some(true) {
+        oauth(it, &key("bearer.auth."));
+    }
     if let Some(raw) = it.raw(&login).filter(|it| !it.trim().is_empty()) {
         // A reference has colons of its own.
         let end = if raw.starts_with("${") { raw.find('}').unwrap_or_default() } else { 0 };
@@ -120,6 +119,21 @@ fn confluent(it: &mut Translation<'_>, prefix: &str) -> bool {
     client::certificates(it, &key("schema.registry."), REGISTRY, "registry");
     it.ignore_all(&key("schema.registry.ssl."), client::TUNING);
     !it.flag(&key("ignore.default.for.nullables")).unwrap_or(false)
+}
+
+fn oauth(it: &mut Translation<'_>, prefix: &str) {
+    for (name, path) in [
+        ("issuer.endpoint.url", "tokenUrl"),
+        ("client.id", "clientId"),
+        ("scope", "scope"),
+        ("logical.cluster", "extensions.logicalCluster"),
+        ("identity.pool.id", "extensions.identityPoolId"),
+    ] {
+        it.copy(&format!("{prefix}{name}"), &format!("{REGISTRY}.oauth.{path}"));
+    }
+    let key = format!("{prefix}client.secret");
+    let secret = it.secret(&key, "registry-client-secret");
+    it.set(&format!("{REGISTRY}.oauth.clientSecret"), secret, &key);
 }
 
 /// Apicurio's converter writes Confluent's framing if it is told to.

@@ -4,9 +4,9 @@ use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
-    AtLimit, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
-    KafkaTarget, Managed, PostgresSource, Sasl, SaslMechanism, SaslPassword, SecurityProtocol,
-    SlotFailover, TableName, Tls, TlsMode, TopicChange, WalBudget,
+    AtLimit, AwsIam, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
+    KafkaTarget, Kerberos, Managed, OAuth, PostgresSource, Sasl, SaslMechanism, SaslPassword,
+    SecurityProtocol, SlotFailover, TableName, Tls, TlsMode, TokenSource, TopicChange, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
 
@@ -25,7 +25,7 @@ fn tls() -> impl Strategy<Value = Tls> {
     let none = (Just(TlsMode::Disable), Just(None), Just(None));
     prop_oneof![verified, unverified, none].prop_map(|(mode, ca, pair)| {
         let (cert, key) = pair.unzip();
-        Tls { mode, ca, cert, key }
+        Tls { mode, ca, cert, key, ..Tls::default() }
     })
 }
 
@@ -46,7 +46,7 @@ prop_compose! {
     /// Generates a source with inline credentials.
     pub fn source()(
         hosts in addresses(),
-        (database, user, password) in (text(), text(), option::of(secret())),
+        (database, user, password) in (text(), text(), option::of(secret())), token in option::weighted(0.3, token_source()),
         tls in tls().boxed(),
         flavor in one_of(&[Flavor::Auto, Flavor::Postgresql, Flavor::Polardb]),
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
@@ -58,7 +58,8 @@ prop_compose! {
         let at_limit = if drop_slot && slot.is_none() { AtLimit::DropSlot } else { AtLimit::Alert };
         PostgresSource {
             connection: None,
-            hosts, database, user, password, tls, flavor, slot_failover, heartbeat,
+            password: password.filter(|_| token.is_none()), password_token: token.map(Box::new),
+            hosts, database, user, tls, flavor, slot_failover, heartbeat,
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),
             wal_budget: WalBudget { warn: ByteSize(warn), limit: ByteSize(warn + margin), at_limit },
@@ -74,6 +75,7 @@ pub(super) fn maybe_named_source() -> impl Strategy<Value = PostgresSource> {
         database: if own_database { source.database } else { String::new() },
         user: String::new(),
         password: None,
+        password_token: None,
         tls: Tls::default(),
         flavor: Flavor::default(),
         ..source
@@ -81,16 +83,73 @@ pub(super) fn maybe_named_source() -> impl Strategy<Value = PostgresSource> {
     prop_oneof![3 => source(), 1 => named].boxed()
 }
 
+fn token_source() -> impl Strategy<Value = TokenSource> {
+    let extensions = || proptest::collection::btree_map("[b-z]{1,9}", "[a-z=]{1,9}", 0..3);
+    let client = (
+        text(),
+        secret(),
+        option::of(text()),
+        option::of((secret(), option::of(secret()))),
+        extensions(),
+    )
+        .prop_map(|(id, secret, scope, ca, extensions)| {
+            let (ca, ca_password) = ca.unzip();
+            OAuth {
+                token_url: Some("https://id.example/token".to_owned()),
+                client_id: Some(id),
+                client_secret: Some(secret),
+                scope,
+                token: None,
+                extensions,
+                ca,
+                ca_password: ca_password.flatten(),
+            }
+        });
+    let provided = secret().prop_map(|token| OAuth { token: Some(token), ..OAuth::default() });
+    let aws = (
+        option::of("arn:aws:iam::1:role/[a-z]{1,9}"),
+        option::of((secret(), secret())),
+        option::of(secret()),
+    )
+        .prop_map(|(role, key, session)| {
+            let session_token = session.filter(|_| key.is_some());
+            let (access_key_id, secret_access_key) = key.unzip();
+            AwsIam {
+                region: "eu-west-1".to_owned(),
+                role,
+                access_key_id,
+                secret_access_key,
+                session_token,
+            }
+        });
+    prop_oneof![
+        client.prop_map(TokenSource::OAuth),
+        provided.prop_map(TokenSource::OAuth),
+        aws.prop_map(TokenSource::AwsIam)
+    ]
+    .boxed()
+}
+
+fn sasl() -> impl Strategy<Value = Sasl> {
+    let mechanism =
+        one_of(&[SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512]);
+    let password = (mechanism, text(), secret()).prop_map(|(mechanism, user, password)| {
+        Sasl::Password(SaslPassword { mechanism, user, password })
+    });
+    let kerberos =
+        (text(), "/[a-z]{1,9}", "[a-z]{1,9}").prop_map(|(principal, keytab, service_name)| {
+            Sasl::Kerberos(Kerberos { principal, keytab, service_name })
+        });
+    prop_oneof![password, token_source().prop_map(|source| Sasl::Token(source.into())), kerberos]
+        .boxed()
+}
+
 prop_compose! {
     fn security()(
-        mechanism in
-            one_of(&[SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512]),
-        login in option::of((text(), secret())),
+        sasl in option::of(sasl()),
         encryption in option::of((option::of(secret()), option::of((secret(), secret())))),
-        skip in any::<bool>(),
+        (skip, password) in (any::<bool>(), option::of(secret())),
     ) -> KafkaSecurity {
-        let sasl = login
-            .map(|(user, password)| Sasl::Password(SaslPassword { mechanism, user, password }));
         let protocol = match (&sasl, &encryption) {
             (None, None) => SecurityProtocol::Plaintext,
             (None, Some(_)) => SecurityProtocol::Ssl,
@@ -100,7 +159,10 @@ prop_compose! {
         let (ca, pair) = encryption.unwrap_or_default();
         let (cert, key) = pair.unzip();
         let skip_hostname_verification = skip && ca.is_some();
-        KafkaSecurity { protocol, sasl, ca, cert, key, skip_hostname_verification }
+        let [ca_password, key_password] = [&ca, &key].map(|it| password.clone().filter(|_| it.is_some()));
+        KafkaSecurity {
+            protocol, sasl, ca, cert, key, ca_password, key_password, skip_hostname_verification,
+        }
     }
 }
 

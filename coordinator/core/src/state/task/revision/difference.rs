@@ -228,10 +228,13 @@ fn document_path(path: &str) -> String {
         "source.slotFailover" => "source.slot.failover".to_owned(),
         "syncGroups.groups" => "syncGroups.match".to_owned(),
         _ => {
+            let token = || {
+                path.strip_prefix("source.passwordToken").map(|it| format!("source.password{it}"))
+            };
             let option = path.strip_prefix("format.debezium.").map(|it| format!("format.{it}"));
             let filter = || path.strip_suffix(".filter").map(|rule| format!("{rule}.where"));
             let names = || path.strip_suffix("].topics").map(|rule| format!("{rule}].match"));
-            option.or_else(filter).or_else(names).unwrap_or_else(|| path.to_owned())
+            option.or_else(token).or_else(filter).or_else(names).unwrap_or_else(|| path.to_owned())
         }
     }
 }

@@ -1,0 +1,73 @@
+//! Creates clients whose credentials expire, and renews those for as long as a client exists.
+//!
+//! librdkafka presents the current credential whenever it connects or a broker demands reauthentication, so
+//! a renewal does not affect open connections or transactions.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tidewire_shared::spec::Sasl;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::{kerberos, token};
+use crate::ffi::{Client, Login};
+use crate::side::Side;
+
+/// How often a client checks for a newer credential. The cache decides when one is requested.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Obtains the first credential, so that its error is reported as such, and then calls `create`.
+pub(crate) fn log_in(
+    sasl: Option<&Sasl>,
+    side: Side,
+    create: impl FnOnce(Login) -> Result<Arc<Client>, Fault>,
+) -> Result<Arc<Client>, Fault> {
+    let at_side =
+        |fault| if side == Side::Source { tidewire_login::at_source(fault) } else { fault };
+    match sasl.cloned() {
+        None | Some(Sasl::Password(_)) => create(Login::Fixed),
+        Some(Sasl::Token(source)) => {
+            let mut current = token::obtain(&source).map_err(at_side)?;
+            let client = create(Login::Token(source.clone()))?;
+            token::install(&client, &source, &current).map_err(at_side)?;
+            repeat(&client, move |client| {
+                let newest = token::obtain(&source)?;
+                if let Some(client) =
+                    client.upgrade().filter(|_| token::is_newer(&newest, &current))
+                {
+                    token::install(&client, &source, &newest)?;
+                    current = newest;
+                }
+                Ok(())
+            })
+        }
+        Some(Sasl::Kerberos(login)) => {
+            let client = create(Login::TicketCache(kerberos::obtain(&login).map_err(at_side)?))?;
+            repeat(&client, move |_| kerberos::obtain(&login).map(drop))
+        }
+    }
+}
+
+/// Calls `renew` on a thread that ends after the client. The thread does not keep the client alive while it
+/// waits for a server. After an error, the brokers end the session, and the next client reports the cause.
+fn repeat(
+    client: &Arc<Client>,
+    mut renew: impl FnMut(&Weak<Client>) -> Result<(), Fault> + Send + 'static,
+) -> Result<Arc<Client>, Fault> {
+    let weak = Arc::downgrade(client);
+    let run = move || {
+        loop {
+            std::thread::sleep(INTERVAL);
+            if weak.strong_count() == 0 {
+                return;
+            }
+            if let Err(fault) = renew(&weak) {
+                tracing::debug!("no valid credential for Kafka: {fault}");
+            }
+        }
+    };
+    match std::thread::Builder::new().name("renew-login".to_owned()).spawn(run) {
+        Ok(_) => Ok(Arc::clone(client)),
+        Err(error) => Err(Fault::new(FaultKind::Internal, "thread renew-login", error)),
+    }
+}

@@ -1,0 +1,38 @@
+//! OAUTHBEARER, which also carries the tokens of AWS_MSK_IAM.
+
+use std::collections::BTreeMap;
+
+use tidewire_login::{Token, aws, oauth};
+use tidewire_shared::spec::TokenSource;
+use tidewire_shared::{Fault, FaultKind};
+
+use crate::ffi::Client;
+
+pub(super) fn obtain(source: &TokenSource) -> Result<Token, Fault> {
+    match source {
+        TokenSource::OAuth(settings) => oauth::token(settings),
+        TokenSource::AwsIam(settings) => aws::msk_token(settings),
+    }
+}
+
+/// An endpoint may return the same opaque token with a later expiry, which matters once the known one is near.
+pub(super) fn is_newer(token: &Token, current: &Token) -> bool {
+    let left =
+        |it: &Token| it.expires_at.duration_since(std::time::SystemTime::now()).unwrap_or_default();
+    token.value != current.value || left(token) / 3 > left(current) / 2
+}
+
+pub(super) fn install(client: &Client, source: &TokenSource, token: &Token) -> Result<(), Fault> {
+    let extensions = match source {
+        TokenSource::OAuth(settings) => &settings.extensions,
+        TokenSource::AwsIam(_) => &BTreeMap::new(),
+    };
+    client.set_token(token, extensions).ok_or_else(|| {
+        Fault::new(
+            FaultKind::TargetLogin,
+            "the token",
+            "has expired, or it or an extension has invalid characters",
+        )
+        .remedy("check the node's clock and oauth.extensions")
+    })
+}

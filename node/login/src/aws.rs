@@ -1,0 +1,155 @@
+//! Tokens for Amazon MSK and Amazon RDS, which are URLs presigned with Signature Version 4.
+
+mod credentials;
+
+use std::time::{Duration, SystemTime};
+
+use aws_credential_types::Credentials;
+use aws_sigv4::http_request::{
+    SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign,
+};
+use aws_sigv4::sign::v4::SigningParams;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use tidewire_shared::spec::AwsIam;
+use tidewire_shared::{Fault, FaultKind, Secret};
+
+use crate::{Cache, Token, escaped};
+
+/// The longest that either service accepts.
+const LIFETIME: Duration = Duration::from_secs(900);
+
+static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
+
+/// Returns a bearer token for the brokers of Amazon MSK.
+///
+/// # Errors
+/// `NodeState` if the node may not use its own identity or a secret is missing, `TargetLogin` if there are
+/// no credentials or STS rejects them, and `TargetUnreachable` if their provider is unavailable.
+pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
+    let credentials = credentials::get(settings)?;
+    MSK_TOKENS.get((settings.clone(), credentials.clone()), || {
+        Signer { credentials, region: &settings.region, time: SystemTime::now() }.msk()
+    })
+}
+
+/// Returns a new password for `user` on the Amazon RDS server at `address`, which is `host:port`.
+///
+/// # Errors
+/// As for [`msk_token`].
+pub fn rds_token(settings: &AwsIam, address: &str, user: &str) -> Result<Token, Fault> {
+    let credentials = credentials::get(settings)?;
+    Signer { credentials, region: &settings.region, time: SystemTime::now() }.rds(address, user)
+}
+
+pub(crate) fn report_rejection(settings: &AwsIam) {
+    credentials::renew_early(settings);
+    MSK_TOKENS.renew_early(|(other, _)| other == settings);
+}
+
+struct Signer<'a> {
+    credentials: Credentials,
+    region: &'a str,
+    time: SystemTime,
+}
+
+impl Signer<'_> {
+    fn msk(&self) -> Result<Token, Fault> {
+        let url =
+            format!("https://kafka.{}.amazonaws.com/?Action=kafka-cluster%3AConnect", self.region);
+        let signature = self.signature("kafka-cluster", &url)?;
+        let agent = concat!("tidewire%2F", env!("CARGO_PKG_VERSION"));
+        Ok(self.token(URL_SAFE_NO_PAD.encode(format!("{url}{signature}&User-Agent={agent}"))))
+    }
+
+    fn rds(&self, address: &str, user: &str) -> Result<Token, Fault> {
+        let url =
+            format!("{}/?Action=connect&DBUser={}", address.to_ascii_lowercase(), escaped(user));
+        let signature = self.signature("rds-db", &format!("https://{url}"))?;
+        Ok(self.token(url + &signature))
+    }
+
+    fn token(&self, text: String) -> Token {
+        let end = self.time + LIFETIME;
+        Token {
+            value: Secret::new(text),
+            expires_at: self.credentials.expiry().map_or(end, |it| it.min(end)),
+        }
+    }
+
+    /// Returns the query parameters that sign a GET request for `url`, each after an `&`.
+    fn signature(&self, service: &str, url: &str) -> Result<String, Fault> {
+        let invalid = || {
+            Fault::new(FaultKind::Configuration, "awsIam", "cannot sign a token")
+                .remedy("check the region and the host names")
+        };
+        let mut settings = SigningSettings::default();
+        settings.signature_location = SignatureLocation::QueryParams;
+        settings.expires_in = Some(LIFETIME);
+        let identity = self.credentials.clone().into();
+        let parameters = SigningParams::builder()
+            .identity(&identity)
+            .region(self.region)
+            .name(service)
+            .time(self.time)
+            .settings(settings)
+            .build()
+            .map_err(|_| invalid())?;
+        let request = SignableRequest::new("GET", url, std::iter::empty(), SignableBody::empty())
+            .map_err(|_| invalid())?;
+        let (instructions, _) =
+            sign(request, &parameters.into()).map_err(|_| invalid())?.into_parts();
+        Ok(instructions
+            .params()
+            .iter()
+            .map(|(name, value)| format!("&{name}={}", escaped(value)))
+            .collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The order of parameters is not signed, and each signer names itself.
+    fn parts(url: &str) -> BTreeSet<String> {
+        url.split(['?', '&'])
+            .filter(|it| !it.starts_with("User-Agent="))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    fn decoded(token: &str) -> String {
+        String::from_utf8(URL_SAFE_NO_PAD.decode(token).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn tokens_equal_those_of_the_aws_signers() {
+        let fixture: serde_json::Value =
+            serde_json::from_str(include_str!("../fixtures/aws-tokens.json")).unwrap();
+        let cases = fixture["cases"].as_array().unwrap();
+        assert_eq!(cases.len(), 2);
+        for case in cases {
+            let text = |key: &str| case[key].as_str().unwrap();
+            let session = case["sessionToken"].as_str().map(str::to_owned);
+            let credentials = Credentials::new(
+                text("accessKeyId"),
+                text("secretAccessKey"),
+                session,
+                None,
+                "test",
+            );
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(case["time"].as_u64().unwrap());
+            let signer = Signer { credentials, region: text("region"), time };
+            assert_eq!(
+                parts(&decoded(signer.msk().unwrap().value.expose())),
+                parts(&decoded(text("msk")))
+            );
+            let rds = signer.rds(text("address"), text("user")).unwrap();
+            assert_eq!(parts(rds.value.expose()), parts(text("rds")));
+            assert_eq!(rds.expires_at, time + LIFETIME);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds AWS credentials: an access key from the document or the node's own identity, and optionally a role.
+
+use std::error::Error;
+use std::time::{Duration, SystemTime};
+
+use aws_config::retry::RetryConfig;
+use aws_config::sts::AssumeRoleProvider;
+use aws_config::{BehaviorVersion, Region};
+use aws_credential_types::Credentials;
+use aws_credential_types::provider::ProvideCredentials;
+use aws_credential_types::provider::error::CredentialsError;
+use aws_smithy_http_client::tls::Provider;
+use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
+use aws_smithy_types::error::ErrorMetadata;
+use tidewire_secret::resolve;
+use tidewire_shared::spec::AwsIam;
+use tidewire_shared::{Fault, FaultKind, SecretRef};
+
+use crate::http::TIMEOUT;
+use crate::{Cache, Expiring};
+
+/// How long credentials without an expiry are used, so that a changed profile is noticed.
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
+/// The error codes with which STS asks for a retry.
+const TRANSIENT: [&str; 4] =
+    ["InternalFailure", "ServiceUnavailable", "Throttling", "ThrottlingException"];
+
+static CREDENTIALS: Cache<(AwsIam, Option<Credentials>), Credentials> = Cache::empty();
+
+pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
+    let key = access_key(settings)?;
+    match (&key, &settings.role) {
+        (Some(key), None) => return Ok(key.clone()),
+        (Some(_), Some(_)) => {}
+        (None, _) => tidewire_secret::check_cloud_identity()?,
+    }
+    let cached = CREDENTIALS.get((settings.clone(), key.clone()), || {
+        let value = block_on(load(settings, key)).map_err(|error| fault(settings, &error))?;
+        Ok(Expiring {
+            expires_at: value.expiry().unwrap_or_else(|| SystemTime::now() + DEFAULT_LIFETIME),
+            value,
+        })
+    });
+    cached.map(|it| it.value)
+}
+
+pub(super) fn renew_early(settings: &AwsIam) {
+    CREDENTIALS.renew_early(|(other, _)| other == settings);
+}
+
+fn access_key(settings: &AwsIam) -> Result<Option<Credentials>, Fault> {
+    let read = |it: &Option<SecretRef>| {
+        it.as_ref().map(|it| Ok(resolve(it)?.expose().trim().to_owned())).transpose()
+    };
+    let session: Result<_, Fault> = read(&settings.session_token);
+    let (key, session) =
+        (read(&settings.access_key_id)?.zip(read(&settings.secret_access_key)?), session?);
+    Ok(key.map(|(id, secret)| Credentials::new(id, secret, session, None, "document")))
+}
+
+async fn load(
+    settings: &AwsIam,
+    key: Option<Credentials>,
+) -> Result<Credentials, CredentialsError> {
+    let client = aws_smithy_http_client::Builder::new()
+        .tls_provider(Provider::Rustls(CryptoMode::Ring))
+        .build_https();
+    let mut loader = aws_config::defaults(BehaviorVersion::latest())
+        .region(Region::new(settings.region.clone()))
+        .retry_config(RetryConfig::disabled())
+        .http_client(client);
+    if let Some(key) = key {
+        loader = loader.credentials_provider(key);
+    }
+    let config = loader.load().await;
+    match (&settings.role, config.credentials_provider()) {
+        (Some(role), _) => {
+            let provider =
+                AssumeRoleProvider::builder(role).session_name("tidewire").configure(&config);
+            provider.build().await.provide_credentials().await
+        }
+        (None, Some(provider)) => provider.provide_credentials().await,
+        (None, None) => Err(CredentialsError::not_loaded_no_source()),
+    }
+}
+
+/// Uses a thread of its own, because the caller's may belong to another runtime.
+fn block_on(
+    load: impl Future<Output = Result<Credentials, CredentialsError>> + Send,
+) -> Result<Credentials, CredentialsError> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(CredentialsError::unhandled)?;
+        let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, load).await });
+        runtime.shutdown_background();
+        result.unwrap_or_else(|_| Err(CredentialsError::provider_timed_out(TIMEOUT)))
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|_| Err(CredentialsError::unhandled("the provider panicked")))
+}
+
+/// Reports only the error code of STS, because its message can quote a session token.
+fn fault(settings: &AwsIam, error: &CredentialsError) -> Fault {
+    let causes = || std::iter::successors(Some(error as &(dyn Error + 'static)), |&it| it.source());
+    let code = causes().find_map(|it| it.downcast_ref::<ErrorMetadata>()?.code());
+    let is_unset = causes().any(|it| {
+        matches!(
+            it.downcast_ref(),
+            Some(
+                CredentialsError::CredentialsNotLoaded(_)
+                    | CredentialsError::InvalidConfiguration(_)
+            )
+        )
+    });
+    let sts = format!("AWS STS in {}", settings.region);
+    match code.filter(|it| !TRANSIENT.contains(it)) {
+        Some(code) => {
+            let role = settings.role.as_deref().unwrap_or("of the node");
+            Fault::new(FaultKind::TargetLogin, sts, format!("refused the role {role}: {code:.64}"))
+                .remedy("check the access key, and allow sts:AssumeRole for its identity in the role's trust policy")
+        }
+        None if is_unset => Fault::new(FaultKind::TargetLogin, "the node's AWS identity", "is not configured, or its settings are invalid")
+            .remedy("give the node an instance profile, a pod identity, a profile or AWS_ACCESS_KEY_ID, or set awsIam.accessKeyId"),
+        None => {
+            let object = if settings.role.is_some() { sts } else { "the provider of the node's AWS identity".to_owned() };
+            Fault::new(FaultKind::TargetUnreachable, object, "is unavailable, or gave no credentials")
+                .remedy("check that the node can reach it; for another STS endpoint, set AWS_ENDPOINT_URL_STS on the node")
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Keeps credentials, and renews them halfway through their lifetime.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use tidewire_shared::Fault;
+
+/// The shortest time between two requests for the same credential.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Entries that are overdue for this long are no longer in use.
+const RETENTION: Duration = Duration::from_secs(3_600);
+
+/// A credential with the end of its validity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expiring<T> {
+    /// The credential.
+    pub value: T,
+    /// When servers stop accepting it.
+    pub expires_at: SystemTime,
+}
+
+/// Credentials by the settings and secrets that obtain them.
+#[derive(Debug)]
+pub struct Cache<K, T> {
+    entries: Mutex<Vec<(K, Arc<Entry<T>>)>>,
+}
+
+#[derive(Debug)]
+struct Entry<T> {
+    /// Held during a request, so that only one runs at a time.
+    request: Mutex<()>,
+    state: Mutex<Option<State<T>>>,
+}
+
+#[derive(Clone, Debug)]
+struct State<T> {
+    /// The latest credential, or the latest error if no valid one is left.
+    result: Result<Expiring<T>, Fault>,
+    requested_at: SystemTime,
+    due_at: SystemTime,
+}
+
+impl<K: PartialEq, T: Clone> Cache<K, T> {
+    /// Creates an empty cache.
+    #[must_use]
+    pub const fn empty() -> Self {
+        Self { entries: Mutex::new(Vec::new()) }
+    }
+
+    /// Returns the credential for `key`, and calls `request` if its renewal is due. While a credential is
+    /// valid, a failed renewal is only logged, and other callers do not wait for it.
+    ///
+    /// # Errors
+    /// The error of the latest request, if there is no valid credential.
+    pub fn get(
+        &self,
+        key: K,
+        request: impl FnOnce() -> Result<Expiring<T>, Fault>,
+    ) -> Result<Expiring<T>, Fault> {
+        self.get_at(key, &SystemTime::now, request)
+    }
+
+    fn get_at(
+        &self,
+        key: K,
+        now: &dyn Fn() -> SystemTime,
+        request: impl FnOnce() -> Result<Expiring<T>, Fault>,
+    ) -> Result<Expiring<T>, Fault> {
+        let entry = self.entry(key, now());
+        let valid = || lock(&entry.state).clone()?.result.ok().filter(|it| it.expires_at > now());
+        let _request = match (entry.request.try_lock(), valid()) {
+            (Ok(guard), _) => guard,
+            (Err(_), Some(credential)) => return Ok(credential),
+            (Err(_), None) => lock(&entry.request),
+        };
+        if let Some(state) = lock(&entry.state).clone().filter(|it| it.due_at > now()) {
+            return state.result;
+        }
+        let (result, requested_at) = (request(), now());
+        let left =
+            |it: &Expiring<T>| it.expires_at.duration_since(requested_at).unwrap_or_default();
+        let (result, wait) = match (result, valid()) {
+            (Ok(credential), _) => {
+                let wait = left(&credential) / 2;
+                (Ok(credential), wait)
+            }
+            (Err(fault), Some(credential)) => {
+                tracing::warn!(
+                    seconds_left = left(&credential).as_secs(),
+                    "cannot renew a credential: {fault}"
+                );
+                let wait =
+                    (left(&credential) / 4).clamp(RETRY_MIN, RETRY_MAX).min(left(&credential));
+                (Ok(credential), wait)
+            }
+            (Err(fault), None) => (Err(fault), RETRY_MIN),
+        };
+        *lock(&entry.state) =
+            Some(State { result: result.clone(), requested_at, due_at: requested_at + wait });
+        result
+    }
+
+    /// Makes the renewal of the selected credentials due as soon as possible.
+    pub fn renew_early(&self, is_selected: impl Fn(&K) -> bool) {
+        for (_, entry) in lock(&self.entries).iter().filter(|(key, _)| is_selected(key)) {
+            if let Some(state) = lock(&entry.state).as_mut() {
+                state.due_at = state.due_at.min(state.requested_at + RETRY_MIN);
+            }
+        }
+    }
+
+    fn entry(&self, key: K, now: SystemTime) -> Arc<Entry<T>> {
+        let mut entries = lock(&self.entries);
+        if let Some((_, entry)) = entries.iter().find(|(other, _)| *other == key) {
+            return Arc::clone(entry);
+        }
+        entries.retain(|(_, entry)| {
+            lock(&entry.state).as_ref().is_none_or(|it| it.due_at + RETENTION > now)
+        });
+        let entry = Arc::new(Entry { request: Mutex::new(()), state: Mutex::new(None) });
+        entries.push((key, Arc::clone(&entry)));
+        entry
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::FaultKind;
+
+    use super::*;
+
+    fn at(second: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(second)
+    }
+
+    /// Asks at `second`. A request returns `issued` for 100 seconds, or fails.
+    fn ask(cache: &Cache<(), u32>, second: u64, issued: Option<u32>) -> Option<u32> {
+        let down = || Fault::new(FaultKind::TargetUnreachable, "endpoint", "is down");
+        let request = || {
+            issued.map(|value| Expiring { value, expires_at: at(second + 100) }).ok_or_else(down)
+        };
+        cache.get_at((), &|| at(second), request).ok().map(|it| it.value)
+    }
+
+    #[test]
+    fn renews_halfway_and_serves_a_valid_credential_through_failures() {
+        let cache = Cache::empty();
+        let steps = [
+            (0, Some(1), Some(1)),
+            (49, Some(2), Some(1)),
+            (50, Some(2), Some(2)),
+            (100, None, Some(2)),
+            (101, Some(3), Some(2)),
+            (149, None, Some(2)),
+            (150, None, None),
+            (151, Some(3), Some(3)),
+        ];
+        for (second, issued, expected) in steps {
+            assert_eq!(ask(&cache, second, issued), expected, "at {second}");
+        }
+        cache.renew_early(|()| true);
+        assert_eq!([151, 152].map(|second| ask(&cache, second, Some(4))), [Some(3), Some(4)]);
+    }
+
+    #[test]
+    fn a_valid_credential_is_served_during_its_renewal() {
+        let cache = Cache::empty();
+        ask(&cache, 0, Some(1));
+        let renewed = cache.get_at((), &|| at(60), || {
+            assert_eq!(ask(&cache, 60, Some(3)), Some(1));
+            Ok(Expiring { value: 2, expires_at: at(160) })
+        });
+        assert_eq!(renewed.unwrap().value, 2);
+    }
+}

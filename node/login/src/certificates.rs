@@ -1,0 +1,111 @@
+//! Resolves the certificates and the key of a connection to PEM, in whichever form they are provided.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
+use tidewire_secret::{resolve, resolve_bytes};
+use tidewire_shared::spec::{KafkaSecurity, OAuth, SchemaRegistry, Tls};
+use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
+
+use crate::key_store::{KeyStore, Problem};
+
+/// The values of the document keys of these names. Text that is no key store is passed on unchecked.
+#[derive(Clone, Debug)]
+pub struct Certificates {
+    /// The certificates to trust.
+    pub ca: Option<Secret>,
+    /// The client's certificate chain.
+    pub cert: Option<Secret>,
+    /// The client's private key.
+    pub key: Option<Secret>,
+}
+
+#[derive(Clone, Copy)]
+enum Part {
+    Ca,
+    Cert,
+    Key,
+}
+
+/// Declares a constructor for settings that have all five keys.
+macro_rules! constructor {
+    ($name:ident, $settings:ty) => {
+        /// Reads the certificates of the document section `section`.
+        ///
+        /// # Errors
+        /// `NodeState` if a secret is missing or a key store cannot be opened.
+        pub fn $name(settings: &$settings, section: &str) -> Result<Self, Fault> {
+            Ok(Self {
+                ca: Part::Ca.read(&settings.ca, &settings.ca_password, section)?,
+                cert: Part::Cert.read(&settings.cert, &settings.key_password, section)?,
+                key: Part::Key.read(&settings.key, &settings.key_password, section)?,
+            })
+        }
+    };
+}
+
+impl Certificates {
+    constructor!(of_kafka, KafkaSecurity);
+    constructor!(of_postgres, Tls);
+    constructor!(of_registry, SchemaRegistry);
+
+    pub(crate) fn of_oauth(settings: &OAuth) -> Result<Self, Fault> {
+        Ok(Self {
+            ca: Part::Ca.read(&settings.ca, &settings.ca_password, "oauth")?,
+            cert: None,
+            key: None,
+        })
+    }
+}
+
+impl Part {
+    fn read(
+        self,
+        reference: &Option<SecretRef>,
+        password: &Option<SecretRef>,
+        section: &str,
+    ) -> Result<Option<Secret>, Fault> {
+        let Some(reference) = reference else { return Ok(None) };
+        let bytes = resolve_bytes(reference)?;
+        // Variables and stored secrets are text, so they hold a store in Base64.
+        let compact: Vec<u8> =
+            bytes.iter().copied().filter(|it| !it.is_ascii_whitespace()).collect();
+        let decoded = STANDARD.decode(compact);
+        let Some(store) = KeyStore::detect(decoded.as_deref().unwrap_or(&bytes)) else {
+            return Ok(Some(Secret::new(String::from_utf8_lossy(&bytes).into_owned())));
+        };
+        let password = password.as_ref().map(resolve).transpose()?;
+        let password = password.as_ref().map_or("", Secret::expose);
+        let (label, items) = match self {
+            Self::Ca => ("CERTIFICATE", store.trusted(password)),
+            Self::Cert => ("CERTIFICATE", store.identity(password).map(|it| it.chain)),
+            Self::Key => ("PRIVATE KEY", store.identity(password).map(|it| vec![it.key])),
+        };
+        let items = items.map_err(|problem| self.fault(problem, section))?;
+        let blocks: Vec<_> = items.into_iter().map(|der| Pem::new(label, der)).collect();
+        Ok(Some(Secret::new(pem::encode_many_config(
+            &blocks,
+            EncodeConfig::new().set_line_ending(LineEnding::LF),
+        ))))
+    }
+
+    fn fault(self, problem: Problem, section: &str) -> Fault {
+        let (key, password) = match self {
+            Self::Ca => ("ca", "caPassword"),
+            Self::Cert => ("cert", "keyPassword"),
+            Self::Key => ("key", "keyPassword"),
+        };
+        let (message, remedy) = match problem {
+            Problem::Unreadable => (
+                "cannot be opened as a JKS or PKCS#12 store: the password is wrong or missing, or the file is damaged".to_owned(),
+                format!("set {section}.{password}, and check the store with `keytool -list`; convert a DER file to PEM"),
+            ),
+            Problem::NoCertificate => ("is a store without certificates".to_owned(), "add the authority with `keytool -importcert`".to_owned()),
+            Problem::Keys(count) => (
+                format!("is a store with {count} private keys instead of one"),
+                "copy the client's entry to a store of its own with `keytool -importkeystore -srcalias ALIAS`".to_owned(),
+            ),
+        };
+        Fault::new(FaultKind::NodeState, format!("{section}.{key}"), message).remedy(remedy)
+    }
+}

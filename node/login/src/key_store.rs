@@ -1,0 +1,123 @@
+//! Extracts certificates and keys, in DER, from JKS and PKCS#12 stores.
+
+use jks::common::{MAGIC, PRIVATE_KEY_TAG, TRUSTED_CERT_TAG, VERSION_01, password_bytes};
+use jks::decoder::Decoder;
+use jks::{KeyStoreError, keyprotector};
+use p12_keystore::{KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
+
+#[derive(Clone, Copy)]
+pub(crate) enum KeyStore<'a> {
+    Jks(&'a [u8]),
+    Pkcs12(&'a [u8]),
+}
+
+/// A private key with its certificate chain.
+pub(crate) struct Identity {
+    pub(crate) key: Vec<u8>,
+    pub(crate) chain: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Problem {
+    Unreadable,
+    NoCertificate,
+    /// The number of private keys, which is not one.
+    Keys(usize),
+}
+
+/// The entries of a JKS store. Only its keys are encrypted.
+#[derive(Default)]
+struct JksEntries {
+    trusted: Vec<Vec<u8>>,
+    encrypted: Vec<Identity>,
+}
+
+impl<'a> KeyStore<'a> {
+    pub(crate) fn detect(bytes: &'a [u8]) -> Option<Self> {
+        match bytes {
+            _ if bytes.starts_with(&MAGIC.to_be_bytes()) => Some(Self::Jks(bytes)),
+            // An ASN.1 sequence with a long length, which no UTF-8 text starts with.
+            [0x30, 0x80..=0x84, ..] => Some(Self::Pkcs12(bytes)),
+            _ => None,
+        }
+    }
+
+    /// Returns the certificates that Java trusts with this store, which include those of its own keys.
+    pub(crate) fn trusted(self, password: &str) -> Result<Vec<Vec<u8>>, Problem> {
+        let trusted: Vec<_> = match self {
+            Self::Jks(bytes) => {
+                let JksEntries { trusted, encrypted } =
+                    jks_entries(bytes).map_err(|_| Problem::Unreadable)?;
+                let own = encrypted.into_iter().filter_map(|it| it.chain.into_iter().next());
+                trusted.into_iter().chain(own).collect()
+            }
+            Self::Pkcs12(bytes) => {
+                let Pkcs12Archive { certs, keys, .. } =
+                    Pkcs12Archive::from_pkcs12(bytes, password).map_err(|_| Problem::Unreadable)?;
+                // OpenSSL does not mark the certificates of a trust store.
+                let trusted = certs
+                    .iter()
+                    .filter(|it| it.trusted || it.local_key_id.is_some() || keys.is_empty());
+                trusted.map(|it| it.cert.as_der().to_vec()).collect()
+            }
+        };
+        if trusted.is_empty() { Err(Problem::NoCertificate) } else { Ok(trusted) }
+    }
+
+    /// Returns the store's only private key.
+    pub(crate) fn identity(self, password: &str) -> Result<Identity, Problem> {
+        let only = |all: Vec<Identity>| {
+            <[_; 1]>::try_from(all).map(|[it]| it).map_err(|all| Problem::Keys(all.len()))
+        };
+        match self {
+            Self::Jks(bytes) => {
+                let Identity { key, chain } =
+                    only(jks_entries(bytes).map_err(|_| Problem::Unreadable)?.encrypted)?;
+                // The library indexes past the end of a truncated key.
+                let key = std::panic::catch_unwind(|| {
+                    keyprotector::decrypt(&key, password.as_bytes(), password_bytes).ok()
+                });
+                Ok(Identity { key: key.ok().flatten().ok_or(Problem::Unreadable)?, chain })
+            }
+            Self::Pkcs12(bytes) => {
+                let store = p12_keystore::KeyStore::from_pkcs12(
+                    bytes,
+                    password,
+                    Pkcs12ImportPolicy::Strict,
+                )
+                .map_err(|_| Problem::Unreadable)?;
+                let identities = store.entries().filter_map(|(_, entry)| match entry {
+                    KeyStoreEntry::PrivateKeyChain(it) => Some(Identity {
+                        key: it.key().as_der().to_vec(),
+                        chain: it.certs().iter().map(|cert| cert.as_der().to_vec()).collect(),
+                    }),
+                    _ => None,
+                });
+                only(identities.collect())
+            }
+        }
+    }
+}
+
+/// Replaces `jks::KeyStore::load`, which needs the store's password beside the key's, and aborts the process
+/// on a damaged chain length.
+fn jks_entries(mut bytes: &[u8]) -> Result<JksEntries, KeyStoreError> {
+    let (mut decoder, mut entries) = (Decoder::new(&mut bytes), JksEntries::default());
+    let (_magic, version, count) = (decoder.read_u32()?, decoder.read_u32()?, decoder.read_u32()?);
+    for _ in 0..count {
+        let (tag, _alias, _created) =
+            (decoder.read_u32()?, decoder.read_string()?, decoder.read_u64()?);
+        match tag {
+            TRUSTED_CERT_TAG => entries.trusted.push(decoder.read_certificate(version)?.content),
+            PRIVATE_KEY_TAG => {
+                // A key has the layout of a certificate in version 1: a length and the bytes.
+                let key = decoder.read_certificate(VERSION_01)?.content;
+                let chain = (0..decoder.read_u32()?)
+                    .map(|_| decoder.read_certificate(version).map(|it| it.content));
+                entries.encrypted.push(Identity { key, chain: chain.collect::<Result<_, _>>()? });
+            }
+            _ => return Err(KeyStoreError::UnknownEntryTag(tag)),
+        }
+    }
+    Ok(entries)
+}

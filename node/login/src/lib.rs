@@ -1,0 +1,51 @@
+//! Credentials for the sources, targets and schema registries of tasks. All calls block.
+//!
+//! * [`oauth`] and [`aws`] obtain tokens, which all connections of a process share through a [`Cache`].
+//! * [`Certificates`] reads certificates and keys, as PEM or from Java key stores.
+//! * [`http`] builds the client for token endpoints and registries.
+//!
+//! Errors have the kinds of a target; [`at_source`] converts them. None quotes a secret, a token or a
+//! server's response, which can repeat them.
+
+pub mod aws;
+mod cache;
+mod certificates;
+pub mod http;
+mod key_store;
+pub mod oauth;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use tidewire_shared::spec::TokenSource;
+use tidewire_shared::{Fault, FaultKind, Secret};
+
+pub use cache::{Cache, Expiring};
+pub use certificates::Certificates;
+
+/// A bearer token or a temporary password.
+pub type Token = Expiring<Secret>;
+
+/// Reports that a server has rejected a token of `source`, so that it is replaced early.
+pub fn report_rejection(source: &TokenSource) {
+    match source {
+        TokenSource::OAuth(settings) => oauth::report_rejection(settings),
+        TokenSource::AwsIam(settings) => aws::report_rejection(settings),
+    }
+}
+
+/// Gives an error the kind that it has for a task's source.
+#[must_use]
+pub fn at_source(fault: Fault) -> Fault {
+    let kind = match fault.kind {
+        FaultKind::TargetUnreachable => FaultKind::SourceUnreachable,
+        FaultKind::TargetLogin => FaultKind::SourceLogin,
+        kind => kind,
+    };
+    Fault { kind, ..fault }
+}
+
+/// Escapes everything but the unreserved characters of RFC 3986.
+fn escaped(text: &str) -> PercentEncode<'_> {
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED)
+}

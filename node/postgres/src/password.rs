@@ -1,0 +1,57 @@
+//! A role's password, which is either fixed or a token that each connection obtains.
+
+use tidewire_login::{at_source, aws, oauth};
+use tidewire_shared::spec::{PostgresSource, TokenSource};
+use tidewire_shared::{Fault, FaultKind, Secret};
+
+use crate::session::Host;
+
+pub(crate) enum Password {
+    None,
+    Fixed(Secret),
+    Token(Box<TokenSource>),
+}
+
+impl Password {
+    pub(crate) fn new(spec: &PostgresSource) -> Result<Self, Fault> {
+        Ok(match (&spec.password_token, &spec.password) {
+            (Some(source), _) => Self::Token(source.clone()),
+            (None, Some(reference)) => Self::Fixed(tidewire_secret::resolve(reference)?),
+            (None, None) => Self::None,
+        })
+    }
+
+    /// Returns the password with which `user` can log in on `host` now.
+    pub(crate) async fn get(&self, host: &Host, user: &str) -> Result<Option<Secret>, Fault> {
+        let (source, address, user) = match self {
+            Self::None => return Ok(None),
+            Self::Fixed(password) => return Ok(Some(password.clone())),
+            Self::Token(source) => (source.clone(), host.to_string(), user.to_owned()),
+        };
+        let token = tokio::task::spawn_blocking(move || match &*source {
+            TokenSource::OAuth(settings) => oauth::token(settings),
+            TokenSource::AwsIam(settings) => aws::rds_token(settings, &address, &user),
+        });
+        let token =
+            token.await.map_err(|error| Fault::new(FaultKind::Internal, "token request", error))?;
+        Ok(Some(token.map_err(at_source)?.value))
+    }
+
+    /// Handles the error of a login. If the server has rejected a token, the next login gets another.
+    pub(crate) fn rejected(&self, fault: Fault) -> Fault {
+        let (Self::Token(source), FaultKind::SourceLogin) = (self, fault.kind) else {
+            return fault;
+        };
+        tidewire_login::report_rejection(source);
+        let hint = match **source {
+            TokenSource::OAuth(_) => {
+                "check that the role belongs to the token's identity, and oauth.scope"
+            }
+            TokenSource::AwsIam(_) => {
+                "grant rds_iam to the role and rds-db:connect to the AWS identity, list the server's own endpoint in hosts, and set rds.iam_auth_for_replication to 1"
+            }
+        };
+        let remedy = format!("{hint}; otherwise {}", fault.remedy);
+        fault.remedy(remedy)
+    }
+}

@@ -1,0 +1,216 @@
+//! The SASL properties of Kafka's Java clients, with the options of their JAAS login module.
+
+use std::collections::BTreeMap;
+
+use fancy_regex::Regex;
+use serde_json::json;
+
+use crate::translation::Translation;
+
+const MECHANISMS: [&str; 6] =
+    ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM", "GSSAPI"];
+const OWN_IDENTITY: &str = "the task logs in with the AWS identity of its node, which needs allowCloudIdentity; or add awsIam.accessKeyId and secretAccessKey";
+
+/// The options of the login module that are still unread, and the section that they go to.
+struct Module<'t, 'a> {
+    it: &'t mut Translation<'a>,
+    options: BTreeMap<String, String>,
+    /// The name of the property that holds the module.
+    key: String,
+    prefix: &'t str,
+    side: &'t str,
+}
+
+/// Translates the login of the client whose properties start with `prefix` into the section `side`.
+pub(crate) fn translate(it: &mut Translation<'_>, prefix: &str, side: &str, brokers: &str) {
+    let (name, key) = (format!("{prefix}sasl.mechanism"), format!("{prefix}sasl.jaas.config"));
+    if !it.has(&name) {
+        it.add(&name, &name, "GSSAPI");
+    }
+    let mut text = it.raw(&key).unwrap_or_default();
+    if text.trim_start().starts_with("${") {
+        text = it.resolve(&key, &text).unwrap_or_default();
+    }
+    let handler = format!("{prefix}sasl.login.callback.handler.class");
+    let is_msk = it.peek(&handler).is_some_and(|class| class.starts_with("software.amazon.msk."));
+    let Some(mut mechanism) = it.choice(&name, &MECHANISMS.map(|it| (it, it))) else { return };
+    if is_msk {
+        mechanism = "AWS_MSK_IAM";
+    } else if !it.peek(&handler).is_some_and(|class| class.starts_with("io.strimzi.")) {
+        it.only_default(&handler, "OAuthBearerLoginCallbackHandler", "let its program write the token to a file, and use sasl.oauthbearer.token.endpoint.url=file:///PATH");
+    }
+    it.set(&format!("{side}.security.mechanism"), mechanism, &name);
+    let mut module = Module { it, options: options(&text), key, prefix, side };
+    match mechanism {
+        "OAUTHBEARER" => module.oauth(),
+        "AWS_MSK_IAM" => module.aws(brokers),
+        "GSSAPI" => module.kerberos(),
+        _ => module.password(),
+    }
+}
+
+impl Module<'_, '_> {
+    fn password(&mut self) {
+        if !(self.copy(&["username"], "user") & self.secret(&["password"], "password")) {
+            self.it.refuse(
+                &self.key,
+                "has no username and password",
+                "add the login module with both options",
+            );
+        }
+    }
+
+    fn oauth(&mut self) {
+        let url = self.take(&["sasl.oauthbearer.token.endpoint.url", "oauth.token.endpoint.uri"]);
+        let url = url.and_then(|url| self.it.resolve(&self.key, &url));
+        match url.as_ref().and_then(|url| url.strip_prefix("file:")) {
+            Some(path) => self
+                .set("oauth.token", json!({"file": format!("/{}", path.trim_start_matches('/'))})),
+            None => self.set("oauth.tokenUrl", json!(url)),
+        }
+        self.copy(&["oauth.access.token.location"], "oauth.token.file");
+        self.secret(&["oauth.access.token"], "oauth.token");
+        self.copy(
+            &["sasl.oauthbearer.client.credentials.client.id", "clientId", "oauth.client.id"],
+            "oauth.clientId",
+        );
+        self.secret(
+            &[
+                "sasl.oauthbearer.client.credentials.client.secret",
+                "clientSecret",
+                "oauth.client.secret",
+            ],
+            "oauth.clientSecret",
+        );
+        self.copy(&["sasl.oauthbearer.scope", "scope", "oauth.scope"], "oauth.scope");
+        self.copy(&["ssl.truststore.location", "oauth.ssl.truststore.location"], "oauth.ca");
+        self.secret(
+            &["ssl.truststore.certificates", "oauth.ssl.truststore.certificates"],
+            "oauth.ca",
+        );
+        self.secret(
+            &["ssl.truststore.password", "oauth.ssl.truststore.password"],
+            "oauth.caPassword",
+        );
+        for name in Vec::from_iter(self.options.keys().cloned()) {
+            if let Some(extension) = name
+                .strip_prefix("extension_")
+                .or_else(|| name.strip_prefix("oauth.sasl.extension."))
+            {
+                self.copy(&[&name], &format!("oauth.extensions.{extension}"));
+            }
+        }
+        for other in [
+            "oauth.audience",
+            "oauth.refresh.token",
+            "oauth.password.grant.username",
+            "oauth.client.assertion",
+            "oauth.client.assertion.location",
+            "sasl.oauthbearer.assertion.file",
+            "sasl.oauthbearer.assertion.private.key.file",
+        ] {
+            if self.take(&[other]).is_some() {
+                self.it.refuse(
+                    &self.key,
+                    format!("uses {other}, which tasks do not support"),
+                    "use a client ID and secret, or a token from a file",
+                );
+            }
+        }
+    }
+
+    fn aws(&mut self, brokers: &str) {
+        let mut labels =
+            brokers.split('.').skip_while(|it| !["kafka", "kafka-serverless"].contains(it));
+        match labels.nth(1).filter(|_| brokers.contains(".amazonaws.com")) {
+            Some(region) => self.set("awsIam.region", region.into()),
+            None if self.copy(&["awsStsRegion"], "awsIam.region") => {}
+            None => self.it.refuse(
+                &self.key,
+                "does not tell the region, and neither do the brokers' names",
+                "add awsStsRegion=\"REGION\"",
+            ),
+        }
+        self.copy(&["awsRoleArn"], "awsIam.role");
+        self.secret(&["awsRoleSecretAccessKey"], "awsIam.secretAccessKey");
+        self.secret(&["awsRoleSessionToken"], "awsIam.sessionToken");
+        if !self.secret(&["awsRoleAccessKeyId"], "awsIam.accessKeyId") {
+            self.it.warn(OWN_IDENTITY);
+        }
+        for other in ["awsProfileName", "awsRoleExternalId"] {
+            if self.take(&[other]).is_some() {
+                self.it.refuse(
+                    &self.key,
+                    format!("uses {other}, which tasks do not support"),
+                    "remove it, and select an AWS profile with AWS_PROFILE on the nodes",
+                );
+            }
+        }
+    }
+
+    fn kerberos(&mut self) {
+        if !(self.copy(&["principal"], "kerberos.principal")
+            & self.copy(&["keyTab"], "kerberos.keytab"))
+        {
+            self.it.refuse(
+                &self.key,
+                "has no principal and keyTab",
+                "add Krb5LoginModule with both options; tasks do not use a ticket cache",
+            );
+        }
+        self.copy(&["sasl.kerberos.service.name", "serviceName"], "kerberos.serviceName");
+    }
+
+    /// Reads the first of several settings. Names that start with `sasl.` are properties of the client.
+    fn take(&mut self, names: &[&str]) -> Option<String> {
+        let values = names.iter().filter_map(|name| match name.starts_with("sasl.") {
+            true => self.it.raw(&format!("{}{name}", self.prefix)).map(|it| it.trim().to_owned()),
+            false => self.options.remove(*name),
+        });
+        values.collect::<Vec<_>>().into_iter().find(|it| !it.is_empty())
+    }
+
+    fn set(&mut self, path: &str, value: serde_json::Value) {
+        self.it.set(&format!("{}.security.{path}", self.side), value, &self.key);
+    }
+
+    /// Returns whether one of the settings exists.
+    fn copy(&mut self, names: &[&str], path: &str) -> bool {
+        let Some(raw) = self.take(names) else { return false };
+        let text = self.it.resolve(&self.key, &raw);
+        self.set(path, json!(text));
+        true
+    }
+
+    /// Like [`Self::copy`], for a secret.
+    fn secret(&mut self, names: &[&str], path: &str) -> bool {
+        let Some(raw) = self.take(names) else { return false };
+        let purpose = format!(
+            "{}-{:.16}",
+            self.side,
+            path.replace("awsIam.", "")
+                .replace("oauth.client", "client-")
+                .replace('.', "-")
+                .to_ascii_lowercase()
+        );
+        let secret = self.it.secret_of(&self.key, &raw, &purpose);
+        self.set(path, secret);
+        true
+    }
+}
+
+fn options(module: &str) -> BTreeMap<String, String> {
+    let Ok(syntax) = Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#)
+    else {
+        return BTreeMap::new();
+    };
+    let option = |groups: fancy_regex::Captures<'_, str>| {
+        let mut parts = groups.iter().skip(1).flatten().map(|it| it.as_str());
+        let (name, value) = (parts.next()?, parts.next()?);
+        Some((
+            name.to_owned(),
+            value.split(r"\\").map(|it| it.replace("\\\"", "\"")).collect::<Vec<_>>().join(r"\"),
+        ))
+    };
+    syntax.captures_iter(module).flatten().filter_map(option).collect()
+}

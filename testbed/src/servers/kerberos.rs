@@ -1,0 +1,166 @@
+//! MIT's key distribution center (KDC) on loopback, and a broker that requires its tickets.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::cache::Cache;
+use super::kafka::{KafkaOptions, Listener};
+use super::{free_port, maven};
+use crate::guard::Scratch;
+use crate::process::{self, Process};
+
+/// The realm of all principals.
+pub const REALM: &str = "TIDEWIRE.TEST";
+const BROKER: &str = "kafka/127.0.0.1";
+
+/// Installs what the Cargo feature `kerberos` needs to build.
+///
+/// # Errors
+/// Names the missing packages if they cannot be installed.
+pub fn install_libraries() -> Result<()> {
+    let is_missing = |(library, _): &(&str, &str)| {
+        process::run(Command::new("pkg-config").args(["--exists", library])).is_err()
+    };
+    let libraries = [("libsasl2", "libsasl2-dev"), ("krb5-gssapi", "libkrb5-dev")];
+    maven::install_packages(&Vec::from_iter(
+        libraries.into_iter().filter(is_missing).map(|(_, package)| package),
+    ))
+}
+
+/// Installs the Kerberos module of Cyrus SASL and the libraries of the KDC, and returns the directory of its
+/// programs. Their packages are only unpacked, because installing them would start services.
+///
+/// # Errors
+/// Names the missing packages if they cannot be installed.
+pub fn install_kdc() -> Result<PathBuf> {
+    const SCRIPT: &str = r#"apt-get update -qq || true; apt-get download krb5-kdc krb5-admin-server &&
+        for package in ./*.deb; do dpkg-deb -x "$package" .; done"#;
+    let is_missing =
+        |package: &&str| process::run(Command::new("dpkg").args(["--verify", package])).is_err();
+    // libkrb5-dev depends on most of the KDC's libraries.
+    let packages = ["libsasl2-modules-gssapi-mit", "libkrb5-dev", "libverto-libev1"];
+    maven::install_packages(&Vec::from_iter(packages.into_iter().filter(is_missing)))?;
+    Cache::open()?.entry("debian-krb5-kdc", |into| {
+        process::run(Command::new("sh").current_dir(into).args(["-c", SCRIPT])).map(drop)
+    })
+}
+
+/// A running KDC. Dropping it stops the server and deletes its files.
+#[derive(Debug)]
+pub struct Kdc {
+    // Declared first so that the process stops before its directory is removed.
+    _process: Process,
+    folder: Scratch,
+}
+
+impl Kdc {
+    /// Creates the realm with a keytab for each of `clients`, whose tickets are valid for `lifetime`.
+    ///
+    /// # Errors
+    /// Fails if the KDC is not installed or does not start.
+    pub fn start(clients: &[&str], lifetime: Duration) -> Result<Self> {
+        let (programs, folder, port) =
+            (install_kdc()?, Scratch::new("tidewire-kdc-")?, free_port()?);
+        let home = folder.path().display();
+        let plugins = fs::read_dir(programs.join("usr/lib"))?
+            .flatten()
+            .map(|it| it.path().join("krb5/plugins/kdb"));
+        let plugins = plugins.into_iter().find(|it| it.is_dir()).unwrap_or_default();
+        let settings = format!(
+            "[libdefaults]\ndefault_realm = {REALM}\ndns_lookup_kdc = false\ndns_lookup_realm = false\n\
+             dns_canonicalize_hostname = false\nrdns = false\nudp_preference_limit = 1\nqualify_shortname = \"\"\n\
+             [realms]\n{REALM} = {{\nkdc = 127.0.0.1:{port}\nkdc_listen = \"\"\nkdc_tcp_listen = 127.0.0.1:{port}\n\
+             database_name = {home}/principals\nkey_stash_file = {home}/stash\n}}\n\
+             [dbmodules]\ndb_module_dir = {}\n[logging]\nkdc = FILE:{home}/kdc.log\n",
+            plugins.display()
+        );
+        let config = folder.path().join("krb5.conf");
+        fs::write(&config, settings)?;
+        let command = |program: &str| {
+            let mut command = Command::new(programs.join("usr/sbin").join(program));
+            command.env("KRB5_CONFIG", &config).env("KRB5_KDC_PROFILE", &config);
+            command
+        };
+        process::run(command("kdb5_util").args(["create", "-s", "-P", "made-up"]))?;
+        let seconds = lifetime.as_secs();
+        for (name, limit) in clients.iter().map(|name| (*name, seconds)).chain([(BROKER, 3_600)]) {
+            let keytab = keytab(folder.path(), name);
+            for query in [
+                format!("addprinc -randkey +requires_preauth -maxlife \"{limit} seconds\" {name}"),
+                format!("ktadd -k {} {name}", keytab.display()),
+            ] {
+                process::run(command("kadmin.local").args(["-q", &query]))?;
+            }
+        }
+        let mut server = Process::spawn(
+            "the KDC",
+            command("krb5kdc").arg("-n"),
+            &folder.path().join("output.log"),
+        )?;
+        server.wait_ready(Duration::from_secs(60), || {
+            TcpStream::connect(("127.0.0.1", port)).is_ok()
+        })?;
+        Ok(Self { _process: server, folder })
+    }
+
+    /// Returns the path of `krb5.conf`, for `KRB5_CONFIG`.
+    #[must_use]
+    pub fn config(&self) -> String {
+        self.folder.path().join("krb5.conf").display().to_string()
+    }
+
+    /// Returns the path of a client's keytab.
+    #[must_use]
+    pub fn keytab(&self, name: &str) -> String {
+        keytab(self.folder.path(), name).display().to_string()
+    }
+
+    /// Counts the ticket-granting tickets with which a client has obtained a ticket for the broker.
+    #[must_use]
+    pub fn used_tickets(&self, client: &str) -> usize {
+        let log = fs::read_to_string(self.folder.path().join("kdc.log")).unwrap_or_default();
+        let issue = format!(" {client}@{REALM} for {BROKER}@");
+        // Each ticket-granting ticket has its own time of authentication.
+        let lines = log.lines().filter(|it| it.contains("ISSUE") && it.contains(&issue));
+        let times = lines.filter_map(|it| it.split("authtime ").nth(1)?.split(',').next());
+        times.collect::<std::collections::BTreeSet<_>>().len()
+    }
+
+    /// Returns the options of a broker with a GSSAPI listener, and its port. Sessions end after five seconds
+    /// unless the client reauthenticates.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
+    pub fn broker(&self) -> Result<(KafkaOptions, u16)> {
+        let module = format!(
+            "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true isInitiator=false \
+             keyTab=\"{}\" principal=\"{BROKER}@{REALM}\";",
+            self.keytab(BROKER)
+        );
+        let settings = [
+            ("sasl.enabled.mechanisms", "GSSAPI".to_owned()),
+            ("sasl.kerberos.service.name", "kafka".to_owned()),
+            ("gssapi.connections.max.reauth.ms", "5000".to_owned()),
+            ("gssapi.sasl.jaas.config", module),
+        ];
+        let port = free_port()?;
+        let options = KafkaOptions {
+            settings: settings
+                .map(|(name, value)| (format!("listener.name.kerberos.{name}"), value))
+                .into(),
+            listeners: vec![Listener { name: "KERBEROS", protocol: "SASL_PLAINTEXT", port }],
+            java: vec![format!("-Djava.security.krb5.conf={}", self.config())],
+            ..KafkaOptions::default()
+        };
+        Ok((options, port))
+    }
+}
+
+fn keytab(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!("{}.keytab", name.replace('/', "-")))
+}
