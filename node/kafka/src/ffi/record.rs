@@ -41,6 +41,20 @@ pub enum Headers<'a> {
     Of(HeaderList<'a>),
 }
 
+impl Headers<'_> {
+    /// Estimates the memory that librdkafka allocates for pairs. Consumed headers count as zero,
+    /// because parsing them is slow.
+    pub(crate) fn memory(&self) -> u64 {
+        const LIST_BYTES: usize = 112;
+        const HEADER_BYTES: usize = 56;
+        let Self::Pairs(pairs @ [_, ..]) = self else { return 0 };
+        let sizes = pairs
+            .iter()
+            .map(|(name, value)| HEADER_BYTES + name.len() + value.map_or(0, <[u8]>::len));
+        (LIST_BYTES + sizes.sum::<usize>()) as u64
+    }
+}
+
 /// The timestamp of a consumed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timestamp {

@@ -16,6 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Duration of one flush, which bounds the time that a broker thread spins.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The memory of a queue whose records have headers.
+const MAX_BYTES_WITH_HEADERS: u64 = 12 << 20;
+
 /// Tracks how a producer's queue is spread over partitions, to choose when to flush it.
 #[derive(Debug)]
 pub(super) struct Drain {
@@ -24,11 +27,15 @@ pub(super) struct Drain {
     queued: BTreeMap<(usize, u32), u64>,
     /// The largest value in `queued`.
     largest: u64,
+    /// The sum of `queued`.
+    total: u64,
+    /// The memory of the headers of those records.
+    header_bytes: u64,
 }
 
 impl Drain {
     pub(super) fn new(batch_bytes: u64) -> Self {
-        Self { batch_bytes, queued: BTreeMap::new(), largest: 0 }
+        Self { batch_bytes, queued: BTreeMap::new(), largest: 0, total: 0, header_bytes: 0 }
     }
 
     /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
@@ -40,6 +47,16 @@ impl Drain {
         let partition = self.queued.entry((topic, record.partition)).or_default();
         *partition += bytes;
         self.largest = self.largest.max(*partition);
+        self.total += bytes;
+        self.header_bytes += record.headers.memory();
+    }
+
+    /// Whether records with headers fill their share of memory. librdkafka's own limit counts only values, and
+    /// headers can take three times as much. `queued_bytes` excludes them too, so their share is estimated.
+    pub(super) fn is_full(&self, queued_bytes: u64) -> bool {
+        self.header_bytes > 0
+            && u128::from(queued_bytes) * u128::from(self.total + self.header_bytes)
+                > u128::from(MAX_BYTES_WITH_HEADERS) * u128::from(self.total)
     }
 
     /// Returns the number of partitions written since the queue was last empty.
@@ -94,6 +111,7 @@ impl Drain {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ffi::Headers;
 
     /// Queues one 1 KiB record for each partition, and returns the size of the queue.
     fn queue(drain: &mut Drain, mut queued: u64, partitions: impl Iterator<Item = u32>) -> u64 {
@@ -117,5 +135,21 @@ mod tests {
 
         let after_draining = queue(&mut drain, 0, 0..1_500);
         assert_eq!((drain.partitions(), drain.may_spin(after_draining)), (1_500, false));
+    }
+
+    #[test]
+    fn headers_count_towards_a_full_queue() {
+        let is_full_after = |count: u64, headers| {
+            let (mut drain, record) = (
+                Drain::new(1 << 20),
+                Record { value: Some(&[0; 100]), headers, ..Record::default() },
+            );
+            let queued = (1..=count).map(|records| records * queued_size(100));
+            queued.for_each(|bytes| drain.track(0, &record, bytes));
+            drain.is_full(count * queued_size(100))
+        };
+        let pairs = Headers::Pairs(&[("name", Some(&[0; 1_000]))]);
+        assert!(!is_full_after(5_000, pairs) && is_full_after(12_000, pairs));
+        assert!(!is_full_after(100_000, Headers::None));
     }
 }

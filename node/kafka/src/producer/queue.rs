@@ -101,6 +101,9 @@ impl Queue {
             let fault = too_large((&destination.name, record.partition), size, &bound);
             return Err(SendError::Invalid(fault));
         }
+        if self.drain.is_full(self.client.queued_bytes()) {
+            return Ok(Sent::Full);
+        }
         match destination.topic(&self.client).map_err(SendError::Invalid)?.produce(record, marked) {
             Ok(()) => {
                 self.drain.track(topic, record, self.client.queued_bytes());
