@@ -22,10 +22,12 @@ pub(crate) fn start(format: LogFormat, server: bool) {
     {
         filter = filter.add_directive(silence);
     }
-    // At trace level, libraries log what they send, including secret webhook URLs.
-    let libraries = (filter.max_level_hint() == Some(LevelFilter::TRACE)).then(|| {
-        Targets::new().with_default(LevelFilter::DEBUG).with_target("tidewire", LevelFilter::TRACE)
-    });
+    // At trace level, libraries log what they send, including secret webhook URLs. AWS's crates quote the
+    // responses of STS, which can repeat a session token, at any level.
+    let libraries = Targets::new()
+        .with_default(LevelFilter::DEBUG)
+        .with_target("tidewire", LevelFilter::TRACE)
+        .with_target("aws", LevelFilter::OFF);
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

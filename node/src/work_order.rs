@@ -69,7 +69,7 @@ pub(crate) async fn run(
         }
         Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
-        Some(Work::Verify(order)) => verify(node, cluster, order).map(Outcome::Verify),
+        Some(Work::Verify(order)) => verify(node, cluster, order).await.map(Outcome::Verify),
         Some(Work::Cutover(order)) => {
             let cluster = cluster.clone();
             blocking(move || copy::cutover::inspect(&cluster, order)).await.map(Outcome::Cutover)
@@ -108,7 +108,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
 }
 
-fn verify(
+async fn verify(
     node: &NodeName,
     cluster: &ClusterId,
     order: pb::Verify,
@@ -116,7 +116,10 @@ fn verify(
     let response = match order.start {
         Some(start) => match parse(start.spec.clone())? {
             TaskSpec::PostgresToKafka(_) => cdc::verify::start(cluster, order.id, start)?,
-            TaskSpec::KafkaToKafka(_) => copy::verify::start(cluster, order.id, start)?,
+            TaskSpec::KafkaToKafka(_) => {
+                let cluster = cluster.clone();
+                blocking(move || copy::verify::start(&cluster, order.id, start)).await?
+            }
         },
         None => verification::poll(&order)?,
     };

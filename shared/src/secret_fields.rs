@@ -132,9 +132,30 @@ impl TaskSpec {
             }
         }
     }
+
+    /// Names the credentials of a node that the task uses without a secret reference.
+    #[must_use]
+    pub fn node_credentials(&self) -> Vec<String> {
+        let source = match self {
+            Self::PostgresToKafka(task) => {
+                task.source.password_token.as_ref().and_then(|it| it.node_credential())
+            }
+            Self::KafkaToKafka(task) => task.source.security.node_credential(),
+        };
+        source.into_iter().chain(self.target().security.node_credential()).collect()
+    }
 }
 
 impl Connection {
+    /// See [`TaskSpec::node_credentials`].
+    #[must_use]
+    pub fn node_credential(&self) -> Option<String> {
+        match &self.endpoint {
+            Endpoint::Postgres(to) => to.password_token.as_ref()?.node_credential(),
+            Endpoint::Kafka(to) => to.security.node_credential(),
+        }
+    }
+
     /// Returns all secret fields.
     pub fn secrets_mut(&mut self) -> Vec<Option<&mut SecretRef>> {
         mutable::connection(&mut self.endpoint)
@@ -168,7 +189,23 @@ impl Channel {
     }
 }
 
+impl TokenSource {
+    fn node_credential(&self) -> Option<String> {
+        let Self::AwsIam(aws) = self else { return None };
+        let role = aws.role.as_ref().map(|role| format!(" as {role}")).unwrap_or_default();
+        aws.access_key_id.is_none().then(|| format!("the node's AWS identity{role}"))
+    }
+}
+
 impl KafkaSecurity {
+    fn node_credential(&self) -> Option<String> {
+        match self.sasl.as_ref()? {
+            Sasl::Kerberos(login) => Some(format!("file {}", login.keytab)),
+            Sasl::Token(source) => source.node_credential(),
+            Sasl::Password(_) => None,
+        }
+    }
+
     fn token_source(&self) -> Option<&TokenSource> {
         if let Some(Sasl::Token(source)) = &self.sasl { Some(source) } else { None }
     }

@@ -90,12 +90,15 @@ impl Access {
 
     fn of_task(verb: &'static str, mut spec: TaskSpec) -> Self {
         let hosts = spec.destinations();
-        let secrets = references(spec.secrets_mut().into_iter().flatten());
+        let mut secrets = references(spec.secrets_mut().into_iter().flatten());
+        secrets.extend(spec.node_credentials());
         Self { object: format!("task {}", spec.name()), verb, hosts, secrets }
     }
 
     fn of_connection(verb: &'static str, mut connection: Connection) -> Self {
-        let (hosts, secrets) = (connection.destinations(), references(connection.secrets_mut()));
+        let (hosts, mut secrets) =
+            (connection.destinations(), references(connection.secrets_mut()));
+        secrets.extend(connection.node_credential());
         Self { object: format!("connection {}", connection.name), verb, hosts, secrets }
     }
 
@@ -107,7 +110,10 @@ impl Access {
 
     /// Returns the text of the entry, such as `test with secret shop: db1:5432`.
     fn action(&self) -> String {
-        let (verb, hosts) = (self.verb, self.hosts.join(", "));
+        // The query of a URL can hold an API key.
+        let hosts =
+            Vec::from_iter(self.hosts.iter().filter_map(|it| it.split('?').next())).join(", ");
+        let verb = self.verb;
         match Vec::from_iter(self.secrets.iter().map(String::as_str)).as_slice() {
             [] => format!("{verb}: {hosts}"),
             secrets => format!("{verb} with {}: {hosts}", secrets.join(", ")),

@@ -151,6 +151,12 @@ impl Settings {
         &self.brokers
     }
 
+    /// Whether creating a client can wait for a token endpoint or a KDC.
+    #[must_use]
+    pub fn obtains_credentials(&self) -> bool {
+        matches!(self.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
+    }
+
     pub(crate) fn sasl(&self) -> Option<&Sasl> {
         self.sasl.as_ref()
     }

@@ -46,7 +46,11 @@ async fn try_host(source: &Source, host: &Host) -> HostTest {
     };
     let timed_out =
         || Err(connection_error(&host.to_string(), format!("no response within {HOST_TIMEOUT:?}")));
-    let tried = timeout(HOST_TIMEOUT, attempt).await.unwrap_or_else(|_| timed_out());
+    // A slow token endpoint must not look like a slow host.
+    let tried = match source.login.password.get(host, &source.login.user).await {
+        Ok(_) => timeout(HOST_TIMEOUT, attempt).await.unwrap_or_else(|_| timed_out()),
+        Err(fault) => Err(fault),
+    };
     let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let address = host.to_string();
     match tried {

@@ -166,7 +166,8 @@ impl RouteStartup for PostgresStartup<'_> {
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let parts = PipelineBuilder { task, tables, start, meter, state, neighbours }
-            .build(target, stream, lease)?;
+            .build(target, stream, lease)
+            .await?;
         let suffix = match incarnation {
             0 => String::new(),
             times => format!(", incarnation {times} of the source after a rewind"),

@@ -14,6 +14,12 @@ pub(super) struct Clients {
     pub(super) target: Arc<Topics>,
 }
 
+impl Clients {
+    pub(super) fn new(source: &Settings, target: &Settings) -> Result<Self, Fault> {
+        Ok(Self { source: Arc::new(Topics::new(source)?), target: Arc::new(Topics::new(target)?) })
+    }
+}
+
 /// Client settings and an admin client for one cluster.
 #[derive(Clone)]
 pub(crate) struct ClusterClient {

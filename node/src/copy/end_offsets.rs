@@ -87,7 +87,10 @@ async fn poll(
 ) -> Result<Poll, Fault> {
     let topics = match &client.0 {
         Some(topics) => Arc::clone(topics),
-        None => Arc::clone(client.0.insert(Arc::new(Topics::new(&source_settings(task)?)?))),
+        None => {
+            let settings = source_settings(task)?;
+            Arc::clone(client.0.insert(Arc::new(blocking(move || Topics::new(&settings)).await?)))
+        }
     };
     blocking(move || {
         let deleted = deleted_topics(&topics, &cut_over_ids)?;

@@ -78,14 +78,12 @@ impl<'a> KafkaStartup<'a> {
         })
     }
 
-    fn clients(&mut self) -> Result<Clients, Fault> {
+    async fn clients(&mut self) -> Result<Clients, Fault> {
         if let Some(clients) = &self.clients {
             return Ok(clients.clone());
         }
-        let clients = Clients {
-            source: Arc::new(Topics::new(&self.source)?),
-            target: Arc::new(Topics::new(&self.target.settings)?),
-        };
+        let (source, target) = (self.source.clone(), self.target.settings.clone());
+        let clients = blocking(move || Clients::new(&source, &target)).await?;
         Ok(self.clients.insert(clients).clone())
     }
 
@@ -94,7 +92,7 @@ impl<'a> KafkaStartup<'a> {
         let BadCopyRecord::DeadLetterTopic(name) = self.task.on_bad_record.clone() else {
             return Ok(None);
         };
-        let topics = self.clients()?.target;
+        let topics = self.clients().await?.target;
         let described = blocking(move || topics.describe(&[&name], REQUEST_TIMEOUT)).await?;
         let facts = described.into_iter().find_map(|(_, facts)| facts.ok()?);
         Ok(Some(facts.map_or(u64::MAX, |facts| facts.max_message_bytes)))
@@ -102,7 +100,7 @@ impl<'a> KafkaStartup<'a> {
 
     /// Fetches the offset bounds of the shard's source partitions.
     async fn fetch_partition_bounds(&mut self) -> Result<(), Fault> {
-        let (topics, layout) = (self.clients()?.source, self.layout.clone());
+        let (topics, layout) = (self.clients().await?.source, self.layout.clone());
         self.facts = blocking(move || bounds(&topics, &partitions_of(&layout))).await?;
         Ok(())
     }
@@ -114,7 +112,7 @@ impl<'a> KafkaStartup<'a> {
             unlisted(&self.layout, position).map(|(name, id)| (name.to_owned(), id)).collect();
         let Some((name, _)) = known.first().cloned() else { return Ok(()) };
         let cluster = self.layout.cluster().cloned();
-        let topics = self.clients()?.source;
+        let topics = self.clients().await?.source;
         let identity = SourceIdentity { topics, expected: Arc::new(known), cluster };
         let faults = blocking(move || identity.faults()).await?;
         self.state.block_all(&faults);
@@ -151,7 +149,7 @@ impl<'a> KafkaStartup<'a> {
         let target = match new.is_empty() {
             true => Vec::new(),
             false => {
-                let (topics, layout) = (self.clients()?.target, self.layout.clone());
+                let (topics, layout) = (self.clients().await?.target, self.layout.clone());
                 let of_new = move |source: &str, _| new.contains(source);
                 blocking(move || target_partitions(&topics, &layout, of_new)).await?
             }
@@ -177,7 +175,7 @@ impl<'a> KafkaStartup<'a> {
         if clearing.is_empty() || self.task.existing_data == ExistingData::Append {
             return Ok(());
         }
-        let topics = self.clients()?.target;
+        let topics = self.clients().await?.target;
         let cleared = blocking(move || {
             let requested: Vec<_> =
                 clearing.iter().map(|it| (it.topic.as_str(), it.partition)).collect();
@@ -206,7 +204,7 @@ impl<'a> KafkaStartup<'a> {
         let inherited = self.predecessor_positions().await?;
         self.fetch_partition_bounds().await?;
         let (clients, layout, start) =
-            (self.clients()?, self.layout.clone(), self.task.start.clone());
+            (self.clients().await?, self.layout.clone(), self.task.start.clone());
         let known = Arc::clone(&inherited);
         let (at_timestamp, target) = blocking(move || {
             let at_timestamp = match start {
@@ -288,10 +286,14 @@ impl RouteStartup for KafkaStartup<'_> {
         PinPolicy::Mirrored
     }
 
-    /// Creates the clients; librdkafka then connects in the background.
+    /// Creates the clients, unless that could wait for a token; librdkafka then connects in the background.
     fn connect_ahead(&mut self) {
-        // The step that needs a client reports any error in creating it.
-        drop(self.clients());
+        if self.clients.is_none()
+            && !(self.source.obtains_credentials() || self.target.settings.obtains_credentials())
+        {
+            // The step that needs a client reports any error in creating it.
+            self.clients = Clients::new(&self.source, &self.target.settings).ok();
+        }
     }
 
     /// Does nothing: the position is validated later, when the layout is known.
@@ -303,7 +305,7 @@ impl RouteStartup for KafkaStartup<'_> {
         &mut self,
         known: Option<KafkaPosition>,
     ) -> Result<Fact<KafkaPosition>, Fault> {
-        let (clients, shard, task) = (self.clients()?, self.shard, self.task.clone());
+        let (clients, shard, task) = (self.clients().await?, self.shard, self.task.clone());
         let state = self.state.clone();
         let inherited = match known {
             Some(_) => None,
@@ -394,7 +396,7 @@ impl RouteStartup for KafkaStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        let clients = self.clients()?;
+        let clients = self.clients().await?;
         let parts = parts::PipelineBuilder {
             task: self.task,
             ids: (self.cluster, self.task_id),

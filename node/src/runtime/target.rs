@@ -311,7 +311,7 @@ impl TargetSide {
     }
 
     /// Creates the sink for these topics. `serial` identifies the shard's claim.
-    pub(crate) fn sink(
+    pub(crate) async fn sink(
         &mut self,
         serial: u64,
         topics: &[SinkTopic],
@@ -322,7 +322,7 @@ impl TargetSide {
         match delivery {
             Delivery::ExactlyOnce => self.fenced_sink(serial, topics, meter).map(Sink::Fenced),
             Delivery::AtLeastOnce => {
-                let producer = self.plain_producer(topics)?;
+                let producer = self.plain_producer(topics).await?;
                 let (task, node) = (self.task.clone(), self.node.clone());
                 let (meter, kill) = (meter.clone(), kill.clone());
                 Ok(Sink::Leased(LeasedSink { producer, task, node, meter, lease, kill }))
@@ -375,8 +375,9 @@ impl TargetSide {
         Ok(FencedSink { producer, topics, positions, meter: meter.clone() })
     }
 
-    fn plain_producer(&self, topics: &[SinkTopic]) -> Result<PlainProducer, Fault> {
-        let mut producer = PlainProducer::create(&self.settings, self.idempotence)?;
+    async fn plain_producer(&self, topics: &[SinkTopic]) -> Result<PlainProducer, Fault> {
+        let (settings, idempotence) = (self.settings.clone(), self.idempotence);
+        let mut producer = blocking(move || PlainProducer::create(&settings, idempotence)).await?;
         for topic in topics {
             producer.topic(&topic.name, topic.compression);
         }

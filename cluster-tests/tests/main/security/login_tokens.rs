@@ -53,7 +53,7 @@ fn epochs(task: &impl Task) -> Vec<Value> {
 }
 
 fn assert_nothing_leaked(task: &impl Task, provider: &IdentityProvider) -> Result<()> {
-    let replies = format!("{} {}", task.status(), task.run("task logs {}"));
+    let replies = format!("{} {}", task.status(), task.run("logs"));
     for secret in provider.state().issued.iter().map(String::as_str).chain([CLIENT_SECRET]) {
         assert_eq!((task.cluster().logged(secret)?, replies.contains(secret)), (0, false));
     }
@@ -185,6 +185,9 @@ fn aws_tokens_are_signed_for_each_connection_with_an_allowed_identity() -> Resul
     let denied = test(&format!(", {key}, role: 'arn:aws:iam::1:role/other'"));
     assert_mentions(&denied, &["AWS STS in eu-west-1", "AccessDenied", "trust policy"]);
     assert_mentions(&test(""), &["is not allowed", "allowCloudIdentity"]);
+    cluster.poll("audit", |it| {
+        it.to_string().contains("test with the node's AWS identity: 127.0.0.1")
+    })?;
     assert_eq!((cluster.logged("swordfish")?, denied.contains("swordfish")), (0, false));
     Ok(())
 }

@@ -219,7 +219,8 @@ impl Drop for Client {
 }
 
 impl Settings {
-    /// Creates a client from properties derived from these settings. It connects in the background.
+    /// Creates a client from properties derived from these settings. It connects in the background,
+    /// but this call blocks while it obtains a token or a ticket.
     pub(crate) fn client(&self, kind: Kind, properties: &Properties) -> Result<Arc<Client>, Fault> {
         security::log_in(self.sasl(), self.side(), |login| {
             Client::new(kind, properties, login)

@@ -110,7 +110,7 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// Creates the client, which connects in the background.
+    /// Creates the client, which connects in the background. Blocks if [`Settings::obtains_credentials`].
     ///
     /// # Errors
     ///

@@ -45,7 +45,7 @@ pub(super) struct PipelineBuilder<'a> {
 
 impl PipelineBuilder<'_> {
     /// Starts the source heartbeat and returns all pipeline components.
-    pub(super) fn build(
+    pub(super) async fn build(
         self,
         mut target: TargetSide,
         stream: OpenStream,
@@ -60,7 +60,7 @@ impl PipelineBuilder<'_> {
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
         let sink =
-            target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, &kill))?;
+            target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, &kill)).await?;
         let (table_positions, tables) = self.table_state(&stream);
         let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
             .with_publications(stream.objects.marks())

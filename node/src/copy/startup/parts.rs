@@ -69,7 +69,8 @@ impl PipelineBuilder<'_> {
             topics.push(SinkTopic { name: name.clone(), compression: None });
         }
         let serial = self.start.claim.serial;
-        let sink = target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill))?;
+        let sink =
+            target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill)).await?;
         let slots = self.slots(&topics, &maps)?;
         let consumer = self.open().await?;
         let identity = self.identity();

@@ -29,7 +29,7 @@ impl KafkaStartup<'_> {
         if !has_new || self.task.existing_data != ExistingData::Append {
             return Ok(position);
         }
-        let (source, target) = (self.source.clone(), self.clients()?.target);
+        let (source, target) = (self.source.clone(), self.clients().await?.target);
         let topics = self
             .layout
             .topics_of_shard()

@@ -103,7 +103,8 @@ impl KafkaStartup<'_> {
         if self.predecessor_positions().await?.is_empty() {
             return Ok(None);
         }
-        let (source, rules, shard) = (self.clients()?.source, self.task.topics.clone(), self.shard);
+        let (source, rules, shard) =
+            (self.clients().await?.source, self.task.topics.clone(), self.shard);
         self.layout = blocking(move || layout(&rules, &source, shard)).await?;
         let Fact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);

@@ -69,7 +69,7 @@ fn listener_schemes_never_weaken_security() {
         ("SSL://a,PLAINTEXT://b", "mixes security protocols"),
         ("SSL://a\n  security: {protocol: plaintext}", "differs from SSL://"),
         ("PLAINTEXT://a\n  security: {protocol: ssl}", "differs from PLAINTEXT://"),
-        ("SASL_SSL://a", "10:12: target.security: the key `password` is missing"),
+        ("SASL_SSL://a", "10:12: target.security: the key `mechanism` is missing"),
         ("SSL://a\n  security: none", "expected a mapping"),
         ("EXTERNAL://a", "not an address"),
     ] {

@@ -117,7 +117,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "{env: PGPASSWORD}",
         "{env: A, file: B}",
-        "8:13: source.password: must have exactly one key; set one of env, file, value, secret",
+        "8:13: source.password: must have exactly one key; set one of env, file, value, secret, \
+         oauth, awsIam",
     ),
     (
         "{env: PGPASSWORD}",
@@ -205,11 +206,7 @@ const CASES: &[(&str, &str, &str)] = &[
         "  brokers: [k1:9092]",
         "  brokers: [k1:9092]\n  security: {protocol: sasl_ssl}",
         "11:13: target.security: the key `mechanism` is missing; add `mechanism:`; `tidewire \
-         task explain --help` shows a whole document\n\
-         11:13: target.security: the key `password` is missing; add `password:`; `tidewire task \
-         explain --help` shows a whole document\n\
-         11:13: target.security: the key `user` is missing; add `user:`; `tidewire task explain \
-         --help` shows a whole document",
+         task explain --help` shows a whole document",
     ),
     (
         "  brokers: [k1:9092]",
