@@ -4,6 +4,7 @@
 //! * [`AvroDecoder`] reads delivered keys and values back as JSON.
 
 mod decoder;
+mod difference;
 mod http;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -98,12 +99,17 @@ impl Registry {
             403 => (FaultKind::TargetDenied, "refuses access", "let the task's account read and write the subject".to_owned()),
             _ => return Err(self.unexpected(&response)),
         };
-        Err(Fault::new(
-            kind,
-            format!("subject {subject}"),
-            format!("the registry {problem}: {}", response.message()),
-        )
-        .remedy(remedy))
+        let difference = (response.status == 409).then(|| self.difference(&path, schema)).flatten();
+        let difference = difference.map(|it| format!(" (it {it})")).unwrap_or_default();
+        let message = format!("the registry {problem}{difference}: {}", response.message());
+        Err(Fault::new(kind, format!("subject {subject}"), message).remedy(remedy))
+    }
+
+    /// Compares `schema` with the latest version of the subject at `path`.
+    fn difference(&self, path: &str, schema: &str) -> Option<String> {
+        let latest: Stored =
+            self.http.send(&format!("{path}/versions/latest"), None).ok()?.json()?;
+        difference::describe(&latest.schema, schema)
     }
 
     /// Returns the schema with this ID, if there is one.

@@ -70,14 +70,15 @@ fn cdc_is_exact_across_refreshes_and_an_outage() -> Result<()> {
     assert!(task.prove_under_load(|task| faults(task, &provider))?.records > 100);
     assert_nothing_leaked(&task, &provider)?;
 
-    let wrong = task.document.clone().with("target.security.oauth.clientSecret: {value: wrong}");
+    let document =
+        |oauth: &str| task.document.clone().with(&format!("target: {}", with_oauth(port, oauth)));
+    let wrong = document(&provider.oauth().replace(CLIENT_SECRET, "wrong"));
     task.cluster.assert_precheck_fails(
         wrong,
         "target_auth",
         &[&provider.url, "invalid_client", "oauth.clientSecret"],
     );
-    let foreign = IdentityProvider::start(HOUR)?.oauth();
-    let foreign = task.document.clone().with(&format!("target.security.oauth: {foreign}"));
+    let foreign = document(&IdentityProvider::start(HOUR)?.oauth());
     task.cluster.assert_precheck_fails(foreign, "target_auth", &["invalid_token"]);
     Ok(())
 }

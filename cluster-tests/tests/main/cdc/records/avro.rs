@@ -31,7 +31,7 @@ fn avro_survives_a_registry_outage_and_stops_at_a_rejected_schema() -> Result<()
     task.sql("ALTER TABLE t ADD amount int NOT NULL DEFAULT 0; ALTER TABLE t ALTER amount DROP DEFAULT; INSERT INTO t VALUES (4, 'x', 'Bonn', 5)");
     task.wait_for_error(
         "Failed",
-        &["public.t", "amount", "incompatible", "PUT /config/avro-value"],
+        &["public.t", "adds amount without a default", "incompatible", "PUT /config/avro-value"],
     );
     http("PUT", &level, r#"{"compatibility": "NONE"}"#)?;
     task.resume();
