@@ -157,7 +157,10 @@ impl Client {
     ) -> Result<R, Failure> {
         let deadline = time::Instant::now() + self.timeout;
         let routing = self.routing().await?;
-        let result = self.try_endpoints(&routing, deadline, kind, object, message, send).await;
+        // The future holds several copies of the message, so it is kept out of every caller's.
+        let attempts =
+            Box::pin(self.try_endpoints(&routing, deadline, kind, object, message, send));
+        let result = attempts.await;
         if result.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable) {
             // The first endpoint may have frozen, and would time out every later call too.
             self.routing.lock().await.iter_mut().for_each(|routing| routing.is_outdated = true);

@@ -130,6 +130,8 @@ impl IdentityProvider {
                 "oauthbearer.sasl.server.callback.handler.class",
                 format!("{package}.OAuthBearerValidatorCallbackHandler"),
             ),
+            // The default validator of Kafka 4.1.0 does not check signatures.
+            ("sasl.oauthbearer.jwt.validator.class", format!("{package}.BrokerJwtValidator")),
             ("sasl.oauthbearer.jwks.endpoint.url", url.clone()),
             ("sasl.oauthbearer.expected.audience", "kafka".to_owned()),
             ("sasl.oauthbearer.clock.skew.seconds", "0".to_owned()),
