@@ -155,7 +155,8 @@ async fn apply_all(
     for Entry { resource, task, .. } in entries.iter_mut() {
         if let (Resource::Task(spec), Some(applied)) = (resource, task.take()) {
             *task = Some(
-                change::start_if_requested(client, spec.name(), applied, options, format).await?,
+                Box::pin(change::start_if_requested(client, spec.name(), applied, options, format))
+                    .await?,
             );
         }
     }

@@ -120,7 +120,7 @@ async fn apply(
     let spec = input::task(file, format)?;
     let name = spec.name().clone();
     let task = change::apply(client, spec, options.waive.clone(), format).await?;
-    let task = change::start_if_requested(client, &name, task, &options, format).await?;
+    let task = Box::pin(change::start_if_requested(client, &name, task, &options, format)).await?;
     let task = change::wait_if_requested(client, &name, task, &options, format).await?;
     if !options.start && options.wait.is_none() && change::needs_resume(&task) {
         return show_without_error(task, format);
