@@ -186,7 +186,7 @@ fn remedy_of(code: Code, side: Side) -> String {
         }
         Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism => {
             &format!(
-                "check the SASL mechanism and its credentials in {security}, and that the brokers know the account"
+                "check the SASL mechanism and the user and password, token or keytab in {security}"
             )
         }
         Code::SSL => &format!(

@@ -148,7 +148,12 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
                     at.key(name).error(format!("has no {other}"), format!("add `{other}`"));
                 }
             }
-            (true, false) => inapplicable(&at.key(name), &key[ONLY_WITH]),
+            (true, false) => {
+                // Of a chain of unmet conditions, the last is the one to correct first.
+                let chain = std::iter::successors(Some(key), condition);
+                let unmet = chain.take_while(|it| !applies(it, schema, at.node)).last();
+                inapplicable(&at.key(name), &unmet.unwrap_or(key)[ONLY_WITH]);
+            }
             (false, true) if required.contains(&name) && !misspelled.contains(name) => {
                 at.missing(name);
                 complete = false;

@@ -293,13 +293,13 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "    topic: orders",
         "    topic: \"{topic}\"",
-        "13:12: objects[0].topic: unknown {topic}; placeholders are {database}, {schema}, {table}",
+        "13:12: objects[0].topic: unknown {topic}; placeholders are {database}, {schema}, {table}, {route}",
     ),
     (
         "    topic: orders",
         "    topic: \"{table\"",
         "13:12: objects[0].topic: `{table` contains an unmatched brace; placeholders are \
-         {database}, {schema}, {table}",
+         {database}, {schema}, {table}, {route}",
     ),
     (
         "    topic: orders",
@@ -556,12 +556,13 @@ const CASES: &[(&str, &str, &str)] = &[
 
 #[test]
 fn errors_include_location_path_and_remedy() {
-    for (from, to, expected) in CASES {
+    let mismatches = CASES.iter().filter_map(|(from, to, expected)| {
         let text = PLAIN.replacen(from, to, 1);
         assert_ne!(text, PLAIN, "{from}");
-        let refused = Document::parse(&text).expect_err(to).to_string();
-        assert_eq!(refused, *expected, "{to}");
-    }
+        let refused = Document::parse(&text).map_or_else(|it| it.to_string(), |_| String::new());
+        (refused != *expected).then_some((*expected, refused))
+    });
+    assert_eq!(Vec::from_iter(mismatches), []);
 }
 
 /// A valid copy task.
