@@ -57,8 +57,10 @@ fn produce(writer: &mut Writer, prefix: &str, rounds: impl Iterator<Item = u32>)
 /// were written and those that were read, which are fewer.
 fn with_live_clients(source: &Broker, steps: impl FnOnce() + Send) -> (Vec<String>, Vec<String>) {
     let mut writer = Writer::start(source, "lz4", Some("shop")).unwrap();
+    // Verification is inconclusive if a partition's first records arrive after the task has caught up.
+    let mut written = produce(&mut writer, "first", 0..1);
     let are_steps_done = AtomicBool::new(false);
-    let (mut written, read) = thread::scope(|scope| {
+    let (live, read) = thread::scope(|scope| {
         let consumer = scope.spawn(|| {
             let polls = (0..).take_while(|_| !are_steps_done.load(Ordering::Relaxed));
             Vec::from_iter(polls.flat_map(|_| consume(source, "shop-behind", "orders", 10)))
@@ -70,6 +72,7 @@ fn with_live_clients(source: &Broker, steps: impl FnOnce() + Send) -> (Vec<Strin
         });
         (produce(&mut writer, "old", rounds), consumer.join().unwrap())
     });
+    written.extend(live);
     written.extend(produce(&mut writer, "last", 0..1));
     assert!(!read.is_empty() && read.len() < written.len());
     (written, read)

@@ -14,6 +14,8 @@ fn avro_survives_a_registry_outage_and_stops_at_a_rejected_schema() -> Result<()
         .schema(&format!("{TABLE}; INSERT INTO t VALUES (1, 'old')"))
         .with(&format)
         .start();
+    // A row that is inserted during the snapshot could precede the older one, or appear in both.
+    task.catch_up();
     task.insert(2..=2);
     task.catch_up();
     assert_mentions(&task.run("tail -o json"), &["old"]);
