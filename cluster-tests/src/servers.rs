@@ -1,18 +1,18 @@
 //! The PostgreSQL servers and Kafka brokers of the tests. Starting a broker takes several seconds of
 //! CPU time, so tests share brokers or take turns on them.
 
+#[cfg(feature = "librdkafka")]
+mod admin;
+
 use std::ops::{Deref, Range};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::thread;
 
 use anyhow::Result;
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{GroupOffset, Topics};
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
-use tidewire_testbed::wait;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 /// The server of the tests that do not disrupt it. Each test uses its own database.
@@ -104,27 +104,6 @@ impl Broker {
         let values: Vec<_> = numbers.map(|number| format!("{prefix} {number}")).collect();
         self.send(topic, &Vec::from_iter(values.iter().map(|it| ProducerRecord::value(&**it))));
         values
-    }
-
-    /// Commits an offset in partition 0 without joining the group, as Flink and the admin tools do.
-    pub fn commit(&self, group: &str, topic: &str, offset: i64, metadata: &str) {
-        let offsets = [GroupOffset {
-            topic: topic.to_owned(),
-            partition: 0,
-            offset,
-            metadata: metadata.to_owned(),
-        }];
-        wait::until("the offset is committed", || {
-            Ok(self.client().alter_group_offsets(group, &offsets, wait::TIMEOUT).map(|()| true)?)
-        })
-        .unwrap();
-    }
-
-    /// Returns an admin client, for what the Java one does not offer.
-    #[must_use]
-    pub fn client(&self) -> Topics {
-        Topics::new(&Settings::for_inspection(&[self.bootstrap()], &Default::default()).unwrap())
-            .unwrap()
     }
 
     /// A topic's committed records.
