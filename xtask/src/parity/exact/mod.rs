@@ -288,11 +288,24 @@ fn normalize(bytes: &mut Vec<u8>, registry: &mut Registry, shows_schema: bool) -
             .into_bytes();
     }
     if let Ok(mut value) = Json::parse(bytes)
-        && blank_snapshot_position(&mut value)
+        && (blank_snapshot_position(&mut value) || move_message_count_last(&mut value))
     {
         *bytes = serde_json::to_vec(&value)?;
     }
     Ok(())
+}
+
+/// Debezium orders the counts of a transaction by the hash of each name. The name of the messages has the
+/// identity of a Java object, so their position differs from run to run.
+fn move_message_count_last(value: &mut Json) -> bool {
+    let Json::Object(members) = value else { return false };
+    members.iter_mut().any(|(name, value)| match value {
+        Json::List(counts) if name == "data_collections" => {
+            counts.sort_by_key(|it| it.to_string().to_lowercase().contains("decoding"));
+            true
+        }
+        _ => name == "payload" && move_message_count_last(value),
+    })
 }
 
 fn blank_snapshot_position(value: &mut Json) -> bool {
