@@ -117,37 +117,43 @@ macro_rules! leader_service {
         use tonic::{Request, Response};
         use $crate::api::relay::{Access, at_leader};
 
+        type Reply<'a, T> = futures::future::BoxFuture<'a, tonic::Result<Response<T>>>;
+
         fn leader_client(channel: Channel) -> $client<Channel> {
             $client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
         }
 
-        #[tonic::async_trait]
         impl $service for Service {
-            $($(async fn $method(
-                &self,
-                request: Request<$request>,
-            ) -> tonic::Result<Response<$response>> {
-                let handle = |leader, request| $handler(leader, request $(, $arg)?);
-                at_leader(&self.0, Access::$access, request, handle, |channel, request| {
-                    async move { leader_client(channel).$method(request).await }
-                })
-                .await
-            })+)?
+            $($(leader_service!(@method $access $method($request) -> $response,
+                |leader, request| $handler(leader, request $(, $arg)?),
+                |channel, request| async move { leader_client(channel).$method(request).await }
+            );)+)?
 
             $($(type $stream = futures::stream::BoxStream<'static, tonic::Result<$item>>;
 
-            async fn $open(
-                &self,
-                request: Request<$query>,
-            ) -> tonic::Result<Response<Self::$stream>> {
-                at_leader(&self.0, Access::Read, request, $producer, |channel, request| async move {
+            leader_service!(@method Read $open($query) -> <Service as $service>::$stream,
+                $producer,
+                |channel, request| async move {
                     let response = leader_client(channel).$open(request).await?;
                     Ok(response.map(futures::StreamExt::boxed))
-                })
-                .await
-            })+)?
+                }
+            );)+)?
         }
     };};
+
+    // This is the signature that `async_trait` generates. Under its lifetime bounds, the compiler
+    // cannot cache its proofs of `Send`, so a function without them boxes the future.
+    (@method $access:ident $method:ident($request:ty) -> $response:ty, $handle:expr, $forward:expr) => {
+        fn $method<'service: 'future, 'future>(
+            &'service self,
+            request: Request<$request>,
+        ) -> Reply<'future, $response> {
+            fn serve(service: &Service, request: Request<$request>) -> Reply<'_, $response> {
+                Box::pin(at_leader(&service.0, Access::$access, request, $handle, $forward))
+            }
+            serve(self, request)
+        }
+    };
 }
 
 pub(crate) use leader_service;
