@@ -9,6 +9,8 @@ use crate::fault::CONNECT_DIRECTLY;
 use crate::row::Columns;
 use crate::{Source, Sql};
 
+const ATTEMPTS: usize = 3;
+
 /// The result of opening a replication connection.
 pub(crate) struct ReplicationProbe {
     /// Whether the role may replicate; `None` if the attempt failed before the server decided.
@@ -31,7 +33,15 @@ pub(crate) async fn probe_replication(
     let (has_attribute, rds): (bool, bool) = (row.value(0)?, row.value(1)?);
     // The errors of standbys in the host list would hide the primary's answer.
     let primary = source.only_at(sql.host());
-    let (granted, error) = match async { primary.replicate().await?.server().await }.await {
+    let attempt = || async { primary.replicate().await?.server().await };
+    let mut outcome = attempt().await;
+    // A busy server can miss one connection timeout, whereas a pooler fails every time.
+    for _ in 1..ATTEMPTS {
+        if outcome.as_ref().is_err_and(|fault| fault.kind == FaultKind::SourceUnreachable) {
+            outcome = attempt().await;
+        }
+    }
+    let (granted, error) = match outcome {
         Ok(_) => (Some(true), None),
         Err(fault) if fault.kind == FaultKind::SourceDenied => (Some(false), None),
         Err(fault) => (has_attribute.then_some(true), Some(with_cause(fault))),
