@@ -12,12 +12,12 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde::Deserialize;
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
-use tidewire_testbed::servers::kafka::Kafka;
+use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::mirror::{Mirror, MirrorTuning};
 
 use crate::broker::{self, Distance};
 use crate::report::{ResultTable, median, step};
-use crate::{bare_copy, client_copy, usage};
+use crate::{bare_copy, usage};
 
 /// Record size in bytes.
 pub(crate) const RECORD_BYTES: usize = 1024;
@@ -27,14 +27,18 @@ pub(crate) const TOPIC: &str = "copied";
 pub(crate) const PARTITIONS: u32 = 4;
 /// Time limit for copying the backlog once.
 const COPY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Copies before the first round, in which the brokers' JIT compilers do most of their work.
+const WARM_UP_COPIES: usize = 2;
 
 /// Throughput and resource use of one run.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Run {
     mb_per_second: f64,
     cpu_seconds_per_gb: f64,
     peak_rss_mib: f64,
+    #[serde(skip)]
+    target_cpu_seconds_per_gb: f64,
 }
 
 /// The codec of the backlog and the location of the clusters.
@@ -48,12 +52,18 @@ pub(crate) enum Case {
     Zstd,
     Gzip,
     Uncompressed,
+    /// lz4, in batches of 16 KiB instead of 128 KiB.
+    Small,
+    /// Like `small`, to three brokers with three replicas.
+    SmallReplicated,
 }
 
 impl Case {
     fn codec(self) -> &'static str {
         match self {
-            Self::Lz4 | Self::FarSource | Self::FarTarget => "lz4",
+            Self::Lz4 | Self::FarSource | Self::FarTarget | Self::Small | Self::SmallReplicated => {
+                "lz4"
+            }
             Self::Zstd => "zstd",
             Self::Gzip => "gzip",
             Self::Uncompressed => "none",
@@ -75,10 +85,10 @@ impl Case {
 pub(crate) enum Reader {
     /// A task with default settings on a cluster with one node.
     Task,
+    /// The same with `dataPath: librdkafka`.
+    Librdkafka,
     /// A librdkafka loop without transactions or positions.
     BareLoop,
-    /// Tidewire's Kafka clients without a node, exactly once.
-    ClientLoop,
     /// MirrorMaker 2 with default settings.
     MirrorDefault,
     /// MirrorMaker 2 with large batches.
@@ -100,32 +110,46 @@ pub(crate) fn measure(
     source.create_topic(TOPIC, PARTITIONS, &[])?;
     let records = mebibytes * (1 << 20) / u64::try_from(RECORD_BYTES)?;
     step(&format!("writing {mebibytes} MiB, {codec}"));
-    load(&source, codec, records)?;
+    load(&source, case, records)?;
+    let (target, _target_proxy) = match case {
+        Case::SmallReplicated => {
+            (Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() })?, None)
+        }
+        _ => broker::start(target_distance)?,
+    };
+    let run = |reader: &Reader| -> Result<Run> {
+        // This also removes the positions of the previous reader.
+        target.topics()?.iter().try_for_each(|topic| target.delete_topic(topic))?;
+        target.create_topic(TOPIC, PARTITIONS, &[("file.delete.delay.ms", "0")])?;
+        let mirror = |tuning| mirror(tuning, &source, &target, codec, records);
+        let cpu_before = brokers_cpu(&target)?;
+        let run = match reader {
+            Reader::Task => task(&source, &target, records, "auto"),
+            Reader::Librdkafka => task(&source, &target, records, "librdkafka"),
+            Reader::BareLoop => run_copy_loop(&source, &target, codec, records),
+            Reader::MirrorDefault => mirror(MirrorTuning::Default),
+            Reader::MirrorTuned => mirror(MirrorTuning::Tuned),
+            Reader::MirrorExactlyOnce => mirror(MirrorTuning::ExactlyOnce),
+        }?;
+        let run = Run {
+            target_cpu_seconds_per_gb: (brokers_cpu(&target)? - cpu_before) / gigabytes(records),
+            ..run
+        };
+        step(&format!("{run:.1?}"));
+        Ok(run)
+    };
+    step("warming up the brokers");
+    (0..WARM_UP_COPIES).try_for_each(|_| run(&Reader::Task).map(drop))?;
     let mut runs = vec![Vec::new(); readers.len()];
     for round in 1..=rounds {
         for (reader, runs) in readers.iter().zip(&mut runs) {
             step(&format!("round {round} of {rounds}: {}, {}", name(reader), name(&case)));
-            // Use a new target for each run, so that all readers start with the same disk and page
-            // cache state.
-            let (target, _target_proxy) = broker::start(target_distance)?;
-            target.create_topic(TOPIC, PARTITIONS, &[])?;
-            let copy_loop = |command| run_copy_loop(command, &source, &target, codec, records);
-            let mirror = |tuning| mirror(tuning, &source, &target, codec, records);
-            let run = match reader {
-                Reader::Task => task(&source, &target, records),
-                Reader::BareLoop => copy_loop(bare_copy::SUBCOMMAND),
-                Reader::ClientLoop => copy_loop(client_copy::SUBCOMMAND),
-                Reader::MirrorDefault => mirror(MirrorTuning::Default),
-                Reader::MirrorTuned => mirror(MirrorTuning::Tuned),
-                Reader::MirrorExactlyOnce => mirror(MirrorTuning::ExactlyOnce),
-            }?;
-            step(&format!("{run:.1?}"));
-            runs.push(run);
+            runs.push(run(reader)?);
         }
     }
     let rows = readers.iter().zip(&runs).map(|(reader, runs)| row(&name(reader), runs)).collect();
     let title = format!("Kafka to Kafka, {mebibytes} MiB of 1 KiB records, {}", name(&case));
-    let headers = vec!["reader", "MB/s", "CPU s/GB", "peak RSS MiB"];
+    let headers = vec!["reader", "MB/s", "CPU s/GB", "peak RSS MiB", "target CPU s/GB"];
     Ok(ResultTable { title, headers, rows })
 }
 
@@ -141,14 +165,17 @@ fn row(name: &str, runs: &[Run]) -> Vec<String> {
         format!("{:.0}", median_of(|run| run.mb_per_second)),
         format!("{:.1}", median_of(|run| run.cpu_seconds_per_gb)),
         format!("{:.0}", median_of(|run| run.peak_rss_mib)),
+        format!("{:.1}", median_of(|run| run.target_cpu_seconds_per_gb)),
     ]
 }
 
 /// Writes the backlog. Half of each record is constant, so it compresses to about half, like text.
-pub(crate) fn load(source: &Kafka, codec: &str, records: u64) -> Result<()> {
+pub(crate) fn load(source: &Kafka, case: Case, records: u64) -> Result<()> {
+    let batch_kib = if matches!(case, Case::Small | Case::SmallReplicated) { 16 } else { 128 };
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", source.inner_bootstrap())
-        .set("compression.codec", codec)
+        .set("compression.codec", case.codec())
+        .set("batch.size", (batch_kib << 10).to_string())
         .set("linger.ms", "20")
         .create()?;
     let mut random = rand::rngs::StdRng::seed_from_u64(7);
@@ -169,19 +196,13 @@ pub(crate) fn load(source: &Kafka, codec: &str, records: u64) -> Result<()> {
     producer.flush(COPY_TIMEOUT).map_err(Into::into)
 }
 
-fn run_copy_loop(
-    subcommand: &str,
-    source: &Kafka,
-    target: &Kafka,
-    codec: &str,
-    records: u64,
-) -> Result<Run> {
+fn run_copy_loop(source: &Kafka, target: &Kafka, codec: &str, records: u64) -> Result<Run> {
     let output = Command::new(std::env::current_exe()?)
-        .args([subcommand, "--from", TOPIC, "--to", TOPIC, "--compression", codec])
+        .args([bare_copy::SUBCOMMAND, "--from", TOPIC, "--to", TOPIC, "--compression", codec])
         .args(["--source", &source.bootstrap(), "--target", &target.bootstrap()])
         .args(["--records", &records.to_string()])
         .output()?;
-    ensure!(output.status.success(), "{subcommand}: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "copy loop: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).context("cannot parse the results of the copy loop")
 }
 
@@ -203,10 +224,12 @@ fn mirror(
 }
 
 /// Measures the node that runs all shards of a task with default settings.
-fn task(source: &Kafka, target: &Kafka, records: u64) -> Result<Run> {
+fn task(source: &Kafka, target: &Kafka, records: u64, data_path: &str) -> Result<Run> {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     let document = Document::copy("copy", &source.bootstrap(), &target.bootstrap());
-    cluster.apply_and_start(document.with(&format!("topics: [{{match: [{TOPIC}]}}]")))?;
+    cluster.apply_and_start(
+        document.with(&format!("topics: [{{match: [{TOPIC}]}}]\ndataPath: {data_path}")),
+    )?;
     let time = wait_until_copied(target, TOPIC, records, || Ok(()))?;
     cost(time, records, cluster.member("node-1")?.pid)
 }
@@ -221,8 +244,9 @@ pub(crate) fn wait_until_copied(
     let mut started: Option<Instant> = None;
     let deadline = Instant::now() + COPY_TIMEOUT;
     loop {
-        let count: u64 = target.end_offsets(topic)?.stable.values().sum();
-        if count > 0 && started.is_none() {
+        let ends = target.end_offsets(topic)?;
+        let count: u64 = ends.stable.values().sum();
+        if ends.written.values().any(|end| *end > 0) && started.is_none() {
             started = Some(Instant::now());
         }
         if let (Some(started), true) = (started, count >= records) {
@@ -235,11 +259,18 @@ pub(crate) fn wait_until_copied(
 }
 
 fn cost(time: Duration, records: u64, pid: u32) -> Result<Run> {
-    #[allow(clippy::cast_precision_loss)]
-    let megabytes = (records * 1024) as f64 / 1e6;
     Ok(Run {
-        mb_per_second: megabytes / time.as_secs_f64(),
-        cpu_seconds_per_gb: usage::cpu_seconds(pid)? / (megabytes / 1e3),
+        mb_per_second: gigabytes(records) * 1e3 / time.as_secs_f64(),
+        cpu_seconds_per_gb: usage::cpu_seconds(pid)? / gigabytes(records),
         peak_rss_mib: usage::peak_mib(pid)?,
+        ..Run::default()
     })
+}
+
+fn gigabytes(records: u64) -> f64 {
+    (records * RECORD_BYTES as u64) as f64 / 1e9
+}
+
+fn brokers_cpu(kafka: &Kafka) -> Result<f64> {
+    (0..).map_while(|broker| kafka.broker_pid(broker)).map(usage::cpu_seconds).sum()
 }

@@ -104,7 +104,7 @@ impl Fixture {
             || Ok::<u64, anyhow::Error>(self.target.end_offsets(target)?.stable.values().sum());
         let before = target_records()?;
         let records = BACKLOG_MIB * (1 << 20) / u64::try_from(RECORD_BYTES)?;
-        copy::load(&self.source, "lz4", records)?;
+        copy::load(&self.source, copy::Case::Lz4, records)?;
         self.cluster.cli_ok(&["task", "resume", task])?;
         let mut began = None;
         let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -17,7 +17,6 @@ mod backlog;
 mod bare_copy;
 mod broker;
 mod catch_up;
-mod client_copy;
 mod console;
 mod copy;
 mod copy_interruption;
@@ -30,6 +29,7 @@ mod repair;
 mod report;
 mod scale;
 mod snapshot;
+mod tables;
 mod task;
 mod transaction;
 mod usage;
@@ -47,6 +47,8 @@ enum Measurement {
     Repair,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
     Latency,
+    /// Latency and broker CPU with a topic per table (one round).
+    Tables,
     /// Delivery gap when the owning node is killed, frozen or drained.
     Interruption,
     /// Delivery time and node memory for one very large transaction (one round).
@@ -93,11 +95,17 @@ struct Arguments {
     /// Number of topics, with ten partitions each, that each consumer group reads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     topics_per_group: u32,
+    /// Numbers of tables that have a topic each (comma-separated)
+    #[arg(long, value_delimiter = ',', default_values = ["200", "1000"])]
+    tables: Vec<u32>,
+    /// The dataPath of PostgreSQL tasks
+    #[arg(long, default_value = "auto")]
+    data_path: String,
     /// Repetitions of each measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Compare with Debezium and MirrorMaker 2; runs only catch-up (all formats and delivery
-    /// modes), snapshot, latency and copy
+    /// modes), snapshot, latency, tables and copy
     #[arg(long)]
     peers: bool,
     /// Enable TLS on PostgreSQL, so that all replication clients use it
@@ -120,19 +128,13 @@ impl Arguments {
 }
 
 fn main() -> Result<()> {
-    // The benchmark re-executes itself to run each copy loop in a separate process.
-    match std::env::args().nth(1).as_deref() {
-        Some(bare_copy::SUBCOMMAND) => {
-            return bare_copy::run(&bare_copy::CopyArgs::parse_from(std::env::args().skip(1)));
-        }
-        Some(client_copy::SUBCOMMAND) => {
-            return client_copy::run(&bare_copy::CopyArgs::parse_from(std::env::args().skip(1)));
-        }
-        _ => {}
+    // The benchmark re-executes itself to run the copy loop in a separate process.
+    if std::env::args().nth(1).as_deref() == Some(bare_copy::SUBCOMMAND) {
+        return bare_copy::run(&bare_copy::CopyArgs::parse_from(std::env::args().skip(1)));
     }
     let arguments = Arguments::parse();
     let wanted = |measurement| arguments.only.is_empty() || arguments.only.contains(&measurement);
-    let servers = || start_servers(arguments.tls, Distance::Local);
+    let servers = || start_servers(&arguments, Distance::Local);
     if wanted(Measurement::Copy) {
         let (size, rounds) = (arguments.copy_mebibytes, arguments.rounds);
         for case in arguments.copy_cases() {
@@ -141,6 +143,9 @@ fn main() -> Result<()> {
     }
     for key in arguments.snapshot_key.iter().filter(|_| wanted(Measurement::Snapshot)) {
         report::print(&snapshot::measure(&servers()?, *key, arguments.rows, arguments.peers)?);
+    }
+    for tables in arguments.tables.iter().filter(|_| wanted(Measurement::Tables)) {
+        report::print(&tables::measure(&servers()?, *tables, arguments.peers)?);
     }
     if arguments.peers {
         if wanted(Measurement::CatchUp) {
@@ -158,7 +163,7 @@ fn main() -> Result<()> {
         report::print(&repair::measure(&servers()?, arguments.rows)?);
     }
     if wanted(Measurement::FarCatchUp) {
-        let mut servers = start_servers(arguments.tls, Distance::Far)?;
+        let mut servers = start_servers(&arguments, Distance::Far)?;
         let mut results = catch_up::measure(&mut servers, arguments.rows, arguments.rounds)?;
         results.title.push_str(", far target");
         report::print(&results);
@@ -194,20 +199,22 @@ fn main() -> Result<()> {
 struct Servers {
     postgres: Postgres,
     kafka: Kafka,
+    /// The `dataPath` of the tasks that use them.
+    data_path: String,
     _proxy: Option<DelayProxy>,
 }
 
 /// Starts the servers. PostgreSQL runs with fsync on, as in production, and enough buffers for the
 /// backlog.
-fn start_servers(tls: bool, distance: Distance) -> Result<Servers> {
+fn start_servers(arguments: &Arguments, distance: Distance) -> Result<Servers> {
     let settings = [("shared_buffers", "1GB"), ("max_wal_size", "8GB"), ("fsync", "on")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     report::step("starting PostgreSQL and Kafka");
     let postgres = Postgres::start(PostgresOptions { version: DEBIAN_15.to_owned(), settings })?;
-    if tls {
+    if arguments.tls {
         let authority = Authority::new("bench")?;
         postgres.enable_tls(&authority, &authority.server(&["127.0.0.1"])?)?;
     }
     let (kafka, proxy) = broker::start(distance)?;
-    Ok(Servers { postgres, kafka, _proxy: proxy })
+    Ok(Servers { postgres, kafka, data_path: arguments.data_path.clone(), _proxy: proxy })
 }

@@ -205,7 +205,7 @@ impl Baseline {
 }
 
 /// Waits for the connector's walsender to start and returns its PID.
-fn wait_for_walsender(sql: &mut Client, connect: &mut Connect) -> Result<u32> {
+pub(crate) fn wait_for_walsender(sql: &mut Client, connect: &mut Connect) -> Result<u32> {
     loop {
         if let Some(sender) = walsender(sql, "Debezium%")? {
             return Ok(sender);

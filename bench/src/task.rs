@@ -64,7 +64,10 @@ pub(crate) fn document(servers: &Servers, task: &Task) -> Document {
         .tables(&["public.orders"], &task.topic())
         .format(format)
         .without("source.tls")
-        .with(&format!("target.compression: lz4\ndelivery: {delivery}"))
+        .with(&format!(
+            "target.compression: lz4\ndelivery: {delivery}\ndataPath: {}",
+            servers.data_path
+        ))
 }
 
 /// Delivery counts as stalled after this long without progress.

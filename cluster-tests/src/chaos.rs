@@ -12,4 +12,4 @@ mod source;
 pub use fault::{Fault, Kind, Side, SourceAccess, SourceStop};
 pub use kafka::KafkaRounds;
 pub use postgres::{Plan, PostgresRounds, VERSIONS};
-pub use round::{FaultOutcome, Round, Verdict};
+pub use round::{Brokers, FaultOutcome, Round, Verdict};

@@ -52,10 +52,13 @@ impl TestCluster {
             .unwrap()
     }
 
-    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace `short_intervals`.
+    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace the default ones.
     pub fn with(mut options: ClusterOptions) -> Result<Self> {
         let points = FaultPoints::new()?;
-        options.env.splice(..0, [points.variable(), FaultPoints::flags("short_intervals")]);
+        options.env.splice(
+            ..0,
+            [points.variable(), FaultPoints::flags("short_intervals,flush_before_abort")],
+        );
         Ok(Self { cluster: Cluster::start(options)?.into(), points: points.into() })
     }
 

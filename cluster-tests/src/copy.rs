@@ -105,7 +105,8 @@ impl CopyTask {
         self.wait_for_more_records()?;
         let written = streams.into_iter().map(Stream::finish).sum::<Result<u64>>()?;
         let copied = self.prove(&["plain", "whole"]);
-        ensure!(copied == written, "copied {copied} records, but {written} were written");
+        // A write that failed during a broker fault is not counted, but may be in the source.
+        ensure!(copied >= written, "copied {copied} records, but {written} were written");
         Ok(())
     }
 

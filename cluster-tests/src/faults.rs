@@ -150,12 +150,7 @@ pub fn disrupt_end_txn(
     if ending == Ending::Abort {
         trigger_abort(task, || proxy.events().len() > done)?;
     }
-    proxy.wait_events(done + 1, TIMEOUT)?;
-    // A delayed request keeps its connection open, so librdkafka does not retry it.
-    let is_complete = |it: &FaultEvent| it.repeated > 0 || matches!(fault, EndTxnFault::Hold(_));
-    wait::until("librdkafka retries the request", || {
-        proxy.events().get(done).cloned().filter(is_complete)
-    })
+    Ok(proxy.wait_events(done + 1, TIMEOUT)?.swap_remove(done))
 }
 
 /// Pauses and resumes the task, with varying timing, until a pause aborts an open transaction.

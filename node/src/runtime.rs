@@ -3,6 +3,7 @@
 
 pub(crate) mod assignment;
 mod catalog;
+pub(crate) mod data_path;
 pub(crate) mod delivery;
 pub(crate) mod earlier_position;
 pub(crate) mod kill;

@@ -6,6 +6,7 @@ use crate::epoch::Epoch;
 use crate::fault::Fault;
 use crate::id::ShardId;
 use crate::lsn::Lsn;
+use crate::spec::DataPath;
 use crate::table_report::TableReport;
 
 /// The status of a shard, as reported by its owner.
@@ -54,6 +55,8 @@ pub struct ShardReport {
     pub snapshot_request: u64,
     /// Empty unless this is a copy shard.
     pub topic_problems: Vec<TopicProblem>,
+    /// The path in use, which is `Auto` until the shard first streams.
+    pub data_path: DataPath,
 }
 
 impl ShardReport {
@@ -82,6 +85,7 @@ impl ShardReport {
             tables: Vec::new(),
             snapshot_request: 0,
             topic_problems: Vec::new(),
+            data_path: DataPath::Auto,
         }
     }
 }

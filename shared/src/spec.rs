@@ -130,6 +130,15 @@ impl TaskSpec {
         }
     }
 
+    /// Returns the requested data path.
+    #[must_use]
+    pub fn data_path(&self) -> DataPath {
+        match self {
+            Self::PostgresToKafka(task) => task.data_path,
+            Self::KafkaToKafka(task) => task.data_path,
+        }
+    }
+
     /// Returns the retry time limits.
     #[must_use]
     pub fn retry(&self) -> Retry {
@@ -215,6 +224,27 @@ pub enum Delivery {
     ExactlyOnce,
     /// Consumers see every change, possibly with duplicates.
     AtLeastOnce,
+}
+
+/// The Kafka clients that carry a task's records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DataPath {
+    /// `batch` wherever it applies, and otherwise `librdkafka`.
+    #[default]
+    Auto,
+    /// Tidewire's clients for whole record batches. They need `exactly_once` and Kafka 2.5 or later.
+    Batch,
+    /// librdkafka, which handles each record separately.
+    Librdkafka,
+}
+
+impl DataPath {
+    /// Whether this is the default, which stored documents omit.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::Auto
+    }
 }
 
 /// How long transient errors are retried before the task fails.

@@ -84,6 +84,8 @@ impl Feature {
     /// Logins with tokens or Kerberos, and the passwords of Java key stores.
     pub const LOGINS: Self =
         Self { version: 3, name: "OAuth, AWS IAM, Kerberos or a Java key store" };
+    /// The key of that name in a task.
+    pub const DATA_PATH: Self = Self { version: 3, name: "`dataPath`" };
 }
 
 impl fmt::Display for Feature {
@@ -126,7 +128,8 @@ impl TaskSpec {
         let alerts = selects_health
             .then_some(Feature::HEALTH_ALERTS)
             .max(warns.then_some(Feature::WARNING_ALERTS));
-        source.max(of_kafka(&self.target().security)).max(alerts)
+        let data_path = (!self.data_path().is_default()).then_some(Feature::DATA_PATH);
+        source.max(of_kafka(&self.target().security)).max(alerts).max(data_path)
     }
 }
 

@@ -8,11 +8,13 @@
 //! Brokers must advertise the proxy's ports: call [`KafkaProxy::reserve`], start the brokers with
 //! [`KafkaProxy::ports`] advertised, then call [`KafkaProxy::serve`].
 
+mod tls;
+
 use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -75,6 +77,8 @@ struct Plan {
     events: Vec<FaultEvent>,
     rewrites: Vec<Rewrite>,
     request_rewrite: Option<Rewrite>,
+    /// The number of requests by API key.
+    requests: HashMap<i16, u64>,
 }
 
 /// A replacement of bytes in the requests or responses of one API.
@@ -100,7 +104,7 @@ impl Rewrite {
 #[derive(Debug, Default)]
 struct Shared {
     plan: Mutex<Plan>,
-    end_requests: AtomicU64,
+    tls: OnceLock<Arc<rustls::ServerConfig>>,
     refuses: AtomicBool,
     closed: AtomicBool,
 }
@@ -170,6 +174,21 @@ impl KafkaProxy {
         self.shared.plan().rewrites.push(Rewrite { api_key, from: from.to_vec(), to: to.to_vec() });
     }
 
+    /// Ends all of [`Self::rewrite_responses`] for this API key.
+    pub fn stop_rewriting(&self, api_key: i16) {
+        self.shared.plan().rewrites.retain(|rewrite| rewrite.api_key != api_key);
+    }
+
+    /// Requires TLS of new connections, and returns the `security` value for a document.
+    ///
+    /// # Errors
+    /// Fails if no certificate can be issued.
+    pub fn require_tls(&self) -> Result<String> {
+        let (config, ca) = tls::server()?;
+        ensure!(self.shared.tls.set(config).is_ok(), "the proxy already requires TLS");
+        Ok(format!("{{protocol: SSL, ca: {{value: {ca:?}}}}}"))
+    }
+
     /// Replaces `from` with `to` in the next request with this API key. The request is delayed,
     /// so that the client can send further ones before it gets the response.
     ///
@@ -192,10 +211,10 @@ impl KafkaProxy {
         self.shared.plan().events.clone()
     }
 
-    /// Returns the number of EndTxn requests received.
+    /// Returns the number of requests received with this API key.
     #[must_use]
-    pub fn end_requests(&self) -> u64 {
-        self.shared.end_requests.load(Ordering::Relaxed)
+    pub fn requests(&self, api_key: i16) -> u64 {
+        self.shared.plan().requests.get(&api_key).copied().unwrap_or(0)
     }
 
     /// Waits until `count` failures have been injected and their requests forwarded.
@@ -232,6 +251,7 @@ fn accept(listener: &TcpListener, broker: SocketAddr, shared: &Arc<Shared>) {
         if shared.refuses.load(Ordering::Relaxed) {
             continue;
         }
+        let Ok(client) = tls::decrypted(client, shared.tls.get()) else { continue };
         // If the broker is down, close the client's connection immediately.
         let Ok(broker) = TcpStream::connect(broker) else { continue };
         let shared = Arc::clone(shared);
@@ -280,7 +300,6 @@ impl Link {
                 broker.write_all(&frame)?;
                 continue;
             };
-            shared.end_requests.fetch_add(1, Ordering::Relaxed);
             let Some((fault, event)) = take_fault(shared, &end) else {
                 broker.write_all(&frame)?;
                 continue;
@@ -316,6 +335,7 @@ impl Link {
     fn plan_rewrites(&self, request: &[u8], shared: &Shared) -> Result<()> {
         let mut header = request.get(4..).unwrap_or_default();
         let api_key = i16::from_be_bytes(take(&mut header)?);
+        *shared.plan().requests.entry(api_key).or_default() += 1;
         let _version: [u8; 2] = take(&mut header)?;
         let mut pending = self.rewrites.lock().unwrap_or_else(PoisonError::into_inner);
         let correlation_id = take(&mut header)?;
@@ -556,6 +576,6 @@ mod tests {
             }
         }
         assert!(received.recv_timeout(Duration::from_millis(100)).is_err());
-        assert_eq!(proxy.end_requests(), 6);
+        assert_eq!(proxy.requests(END_TXN), 6);
     }
 }

@@ -8,11 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use tidewire_cluster_tests::chaos::{
-    Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round, VERSIONS,
+    Brokers, Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round, VERSIONS,
 };
 use tidewire_testbed::oracle::Format;
+use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
 
 use crate::{checks, screen};
+
+const KAFKA_RELEASES: [&str; 3] = [V2_5, V2_8, V3_9];
 
 #[derive(Args)]
 pub(crate) struct ChaosArguments {
@@ -38,6 +41,12 @@ pub(crate) struct ChaosArguments {
     /// Test only this PostgreSQL version instead of rotating through all
     #[arg(long, value_parser = VERSIONS)]
     postgres: Option<String>,
+    /// Run this Kafka release, with ZooKeeper, instead of the newest
+    #[arg(long, value_parser = KAFKA_RELEASES)]
+    kafka: Option<String>,
+    /// Connect to Kafka with TLS, which the fault proxy terminates
+    #[arg(long)]
+    tls: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -81,10 +90,12 @@ pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
     check(arguments)?;
     screen::step("fetch the test servers", checks::fetch_servers)?;
     let binary = checks::build_for_faults()?;
+    let release = KAFKA_RELEASES.into_iter().find(|it| arguments.kafka.as_deref() == Some(it));
+    let brokers = Brokers { release, tls: arguments.tls };
     match arguments.kind {
         KindName::Postgres => {
             let rounds = screen::step("start three brokers behind a proxy", || {
-                PostgresRounds::start(binary)
+                PostgresRounds::start(binary, brokers)
             })?;
             report(arguments, |seed| {
                 let plan = plan(arguments, seed);
@@ -98,7 +109,7 @@ pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
             })
         }
         KindName::Kafka => {
-            let rounds = KafkaRounds::new(binary);
+            let rounds = KafkaRounds::new(binary, brokers);
             report(arguments, |seed| {
                 screen::note(&format!(
                     "── round with seed {seed}: copy between two three-broker clusters"

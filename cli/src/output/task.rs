@@ -88,6 +88,8 @@ struct ShardView {
     restarts: u32,
     /// Null unless the shard is retrying.
     retry: Option<RetryView>,
+    /// `batch` or `librdkafka`. Null until the shard streams.
+    data_path: Option<&'static str>,
 }
 
 /// WAL retained by the task's slot, compared with its budget.
@@ -266,6 +268,7 @@ impl ShardView {
             records_per_second: report.map_or(0.0, |report| report.records_per_second),
             restarts: report.map_or(0, |report| report.restarts),
             retry: report.map(RetryView::of).transpose()?.flatten(),
+            data_path: tidewire_client::task::data_path(shard),
         })
     }
 
@@ -313,6 +316,10 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
 /// Renders a task's state, any pending or rejected revision, and its precheck.
 pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     let mut text = state_table(task, wide);
+    let paths = BTreeSet::from_iter(task.shards.iter().filter_map(|shard| shard.data_path));
+    if !paths.is_empty() {
+        text.push_str(&format!("\n\ndata path: {}", joined(paths)));
+    }
     if let Some(ModificationView { revision, refused }) = &task.modification {
         text.push_str(&match refused {
             None => format!("\n\nrevision {revision} is being prechecked"),

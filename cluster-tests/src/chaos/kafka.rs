@@ -1,6 +1,6 @@
 //! Chaos rounds for topic copy tasks.
 //!
-//! Each round starts two Kafka clusters of three brokers, with the target behind the fault proxy,
+//! Each round starts two Kafka clusters of three brokers, each behind a fault proxy,
 //! and a Tidewire cluster of three coordinators and three nodes. Producers write edge-case records
 //! throughout the round, with one topic per compression codec. Between faults, one topic gains
 //! partitions and a new topic is created.
@@ -14,15 +14,16 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::proxy::KafkaProxy;
-use tidewire_testbed::servers::{Kafka, KafkaOptions};
+use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::writer::WriterPlan;
 
 use super::fault::{Fault, Side};
-use super::round::{self, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, Round, Verdict};
+use super::round::{
+    self, Brokers, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, Round, Verdict,
+};
 use crate::cluster::TestCluster;
-use crate::copy::{self, CopyTask, QUICK_CLEANER, Shape, Stream, topic_with_gaps};
+use crate::copy::{self, CopyTask, Shape, Stream, topic_with_gaps};
 use crate::faults;
-use crate::servers::Broker;
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 const PARTITIONS: u32 = 3;
@@ -33,20 +34,18 @@ const GROWING: &str = "growing";
 const GROWN_PARTITIONS: u32 = 5;
 const LATE: &str = "late";
 
-/// Disables time-based retention, so that source and target can be compared in full.
-const SETTINGS: [(&str, &str); 2] = [("log.retention.ms", "-1"), QUICK_CLEANER];
-
 /// Runs copy rounds, each on its own servers.
 #[derive(Debug)]
 pub struct KafkaRounds {
     binary: PathBuf,
+    brokers: Brokers,
 }
 
 impl KafkaRounds {
     /// Creates the runner. `binary` must be built with the `fault-points` feature.
     #[must_use]
-    pub fn new(binary: PathBuf) -> Self {
-        Self { binary }
+    pub fn new(binary: PathBuf, brokers: Brokers) -> Self {
+        Self { binary, brokers }
     }
 
     /// Runs one round of `faults`, calling `on_fault` after each.
@@ -62,9 +61,13 @@ impl KafkaRounds {
         let start = Instant::now();
         let mut random = StdRng::seed_from_u64(seed);
         faults.shuffle(&mut random);
-        let (proxy, mut task) = self.start_servers(seed)?;
+        let (source, target) = (self.brokers.start()?, self.brokers.start()?);
+        let mut task = CopyTask::between(source.kafka, target.kafka, self.start_cluster(seed)?);
         let mut load = Load::start(&task.source, seed)?;
-        task.cluster.apply_and_start(task.document("shards: 6\nlimits: {recordBytes: 4MiB}"))?;
+        let security =
+            format!("source.security: {}\ntarget.security: {}", source.security, target.security);
+        let document = task.document("shards: 6\nlimits: {recordBytes: 4MiB}");
+        task.cluster.apply_and_start(document.with(&security).with(round::data_path(seed)))?;
         let mut outcomes = Vec::new();
         for (part, faults) in faults.chunks(faults.len().div_ceil(3).max(1)).enumerate() {
             match part {
@@ -77,7 +80,7 @@ impl KafkaRounds {
                 faults,
                 &mut random,
                 &mut on_fault,
-                |task, it| inject(task, &proxy, it),
+                |task, it| inject(task, &target.proxy, it),
             )?);
         }
         let topics = load.finish()?;
@@ -89,19 +92,14 @@ impl KafkaRounds {
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })
     }
 
-    /// Starts the servers. With an odd seed, nodes read busy partitions separately, as they do when
-    /// copying hundreds of topics.
-    fn start_servers(&self, seed: u64) -> Result<(KafkaProxy, CopyTask)> {
-        let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let options =
-            KafkaOptions { brokers: 3, settings: settings.into(), ..KafkaOptions::default() };
-        let (proxy, target) = Broker::behind_proxy(options.clone())?;
-        let source = Kafka::start(options)?;
+    /// Starts Tidewire. In half of librdkafka's rounds, nodes read busy partitions separately, as they
+    /// do when copying hundreds of topics.
+    fn start_cluster(&self, seed: u64) -> Result<TestCluster> {
         let mut processes = round::cluster_options(&self.binary);
-        if seed % 2 == 1 {
+        if seed % 8 == 4 {
             processes.env.push(FaultPoints::flags("short_intervals,read_apart"));
         }
-        Ok((proxy, CopyTask::between(source.into(), target, TestCluster::with(processes)?)))
+        TestCluster::with(processes)
     }
 }
 

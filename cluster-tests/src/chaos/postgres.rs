@@ -17,14 +17,15 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use tidewire_testbed::oracle::Format;
 use tidewire_testbed::proxy::KafkaProxy;
-use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::servers::postgres::{PostgresAddress, major};
 use tidewire_testbed::variety::Variety;
 use tidewire_testbed::workload::{self, Workload, WorkloadOptions};
 
 use super::companion::Companion;
 use super::fault::{Fault, Side};
-use super::round::{self, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, Round, Verdict};
+use super::round::{
+    self, Brokers, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, ProxiedKafka, Round, Verdict,
+};
 use super::source::Source;
 use crate::cdc::CdcTask;
 use crate::cluster::TestCluster;
@@ -61,6 +62,7 @@ pub struct PostgresRounds {
     binary: PathBuf,
     proxy: KafkaProxy,
     kafka: Broker,
+    security: String,
 }
 
 impl PostgresRounds {
@@ -69,10 +71,9 @@ impl PostgresRounds {
     ///
     /// # Errors
     /// Fails if the brokers or the proxy cannot start.
-    pub fn start(binary: PathBuf) -> Result<Self> {
-        let (proxy, kafka) =
-            Broker::behind_proxy(KafkaOptions { brokers: 3, ..Default::default() })?;
-        Ok(Self { binary, proxy, kafka })
+    pub fn start(binary: PathBuf, brokers: Brokers) -> Result<Self> {
+        let ProxiedKafka { proxy, kafka, security } = brokers.start()?;
+        Ok(Self { binary, proxy, kafka, security })
     }
 
     /// Runs one round, calling `on_fault` after each fault.
@@ -90,6 +91,8 @@ impl PostgresRounds {
         let promoted = faults.contains(&Fault::Promote);
         let cluster = TestCluster::with(round::cluster_options(&self.binary))?;
         let task = CdcTask::named(&format!("chaos-{seed}")).cluster(cluster).kafka(&self.kafka);
+        let task =
+            task.with(&format!("target.security: {}", self.security)).with(round::data_path(seed));
         let (mut source, mut task) = Source::start(postgres, task.format(*format), promoted)?;
         task.catch_up_timeout = CATCH_UP_TIMEOUT;
         let companions = others.iter().map(|format| Companion::start(&task, *format));

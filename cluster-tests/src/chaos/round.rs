@@ -10,9 +10,12 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tidewire_testbed::cluster::ClusterOptions;
 use tidewire_testbed::proxy::KafkaProxy;
+use tidewire_testbed::servers::KafkaOptions;
 
 use super::fault::Fault;
+use crate::copy::QUICK_CLEANER;
 use crate::faults;
+use crate::servers::Broker;
 use crate::task::FaultTarget;
 
 /// Long enough for all of a frozen node's leases and timeouts to expire.
@@ -21,6 +24,50 @@ const FREEZE_DURATION: Duration = Duration::from_secs(20);
 pub(super) const OUTAGE_DURATION: Duration = Duration::from_secs(60);
 /// Time allowed for a task to catch up after the last fault.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The Kafka clusters of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct Brokers {
+    /// A release with ZooKeeper, instead of the testbed's own.
+    pub release: Option<&'static str>,
+    /// Whether tasks connect with TLS.
+    pub tls: bool,
+}
+
+/// Three brokers behind a fault proxy.
+#[derive(Debug)]
+pub(super) struct ProxiedKafka {
+    pub(super) proxy: KafkaProxy,
+    pub(super) kafka: Broker,
+    /// The `security` value for a document.
+    pub(super) security: String,
+}
+
+impl Brokers {
+    pub(super) fn start(self) -> Result<ProxiedKafka> {
+        // The partitions of a killed broker move only when its session ends.
+        let session = self.release.map(|_| ("zookeeper.session.timeout.ms", "12000"));
+        let settings = session
+            .into_iter()
+            .chain([QUICK_CLEANER])
+            .map(|(name, value)| (name.into(), value.into()));
+        let options = KafkaOptions {
+            brokers: 3,
+            release: self.release,
+            settings: settings.collect(),
+            ..KafkaOptions::default()
+        };
+        let (proxy, kafka) = Broker::behind_proxy(options)?;
+        let security =
+            if self.tls { proxy.require_tls()? } else { "{protocol: PLAINTEXT}".to_owned() };
+        Ok(ProxiedKafka { proxy, kafka, security })
+    }
+}
+
+/// Every fourth round uses librdkafka. The others fail instead of falling back to it.
+pub(super) fn data_path(seed: u64) -> &'static str {
+    if seed.is_multiple_of(4) { "dataPath: librdkafka" } else { "dataPath: batch" }
+}
 
 /// The result of comparing source and target.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@
 //! record order. This module does no I/O; the node queries the brokers and acts on the results.
 
 mod acls;
+pub mod batch_read;
 mod blocks;
 mod configs;
 pub mod cutover;
@@ -14,6 +15,7 @@ mod groups;
 mod layout;
 mod new_partitions;
 pub mod offset_map;
+pub mod pass_through;
 pub mod precheck;
 mod predecessors;
 mod progress;

@@ -3,6 +3,7 @@
 //! * [`takeover`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
+//! * [`send_queue`]: the order of batches in flight.
 //! * [`obstacles`]: what keeps a streaming shard from delivering.
 //! * [`throttle`]: rate limits.
 //! * [`memory`]: the memory budget of a node.
@@ -12,6 +13,7 @@ pub mod lineage;
 pub mod memory;
 pub mod obstacles;
 pub mod pacing;
+pub mod send_queue;
 pub mod takeover;
 pub mod throttle;
 pub mod transaction;

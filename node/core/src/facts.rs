@@ -71,6 +71,19 @@ pub struct ClusterFacts {
     pub id: Option<String>,
     /// The advertised `host:port` of each broker.
     pub addresses: Vec<String>,
+    /// Present if the brokers are far enough away for their socket buffers to matter.
+    pub link: Option<DistantLink>,
+}
+
+/// What limits the rate of a connection to distant brokers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DistantLink {
+    /// The network round-trip time.
+    pub round_trip: std::time::Duration,
+    /// The broker setting for the socket buffer that the task's records pass through.
+    pub setting: &'static str,
+    /// Its value on one broker, if the user may read it. -1 leaves the size to the operating system.
+    pub buffer_bytes: Option<i64>,
 }
 
 impl ClusterFacts {

@@ -8,6 +8,7 @@
 //! * [`delivery`]: the startup sequence, Kafka commits and rate limits.
 //! * [`facts`]: observed state of Kafka clusters, as plain values.
 //! * [`precheck`]: findings, and the target checks that both routes run.
+//! * [`record_batch`]: the format in which Kafka stores and transfers records.
 //! * [`record_merge`]: ordering of records read back from the target.
 
 pub mod cdc;
@@ -16,4 +17,5 @@ pub mod delivery;
 pub mod drill;
 pub mod facts;
 pub mod precheck;
+pub mod record_batch;
 pub mod record_merge;

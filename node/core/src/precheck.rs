@@ -4,6 +4,7 @@
 pub(crate) mod auth;
 pub mod earlier_position;
 pub(crate) mod exactly_once;
+pub(crate) mod network;
 pub(crate) mod topics;
 
 pub use exactly_once::TopicId;

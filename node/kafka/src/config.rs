@@ -1,17 +1,18 @@
 //! Builds librdkafka properties from a task's source or target configuration.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::time::Duration;
 
 use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl};
-use tidewire_shared::{ByteSize, Fault, FaultKind};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Secret};
 
 use crate::limits::SourceLimits;
-use crate::security::{self, Secrets};
+use crate::security::{self, Secrets, TlsSettings};
 use crate::side::Side;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
-pub const TRANSACTION_TIMEOUT_MS: u64 = 30_000;
+pub const TRANSACTION_TIMEOUT_MS: u16 = 30_000;
 
 /// Minimum size of the producer queue, in KiB.
 const MIN_QUEUE_KIB: u64 = 32 * 1024;
@@ -51,7 +52,7 @@ const MIN_RESPONSE_BYTES: u64 = 100_000_000;
 pub struct Settings {
     side: Side,
     brokers: String,
-    compression: &'static str,
+    compression: Compression,
     record_bytes: u64,
     /// `batch.size` unless the task sets it.
     default_batch_bytes: u64,
@@ -82,8 +83,8 @@ impl Settings {
         Ok(Self {
             compression: match target.compression {
                 // Fallback for topics whose codec could not be detected.
-                Compression::Keep => Compression::Lz4.as_str(),
-                named => named.as_str(),
+                Compression::Keep => Compression::Lz4,
+                named => named,
             },
             record_bytes: validate_record_bytes(record_bytes)?,
             properties: target.properties.clone(),
@@ -129,7 +130,7 @@ impl Settings {
         Ok(Self {
             side,
             brokers: broker_list(brokers, side)?,
-            compression: "none",
+            compression: Compression::None,
             record_bytes: 1024 * 1024,
             default_batch_bytes: largest_batch(DEFAULT_TOPIC_LIMIT),
             max_batch_bytes: u64::MAX,
@@ -157,8 +158,41 @@ impl Settings {
         matches!(self.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
     }
 
-    pub(crate) fn sasl(&self) -> Option<&Sasl> {
+    /// Returns the login, if the listener needs one.
+    #[must_use]
+    pub fn sasl(&self) -> Option<&Sasl> {
         self.sasl.as_ref()
+    }
+
+    /// Returns the password of a PLAIN or SCRAM login.
+    #[must_use]
+    pub fn password(&self) -> Option<&Secret> {
+        security::value(&self.security, "sasl.password")
+    }
+
+    /// Returns the certificates, if the listener uses TLS.
+    #[must_use]
+    pub fn tls(&self) -> Option<TlsSettings<'_>> {
+        TlsSettings::of(&self.security)
+    }
+
+    /// Returns a property if the task sets it. Creating a librdkafka client reports an invalid value.
+    #[must_use]
+    pub fn property<T: FromStr>(&self, key: &str) -> Option<T> {
+        self.properties.get(key)?.parse().ok()
+    }
+
+    /// Returns the codec for topics that have none of their own.
+    #[must_use]
+    pub fn compression(&self) -> Compression {
+        self.compression
+    }
+
+    /// Returns the size of the largest response that a client accepts. To guarantee progress, brokers
+    /// return a whole batch even if it exceeds the fetch limits.
+    #[must_use]
+    pub fn max_response_bytes(&self) -> u64 {
+        self.record_bytes.saturating_mul(2).clamp(MIN_RESPONSE_BYTES, 2_147_483_647)
     }
 
     /// Returns a copy with `broker` as the only bootstrap broker.
@@ -187,15 +221,16 @@ impl Settings {
     }
 
     /// Returns the maximum size of a batch before compression.
-    pub(crate) fn batch_bytes(&self) -> u64 {
-        let own = self.properties.get("batch.size").and_then(|bytes| bytes.parse().ok());
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        let own = self.property("batch.size");
         let default = self.default_batch_bytes.min(self.message_bytes());
         own.unwrap_or(default).min(self.max_batch_bytes)
     }
 
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
     fn max_reconnect_backoff_ms(&self) -> String {
-        let initial = self.properties.get("reconnect.backoff.ms").and_then(|ms| ms.parse().ok());
+        let initial = self.property("reconnect.backoff.ms");
         RECONNECT_MS.max(initial.unwrap_or_default()).to_string()
     }
 
@@ -263,14 +298,14 @@ impl Settings {
         properties.set("queue.buffering.max.kbytes", queue_kib.min(2_097_151).to_string());
         properties.set("queue.buffering.max.messages", "1000000");
         properties.set("message.max.bytes", self.message_bytes().to_string());
-        properties.set("compression.codec", self.compression);
+        properties.set("compression.codec", self.compression.as_str());
         properties
     }
 
     /// Returns `fetch.wait.max.ms` if the task sets it.
-    pub(crate) fn fetch_wait(&self) -> Option<Duration> {
-        let milliseconds = self.properties.get("fetch.wait.max.ms")?.parse().ok()?;
-        Some(Duration::from_millis(milliseconds))
+    #[must_use]
+    pub fn fetch_wait(&self) -> Option<Duration> {
+        self.property("fetch.wait.max.ms").map(Duration::from_millis)
     }
 
     /// Returns the properties of a short-lived consumer without a consumer group.
@@ -313,9 +348,7 @@ impl Settings {
         // Report the deletion of a recently created topic sooner than the default 30 seconds. A
         // separate request confirms the deletion.
         properties.set("topic.metadata.propagation.max.ms", "5000");
-        // To guarantee progress, brokers return a whole batch even if it exceeds the fetch limits.
-        let response_bytes = MIN_RESPONSE_BYTES.max(self.record_bytes.saturating_mul(2));
-        properties.set("receive.message.max.bytes", response_bytes.min(2_147_483_647).to_string());
+        properties.set("receive.message.max.bytes", self.max_response_bytes().to_string());
         properties.set("message.max.bytes", MIN_MESSAGE_BYTES.to_string());
         properties
     }

@@ -1,21 +1,43 @@
 //! Maps librdkafka error codes to error kinds and remedies.
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_node_core::record_batch::BatchError;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::side::Side;
 use crate::text::{broker_of, is_certificate_alert, normalize_message, parse_connection_error};
 
-/// An error reported by librdkafka.
+/// An error of a broker or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KafkaError {
-    pub(crate) code: Code,
-    /// librdkafka's message. It may name brokers, topics and partitions but contains no record
+pub struct KafkaError {
+    /// A code of the protocol, or one of librdkafka's own.
+    pub code: Code,
+    /// The message. It may name brokers, topics and partitions but contains no record
     /// data.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl KafkaError {
+    /// Describes an error code of the protocol.
+    #[must_use]
+    pub fn from_code(error_code: i16) -> Self {
+        crate::ffi::broker_error(error_code)
+    }
+
+    /// Checks the error code of a response.
+    ///
+    /// # Errors
+    /// Fails unless it is 0.
+    pub fn check(error_code: i16) -> Result<(), Self> {
+        if error_code == 0 { Ok(()) } else { Err(Self::from_code(error_code)) }
+    }
+
+    /// Whether the error reports an unknown topic or partition.
+    #[must_use]
+    pub fn is_unknown_topic(&self) -> bool {
+        is_unknown(self.code)
+    }
+
     /// Converts this error to a fault of the target cluster.
     pub(crate) fn fault(&self, object: impl Into<String>) -> Fault {
         self.fault_at(Side::Target, object)
@@ -23,7 +45,7 @@ impl KafkaError {
 
     /// Converts this error to a fault of the cluster on `side`. Connection errors name the broker
     /// instead of `object`.
-    pub(crate) fn fault_at(&self, side: Side, object: impl Into<String>) -> Fault {
+    pub fn fault_at(&self, side: Side, object: impl Into<String>) -> Fault {
         let (kind, remedy) = match side {
             Side::Target | Side::Connection => (kind_of(self.code), remedy_of(self.code, side)),
             Side::Source => (source_kind_of(self.code), source_remedy_of(self.code)),
@@ -36,6 +58,19 @@ impl KafkaError {
         };
         fault.remedy(remedy)
     }
+}
+
+/// Returns the error for a source batch that cannot be read.
+#[must_use]
+pub fn unreadable_batch(topic: &str, partition: u32, offset: i64, error: BatchError) -> Fault {
+    let code = match error {
+        BatchError::Checksum | BatchError::Malformed => Code::BadMessage,
+        BatchError::OldFormat | BatchError::UnknownFormat | BatchError::TooLarge => {
+            Code::NotImplemented
+        }
+    };
+    let error = KafkaError { code, text: format!("the batch at offset {offset} {error}") };
+    error.fault_at(Side::Source, format!("topic {topic}, partition {partition}"))
 }
 
 /// Returns the error kind for a code from the source cluster.

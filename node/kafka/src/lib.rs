@@ -8,6 +8,7 @@
 //! * [`source`]: consumes partitions from given offsets, continuously or up to given ends.
 //! * [`codec`]: detects the compression codec of source topics.
 //! * [`TransactionalProducer`]: writes transactions and reports whether each ended cleanly.
+//!   It shares the trait [`Transactional`] with the producer of the batch path.
 //! * [`PlainProducer`]: writes without transactions, for `at_least_once`.
 //! * [`positions`]: reads the compacted topic that holds each shard's authoritative position.
 //! * [`topics`]: describes and administers topics.
@@ -33,10 +34,16 @@ pub mod topic_identity;
 pub mod topics;
 
 pub use config::{Idempotence, Isolation, Settings};
+pub use fault::{KafkaError, unreadable_batch};
 pub use ffi::{HeaderList, Headers, Record, Timestamp};
 pub use limits::{BusyPartitionPolicy, SourceLimits};
 pub use positions::{PositionRead, Positions};
-pub use producer::{EndReport, PlainProducer, Queue, Sent, TopicHandle, TransactionalProducer};
+pub use producer::{
+    Batch, EndReport, PlainProducer, QueueStatus, Sent, TopicHandle, Transactional,
+    TransactionalProducer,
+};
+pub use rdkafka::types::RDKafkaErrorCode as Code;
+pub use security::{TlsSettings, obtain_token};
 pub use side::Side;
 pub use source::{
     Consumer, Fetched, Item, PartitionReader, SourcePartition, SourceRecord, Unreachable,

@@ -16,7 +16,7 @@ use crate::bootstrap_check;
 use crate::config::Settings;
 use crate::ffi::DescribedTopic;
 use crate::positions;
-use crate::producer::TransactionalProducer;
+use crate::producer::{Transactional as _, TransactionalProducer};
 use crate::topics::{TopicDetails, TopicResults, Topics};
 
 /// Timeout for the first response of a cluster, so that a wrong address is reported soon.
@@ -88,7 +88,7 @@ fn describe_cluster(settings: &Settings, topics: &Topics) -> Result<ClusterFacts
     let cluster = topics.cluster(remaining(deadline))?;
     // An unreachable broker must not use up the time for the other checks.
     bootstrap_check::check_same_cluster(settings, &cluster, remaining(deadline) / 4)?;
-    Ok(cluster)
+    Ok(ClusterFacts { link: topics.distant_link(CONNECT_TIMEOUT / 4), ..cluster })
 }
 
 /// Returns facts that all hold the same error.

@@ -16,9 +16,36 @@ use tidewire_shared::{Fault, FaultKind, Secret};
 use crate::side::Side;
 
 pub(crate) use renewal::log_in;
+pub use token::obtain_token;
 
 /// librdkafka properties whose values are redacted in output.
 pub(crate) type Secrets = Vec<(&'static str, Secret)>;
+
+/// The resolved TLS settings, as PEM.
+#[derive(Debug)]
+pub struct TlsSettings<'a> {
+    /// The certificates to trust instead of the system's.
+    pub ca: Option<&'a Secret>,
+    /// The client's certificate chain.
+    pub cert: Option<&'a Secret>,
+    /// The client's private key.
+    pub key: Option<&'a Secret>,
+    /// Whether a broker's certificate must name its host.
+    pub verifies_host_name: bool,
+}
+
+impl<'a> TlsSettings<'a> {
+    pub(crate) fn of(properties: &'a Secrets) -> Option<Self> {
+        let identification = value(properties, "ssl.endpoint.identification.algorithm")?;
+        let [ca, cert, key] = ["ssl.ca.pem", "ssl.certificate.pem", "ssl.key.pem"]
+            .map(|name| value(properties, name));
+        Some(Self { ca, cert, key, verifies_host_name: identification.expose() != "none" })
+    }
+}
+
+pub(crate) fn value<'a>(properties: &'a Secrets, key: &str) -> Option<&'a Secret> {
+    properties.iter().find(|(name, _)| *name == key).map(|(_, value)| value)
+}
 
 /// Resolves the secrets in `security` and returns the librdkafka properties.
 ///
@@ -129,7 +156,7 @@ mod tests {
     const CERT: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
 
     fn value(properties: &Secrets, key: &str) -> Option<String> {
-        properties.iter().find(|(name, _)| *name == key).map(|(_, value)| value.expose().to_owned())
+        super::value(properties, key).map(|value| value.expose().to_owned())
     }
 
     fn sasl(mechanism: SaslMechanism) -> Option<Sasl> {

@@ -25,7 +25,8 @@ impl Side {
     }
 
     /// Returns the path of a key in the document that describes the cluster.
-    pub(crate) fn key(self, name: &str) -> String {
+    #[must_use]
+    pub fn key(self, name: &str) -> String {
         match self {
             Self::Connection => name.to_owned(),
             side => format!("{}.{name}", side.as_str()),

@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::SourceRecord;
 use tidewire_kafka::topics::{Changes, Topics};
+use tidewire_node_core::copy::batch_read::BatchPart;
+use tidewire_node_core::copy::pass_through::{PassRules, PassedBatch};
 use tidewire_node_core::copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
+use tidewire_node_core::record_batch::{BatchError, Codec};
 use tidewire_shared::spec::{KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, RetryClass};
 
@@ -45,6 +48,7 @@ pub(super) struct TargetTopic {
     pub(super) copied: CopiedTopic,
     pub(super) limits: TargetLimits,
     pub(super) is_compressed: bool,
+    pub(super) is_replicated: bool,
     /// Settings that could not be relaxed in this pipeline.
     pub(super) fixed: BTreeSet<&'static str>,
     /// The arrival time of the batch for which `limits` were last read again.
@@ -62,14 +66,44 @@ pub(super) struct Admission {
     pub(super) capacity: u64,
     /// If the target brokers do not, librdkafka drops headers silently.
     pub(super) supports_headers: bool,
-    /// Parsing headers is slow, so their size counts only after an unexplained rejection.
-    pub(super) counts_headers: bool,
+    /// Set after an unexplained rejection. No batch is then passed through, and headers count towards
+    /// the size of a record, although parsing them is slow.
+    pub(super) is_strict: bool,
+    /// Whether the producer replaces the timestamp 0, as librdkafka does.
+    pub(super) restamps_zero: bool,
+    /// The codec that the task demands.
+    pub(super) codec: Option<Codec>,
+    pub(super) limits_byte_rate: bool,
     pub(super) state: CopyState,
     pub(super) meter: Meter,
     pub(super) kill: KillSwitch,
 }
 
 impl Admission {
+    /// Returns a batch that can be sent whole, or `None` if each record needs [`Self::check`].
+    pub(super) fn pass(
+        &self,
+        slot: &mut PartitionSlot,
+        part: &BatchPart,
+        now_ms: i64,
+    ) -> Result<Option<PassedBatch>, BatchError> {
+        let rules = PassRules {
+            limits: &self.topics[slot.target].limits,
+            codec: self.codec,
+            record_limit: self.record_limit,
+            needs_exact_size: self.limits_byte_rate,
+            is_replicated: self.topics[slot.target].is_replicated,
+            has_sent: slot.recorder.has_records(),
+            now_ms,
+        };
+        if self.is_strict { Ok(None) } else { rules.pass(part, &mut slot.sizes) }
+    }
+
+    /// Whether the producer replaces the record's timestamp with the current time.
+    pub(super) fn restamps(&self, record: &SourceRecord<'_>) -> bool {
+        self.restamps_zero && record.timestamp.millis() == 0
+    }
+
     /// Decides on a record. Fails if the pipeline has to be rebuilt first.
     pub(super) fn check(
         &mut self,
@@ -103,7 +137,7 @@ impl Admission {
             self.kill.rebuild();
             return Err(bad_record(slot, record.offset, "needs a larger producer queue"));
         }
-        if self.counts_headers {
+        if self.is_strict {
             // Each of a header's two lengths takes up to five bytes.
             bytes += record
                 .headers
@@ -114,7 +148,7 @@ impl Admission {
         let shape = RecordShape {
             bytes,
             has_key: record.key.is_some(),
-            timestamp: record.timestamp.millis(),
+            timestamp: if self.restamps(record) { now_ms } else { record.timestamp.millis() },
         };
         while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
             if self.refresh_limits(slot.target, now_ms)? || self.relax(slot.target, violation)? {

@@ -1,35 +1,32 @@
 //! Delivery for copy tasks. Writes each record unchanged to the target partition with the same
 //! number.
 
+mod send;
+
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Fetched, Headers, Item, Record, SourceRecord, Timestamp};
 use tidewire_node_core::copy::{CopyProgress, TombstoneWatch};
 use tidewire_node_core::delivery::pacing::Backlog;
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
-use super::admission::{Admission, Decision};
+use super::admission::Admission;
 use super::bad_records::BadRecords;
 use super::end_offsets::merge_end_offsets;
 use super::map_keeper::RecentMaps;
 use super::monitor::SourceIdentity;
+use super::read::Polled;
 use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
 use crate::runtime::meter::{CommitStats, Meter};
-use crate::runtime::sink::{Outgoing, Sink};
+use crate::runtime::sink::Sink;
 
 /// A copy task enters catch-up mode after lagging behind its partition ends for this long.
 const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);
-/// How far a producer's clock may be ahead of this node's. Later timestamps are ignored when
-/// computing lag.
-const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 /// Minimum interval between reports of per-partition progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
-/// How long to wait for the brokers to accept or reject a record that may be too large.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The components that decide on records, watch for lost ones and keep their offsets.
 pub(super) struct Checks {
@@ -43,7 +40,7 @@ pub(super) struct Checks {
 /// A batch from the reader thread.
 pub(crate) struct CopyBatch {
     /// The fetched records, or `None` if the batch only updates end offsets.
-    pub(crate) fetched: Option<Fetched>,
+    pub(crate) fetched: Option<Polled>,
     /// The consumer's metadata request count at the time of the fetch. After any such request, it
     /// may have switched to a recreated topic.
     pub(crate) metadata_requests: u64,
@@ -126,86 +123,6 @@ impl CopyBatchWriter {
         batch_writer
     }
 
-    fn copy(&mut self, record: &SourceRecord<'_>, writer: &mut Writer) -> Result<u64, Fault> {
-        // Validate before sending: without transactions, a sent record cannot be rolled back.
-        self.progress.admit(record.slot, record.offset)?;
-        let slot = self.slots.get_mut(record.slot).ok_or_else(unknown_slot)?;
-        let decision = self.checks.admission.check(slot, record, self.batch_ms)?;
-        if std::mem::replace(&mut slot.at_end, false) {
-            self.behind += 1;
-            self.behind_since.get_or_insert_with(Instant::now);
-        }
-        slot.end = slot.end.max(record.offset + 1);
-        self.progress_changed = true;
-        if let Decision::Block(fault) = decision {
-            self.stopped_by = Some(fault);
-            return Ok(0);
-        }
-        if let Decision::Reject(fault) = decision {
-            if self.checks.bad_records.handle(
-                (slot, record),
-                &fault,
-                writer,
-                &mut self.pending.counters,
-            )? {
-                writer.ensure_open()?;
-                slot.recorder.skip(record.offset);
-                self.progress.accept(record.slot, record.offset + 1, record.leader_epoch)?;
-            } else {
-                self.stopped_by = Some(fault);
-            }
-            return Ok(0);
-        }
-        let stamp = record.timestamp.millis();
-        let outgoing = Outgoing {
-            topic: slot.target,
-            record: Record {
-                partition: slot.partition,
-                key: record.key,
-                value: record.value,
-                headers: Headers::Of(record.headers),
-                timestamp: Some(stamp),
-                tag: Some(record.slot),
-            },
-        };
-        writer.send(&outgoing)?;
-        if matches!(decision, Decision::Probe)
-            && let Err(fault) = writer.sink.flush(PROBE_TIMEOUT)
-        {
-            if writer.sink.queue().oversized() == Some(outgoing.record.size()) {
-                self.checks.admission.on_oversized(slot, record.offset);
-            }
-            return Err(fault);
-        }
-        self.progress.accept(record.slot, record.offset + 1, record.leader_epoch)?;
-        if !matches!(record.timestamp, Timestamp::None)
-            && stamp <= self.batch_ms + MAX_CLOCK_SKEW_MS
-        {
-            self.pending.newest_ms = self.pending.newest_ms.max(stamp);
-        }
-        let bytes = outgoing.record.size() as u64;
-        slot.recorder.send(record.offset..record.offset + 1, bytes.cast_signed());
-        let counters = &mut self.pending.counters;
-        counters.records += 1;
-        counters.bytes += bytes;
-        counters.restamped += u64::from(stamp == 0);
-        Ok(bytes)
-    }
-
-    fn on_partition_end(&mut self, slot: usize, offset: i64) -> Result<(), Fault> {
-        self.progress.accept(slot, offset, None)?;
-        let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
-        self.progress_changed |= offset > slot.end;
-        slot.end = slot.end.max(offset);
-        if !std::mem::replace(&mut slot.at_end, true) {
-            self.behind -= 1;
-        }
-        if self.behind == 0 {
-            self.behind_since = None;
-        }
-        Ok(())
-    }
-
     /// Updates the tombstone watch at a limited rate, because it visits every partition.
     fn watch_tombstones(&mut self) {
         let now = now_ms();
@@ -283,18 +200,14 @@ impl BatchWriter for CopyBatchWriter {
                 slot.end = slot.end.max(end);
             }
         }
-        for item in batch.fetched.iter().flat_map(Fetched::items) {
-            match item {
-                Item::Record(record) => {
-                    outcome.bytes += self.copy(&record, writer)?;
-                    outcome.rows += 1;
-                }
-                Item::EndOfPartition { slot, offset } => self.on_partition_end(slot, offset)?,
-            }
-            if let Some(fault) = &self.stopped_by {
-                outcome.commit_now = self.progress.is_dirty();
-                return if outcome.commit_now { Ok(outcome) } else { Err(fault.clone()) };
-            }
+        match &batch.fetched {
+            Some(Polled::Records(fetched)) => self.copy_records(fetched, writer, &mut outcome)?,
+            Some(Polled::Batches(steps)) => self.copy_batches(steps, writer, &mut outcome)?,
+            None => {}
+        }
+        if let Some(fault) = &self.stopped_by {
+            outcome.commit_now = self.progress.is_dirty();
+            return if outcome.commit_now { Ok(outcome) } else { Err(fault.clone()) };
         }
         self.watch_tombstones();
         self.report_caught_up(writer);
@@ -369,7 +282,7 @@ impl BatchWriter for CopyBatchWriter {
         let pending = std::mem::take(&mut self.pending);
         if pending.counters.restamped > 0 && !std::mem::replace(&mut self.logged_restamped, true) {
             self.meter.log().notice(
-                "some records have the timestamp 0, which the Kafka client cannot write; they \
+                "some records have the timestamp 0, which librdkafka cannot write; they \
                  get the time of copying instead and are counted in counters.restamped",
             );
         }

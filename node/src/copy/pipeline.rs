@@ -22,7 +22,7 @@ pub(crate) struct CopyParts {
 }
 
 /// Starts a copy pipeline, in which the reader feeds the delivery thread directly, without decoding
-/// or encoding. Both are threads because librdkafka calls block.
+/// or encoding. Both are threads because Kafka calls block.
 pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
     let kill = parts.delivery.kill.clone();
     let (sender, batches) = ReadAhead::channel();

@@ -3,7 +3,7 @@
 
 use std::thread::ScopedJoinHandle;
 
-use tidewire_kafka::{Positions, Settings, TransactionalProducer, positions};
+use tidewire_kafka::{Positions, Settings, Transactional as _, TransactionalProducer, positions};
 use tidewire_node_core::copy::LastPosition;
 use tidewire_node_core::delivery::takeover::{PriorProgress, missing_record};
 use tidewire_proto::convert::ConvertError;

@@ -1,14 +1,14 @@
 //! The reader thread of a copy task, which owns the consumer and passes fetched records to the
 //! delivery thread.
 //!
-//! The reader blocks while its read-ahead is full, and librdkafka stops fetching once its own queue
-//! reaches its byte limit.
+//! The reader blocks while its read-ahead is full, and the client then stops fetching.
 
 mod ahead;
+mod source;
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Consumer, Unreachable};
+use tidewire_kafka::Unreachable;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
@@ -17,6 +17,7 @@ use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 
 pub(crate) use ahead::ReadAhead;
+pub(crate) use source::{Polled, Source};
 
 /// How long to wait for records before checking the kill switch.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -39,7 +40,7 @@ const PER_PARTITION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reads the partitions of a shard.
 pub(crate) struct Reader {
-    pub(crate) consumer: Consumer,
+    pub(crate) source: Source,
     /// The number of assigned partitions. Their slots are numbered from 0.
     pub(crate) slots: usize,
     pub(crate) identity: SourceIdentity,
@@ -73,16 +74,12 @@ impl Reader {
         let mut last_report = Instant::now();
         let mut timer = BrokerCheckTimer { last_check: last_report };
         while !self.kill.is_tripped() && next.wait_for_capacity() {
-            let fetched = self.consumer.next(POLL_TIMEOUT)?;
+            let fetched = self.source.poll(POLL_TIMEOUT)?;
             let due = timer.is_due(Instant::now());
             if due || fetched.is_none() {
-                self.meter.set_source_responsive(self.consumer.is_responsive());
+                self.meter.set_source_responsive(self.source.is_responsive());
+                check_outage(self.source.outage(fetched.is_some()))?;
             }
-            check_outage(match fetched {
-                None => self.consumer.unreachable(),
-                Some(_) if due => self.consumer.unresponsive(),
-                Some(_) => None,
-            })?;
             let period = if fetched.is_some() { END_OFFSETS_INTERVAL } else { idle_period };
             let end_offsets = if last_report.elapsed() >= period {
                 last_report = Instant::now();
@@ -92,7 +89,7 @@ impl Reader {
             } else {
                 Vec::new()
             };
-            let metadata_requests = self.consumer.metadata_requests();
+            let metadata_requests = self.source.metadata_requests();
             let batch = CopyBatch { fetched, metadata_requests, end_offsets };
             // The delivery thread has exited and has already reported its reason.
             if !next.send(batch) {
@@ -103,9 +100,7 @@ impl Reader {
     }
 
     fn end_offsets(&self) -> Vec<(usize, i64)> {
-        (0..self.slots)
-            .filter_map(|slot| self.consumer.watermarks(slot).map(|(_, end)| (slot, end)))
-            .collect()
+        (0..self.slots).filter_map(|slot| Some((slot, self.source.end_offset(slot)?))).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The delivery thread's state for one of the consumer's slots.
 
 use tidewire_node_core::copy::offset_map::MapRecorder;
+use tidewire_node_core::copy::pass_through::SizeEstimate;
 
 /// A partition that is being copied.
 pub(super) struct PartitionSlot {
@@ -13,6 +14,7 @@ pub(super) struct PartitionSlot {
     /// The latest known end offset.
     pub(super) end: i64,
     pub(super) recorder: MapRecorder,
+    pub(super) sizes: SizeEstimate,
 }
 
 impl PartitionSlot {
@@ -23,6 +25,14 @@ impl PartitionSlot {
         end: i64,
         recorder: MapRecorder,
     ) -> Self {
-        Self { topic: topic.to_owned(), partition, target, at_end: false, end, recorder }
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            target,
+            at_end: false,
+            end,
+            recorder,
+            sizes: SizeEstimate::default(),
+        }
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct KafkaStartup<'a> {
     layout: Layout,
     /// The last fetched offset bounds of the shard's partitions, in layout order.
     facts: Vec<PartitionFacts>,
+    /// The target topics that have more than one replica.
+    replicated: BTreeSet<String>,
     log_lines: Vec<String>,
     state: CopyState,
 }
@@ -73,6 +75,7 @@ impl<'a> KafkaStartup<'a> {
             clients: None,
             layout: Layout::default(),
             facts: Vec::new(),
+            replicated: BTreeSet::new(),
             log_lines: Vec::new(),
             state,
         })
@@ -340,6 +343,9 @@ impl RouteStartup for KafkaStartup<'_> {
             self.target.idempotence = Idempotence::Off;
         }
         self.layout = layout;
+        let existing = described.iter().flat_map(|(_, facts)| facts);
+        self.replicated =
+            existing.filter(|it| it.replication_factor > 1).map(|it| it.name.clone()).collect();
         self.log_lines.extend(log_lines);
         let dead_letter_limit = self.dead_letter_limit().await?;
         let limits = described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes);
@@ -404,6 +410,7 @@ impl RouteStartup for KafkaStartup<'_> {
             clients,
             layout: self.layout,
             facts: self.facts,
+            replicated: self.replicated,
             start,
             meter,
             state: self.state,

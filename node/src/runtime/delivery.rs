@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::Sent;
+use tidewire_kafka::{Batch, Sent};
 use tidewire_node_core::delivery::memory::MemoryShare;
 use tidewire_node_core::delivery::pacing::{
     Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
@@ -185,14 +185,38 @@ impl Writer {
 
     /// Enqueues a record, blocking while the producer's queue is full or over its share of memory.
     pub(crate) fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Fault> {
-        let bytes = outgoing.record.size();
+        self.count(1, outgoing.record.size() as u64)?;
+        self.with_capacity(|sink| sink.send(outgoing))
+    }
+
+    /// Like [`Self::send`], for a whole batch whose keys and values have `bytes`.
+    pub(crate) fn send_batch(
+        &mut self,
+        topic: usize,
+        batch: Batch,
+        bytes: u64,
+    ) -> Result<(), Fault> {
+        self.count(batch.records.count().into(), bytes)?;
+        self.with_capacity(|_| Ok(Sent::Queued))?;
+        self.sink.send_batch(topic, batch)
+    }
+
+    fn count(&mut self, records: u64, bytes: u64) -> Result<(), Fault> {
         let open = self.ensure_open()?;
-        open.bytes += u64::try_from(bytes).unwrap_or(0);
-        open.records += 1;
+        open.bytes += bytes;
+        open.records += records;
+        Ok(())
+    }
+
+    /// Calls `send` whenever the queue is within its share of memory, until it succeeds.
+    fn with_capacity(
+        &mut self,
+        send: impl Fn(&mut Sink) -> Result<Sent, Fault>,
+    ) -> Result<(), Fault> {
         let mut stalled = Duration::ZERO;
         loop {
             self.memory.resize(self.sink.queue().bytes());
-            let sent = if self.memory.is_full() { Sent::Full } else { self.sink.send(outgoing)? };
+            let sent = if self.memory.is_full() { Sent::Full } else { send(&mut self.sink)? };
             match sent {
                 Sent::Queued => return Ok(()),
                 Sent::Full if stalled >= STALL_TIMEOUT || self.kill.is_tripped() => {

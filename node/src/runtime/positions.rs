@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use tidewire_kafka::positions::catalog_key;
-use tidewire_kafka::{Record, Sent, TopicHandle, TransactionalProducer};
+use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
 use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition, TopicPin};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
@@ -93,7 +93,7 @@ impl PositionWriter {
     /// [`Meter::as_of`] for `as_of`.
     pub(crate) fn send<P: StoredPosition>(
         &mut self,
-        producer: &mut TransactionalProducer,
+        producer: &mut dyn Transactional,
         entry: &PositionEntry<P>,
         as_of: Option<i64>,
     ) -> Result<(), Fault> {
@@ -140,7 +140,7 @@ impl PositionWriter {
     /// Returns the location of the position record with this serial after its commit.
     pub(crate) fn committed_hint(
         &mut self,
-        producer: &TransactionalProducer,
+        producer: &dyn Transactional,
         serial: u64,
     ) -> Option<PositionHint> {
         let (topic_id, partition) = (self.topic_id, self.partition);

@@ -9,10 +9,10 @@ mod leased;
 
 use std::time::Duration;
 
-use tidewire_kafka::{Queue, Record, Sent};
+use tidewire_kafka::{Batch, QueueStatus, Record, Sent};
 use tidewire_node_core::delivery::takeover::PositionEntry;
-use tidewire_shared::Fault;
 use tidewire_shared::report::PositionHint;
+use tidewire_shared::{Fault, FaultKind};
 
 use super::positions::StoredPosition;
 
@@ -44,8 +44,19 @@ impl Sink {
 
     pub(crate) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
         match self {
-            Self::Fenced(sink) => sink.send(record),
+            Self::Fenced(sink) => {
+                sink.producer.send_record(&sink.topic(record.topic)?, &record.record)
+            }
             Self::Leased(sink) => sink.producer.send_record(record.topic, &record.record),
+        }
+    }
+
+    pub(crate) fn send_batch(&mut self, topic: usize, batch: Batch) -> Result<(), Fault> {
+        match self {
+            Self::Fenced(sink) => sink.producer.send_batch(&sink.topic(topic)?, batch),
+            Self::Leased(_) => {
+                Err(Fault::new(FaultKind::Internal, "producer", "accepts only single records"))
+            }
         }
     }
 
@@ -77,7 +88,7 @@ impl Sink {
     }
 
     /// Returns the producer's queue of undelivered records.
-    pub(crate) fn queue(&self) -> &Queue {
+    pub(crate) fn queue(&self) -> &dyn QueueStatus {
         match self {
             Self::Fenced(sink) => sink.producer.queue(),
             Self::Leased(sink) => sink.producer.queue(),
@@ -99,7 +110,7 @@ impl Sink {
     ) -> Result<(), Fault> {
         match self {
             Self::Fenced(sink) => {
-                sink.positions.send(&mut sink.producer, entry, sink.meter.as_of())
+                sink.positions.send(&mut *sink.producer, entry, sink.meter.as_of())
             }
             Self::Leased(_) => Ok(()),
         }

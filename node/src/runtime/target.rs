@@ -1,5 +1,5 @@
 //! The startup steps on the Kafka target, common to all task kinds: initialising the producer,
-//! reading the position and committing the claim. librdkafka calls block, so they run on Tokio's
+//! reading the position and committing the claim. Kafka calls block, so they run on Tokio's
 //! blocking pool.
 
 use std::collections::BTreeSet;
@@ -7,10 +7,11 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_batch::BatchProducer;
 use tidewire_kafka::topics::Identity;
 use tidewire_kafka::{
     EndReport, Idempotence, PlainProducer, PositionRead, Positions, Settings, TopicIdentity,
-    TransactionalProducer, positions,
+    Transactional, TransactionalProducer, positions,
 };
 use tidewire_node_core::delivery::takeover::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
 use super::catalog::CatalogLog;
+use super::data_path::PathChoice;
 use super::kill::KillSwitch;
 use super::meter::Meter;
 use super::monitor::TargetMonitor;
@@ -53,7 +55,9 @@ pub(crate) struct TargetSide {
     as_of: Option<i64>,
     node: NodeName,
     task: TaskName,
-    producer: Option<TransactionalProducer>,
+    /// Work orders keep the default, librdkafka, which serves every cluster.
+    pub(crate) path: PathChoice,
+    producer: Option<Box<dyn Transactional>>,
     /// Off for brokers before 0.11, which support neither idempotent producers nor headers.
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<Positions>,
@@ -86,6 +90,7 @@ impl TargetSide {
             as_of: None,
             node: node.clone(),
             task: assignment.spec.name().clone(),
+            path: PathChoice::Librdkafka,
             producer: None,
             idempotence: Idempotence::On,
             positions: None,
@@ -98,15 +103,20 @@ impl TargetSide {
     /// of the shard.
     pub(crate) async fn init_producer(&mut self) -> Result<(), Fault> {
         let (settings, id) = (self.settings.clone(), self.transactional_id.clone());
-        let previous = self.producer.take();
+        let (previous, path) = (self.producer.take(), self.path.clone());
         // A stopped shard drops this future but cannot cancel the call. Without this guard, the call
         // would fence the next owner if the brokers became reachable again.
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
         let producer = blocking(move || {
             drop(previous);
-            let mut producer = TransactionalProducer::create(&settings, &id)?;
-            producer.init_while(REQUEST_TIMEOUT, || !abandoned.is_cancelled())?;
+            let mut producer: Box<dyn Transactional> = match path {
+                PathChoice::Batch(fallback) => {
+                    Box::new(BatchProducer::create(&settings, &id, &fallback)?)
+                }
+                PathChoice::Librdkafka => Box::new(TransactionalProducer::create(&settings, &id)?),
+            };
+            producer.init_while(REQUEST_TIMEOUT, &|| !abandoned.is_cancelled())?;
             Ok(producer)
         })
         .await?;
@@ -202,12 +212,12 @@ impl TargetSide {
         claim: PositionEntry<P>,
     ) -> Result<EndReport, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let (mut writer, as_of) = (self.writer(&mut producer)?, self.as_of);
+        let (mut writer, as_of) = (self.writer(&mut *producer)?, self.as_of);
         let (producer, end, catalog) = blocking(move || {
             producer.begin()?;
-            writer.send(&mut producer, &claim, as_of)?;
+            writer.send(&mut *producer, &claim, as_of)?;
             let end = producer.commit(REQUEST_TIMEOUT);
-            writer.committed_hint(&producer, claim.serial);
+            writer.committed_hint(&*producer, claim.serial);
             Ok((producer, end, writer.catalog))
         })
         .await?;
@@ -295,7 +305,7 @@ impl TargetSide {
         if committed { Ok(()) } else { Err(fault) }
     }
 
-    fn writer(&self, producer: &mut TransactionalProducer) -> Result<PositionWriter, Fault> {
+    fn writer(&self, producer: &mut dyn Transactional) -> Result<PositionWriter, Fault> {
         let read = self.read.as_ref().ok_or_else(step_out_of_order)?;
         Ok(PositionWriter {
             topic: producer.topic(positions::TOPIC),
@@ -364,14 +374,11 @@ impl TargetSide {
         meter: &Meter,
     ) -> Result<FencedSink, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let mut positions = self.writer(&mut producer)?;
-        let claimed = positions.committed_hint(&producer, serial);
+        let mut positions = self.writer(&mut *producer)?;
+        let claimed = positions.committed_hint(&*producer, serial);
         meter.update(|report| report.position = claimed.or(report.position));
-        let topics = topics.iter().map(|topic| match topic.compression {
-            Some(compression) => producer.topic_compressed(&topic.name, compression),
-            None => producer.topic(&topic.name),
-        });
-        let topics = topics.collect();
+        let topics =
+            topics.iter().map(|it| producer.register_topic(&it.name, it.compression)).collect();
         Ok(FencedSink { producer, topics, positions, meter: meter.clone() })
     }
 

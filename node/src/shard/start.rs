@@ -25,6 +25,7 @@ use crate::copy::state::CopyState;
 use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
+use crate::runtime::data_path::PathChoice;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
@@ -55,6 +56,7 @@ pub(super) async fn start(
     context: &NodeContext,
     meter: &Meter,
     (copy, cdc): (&CopyState, &CdcState),
+    path: &PathChoice,
     is_retry: bool,
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
@@ -69,12 +71,12 @@ pub(super) async fn start(
             let route =
                 PostgresStartup::new(task, assignment, (&cluster, node), cdc.clone(), neighbours)?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, is_retry)).await.map(Parts::Postgres)
+            Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, is_retry)).await.map(Parts::Kafka)
+            Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Kafka)
         }
     }
 }
@@ -124,7 +126,13 @@ struct StartupDriver<'a, E> {
 }
 
 impl<E: RouteStartup> StartupDriver<'_, E> {
-    async fn run(mut self, meter: &Meter, is_retry: bool) -> Result<E::Parts, StartError> {
+    async fn run(
+        mut self,
+        meter: &Meter,
+        path: &PathChoice,
+        is_retry: bool,
+    ) -> Result<E::Parts, StartError> {
+        self.route.target().path = path.clone();
         self.route.connect_ahead();
         let (mut sequence, mut step) = self.begin(meter, is_retry)?;
         loop {
@@ -133,6 +141,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             let fact = match step {
                 Step::Stream(start) => {
                     let parts = self.route.into_parts(start, meter, self.lease).await?;
+                    meter.update(|report| report.data_path = path.kind());
                     meter.set_synchronizing();
                     return Ok(parts);
                 }

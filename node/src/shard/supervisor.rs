@@ -19,6 +19,7 @@ use crate::copy::state::CopyState;
 use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
+use crate::runtime::data_path::PathChoice;
 use crate::runtime::lineage::LineageChecker;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
@@ -102,8 +103,16 @@ impl Supervisor {
         self.meter.log().info(format!("assigned to {}", self.context.node));
         let mut backoff = Backoff::new(self.assignment.spec.retry());
         let (mut is_retry, mut repeats) = (false, RepeatLimiter::default());
+        let mut path = PathChoice::first(&self.assignment.spec);
         loop {
-            match self.attempt(std::mem::replace(&mut is_retry, true)).await {
+            let outcome = self.attempt(&path, std::mem::replace(&mut is_retry, true)).await;
+            if matches!(outcome, AttemptOutcome::Failed { .. })
+                && let Some(reason) = path.fall_back(&self.assignment.spec)
+            {
+                self.meter.log().info(format!("using librdkafka: {reason}"));
+                continue;
+            }
+            match outcome {
                 AttemptOutcome::Stopped => return self.meter.log().info("stopped"),
                 AttemptOutcome::Rebuild => backoff.reset(),
                 AttemptOutcome::Superseded => {
@@ -170,12 +179,13 @@ impl Supervisor {
     }
 
     /// Runs the startup sequence and then the pipeline, once.
-    async fn attempt(&self, is_retry: bool) -> AttemptOutcome {
+    async fn attempt(&self, path: &PathChoice, is_retry: bool) -> AttemptOutcome {
         let start = start::start(
             &self.assignment,
             &self.context,
             &self.meter,
             (&self.copy, &self.cdc),
+            path,
             is_retry,
         );
         let started = tokio::select! {

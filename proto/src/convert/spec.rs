@@ -11,12 +11,12 @@ use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webh
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::{
     AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression,
-    CreateTopics, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered, Delivery, Encoding,
-    ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind, HashAlgorithm, Heartbeat,
-    HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity, KafkaSource,
-    KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits, Managed, Mask, MaskHash,
-    MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule, OnDrift,
-    Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource,
+    CreateTopics, DataPath, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered, Delivery,
+    Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind, HashAlgorithm,
+    Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity,
+    KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits, Managed, Mask,
+    MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule,
+    OnDrift, Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource,
     PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges,
     SchemaRegistry, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode,
     StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
@@ -74,6 +74,7 @@ map_value!(TaskSpec => pb::TaskSpec,
 );
 message_conversions!(TaskSpec => pb::TaskSpec);
 
+map_enum!(DataPath => pb::DataPath, [Auto, Batch, Librdkafka]);
 map_enum!(Delivery => pb::Delivery, [ExactlyOnce, AtLeastOnce]);
 map_message!(Retry => pb::Retry {
     connection as connection_ms = Self::default().connection,
@@ -176,6 +177,7 @@ map_message!(Kerberos => pb::Kerberos {
 
 map_message!(PostgresTask => pb::PostgresTask {
     name, display_name, source, target, objects, format, partition, key_change, delivery, atomic,
+    data_path,
     start as start_lsn = StartAt::Now,
     on_bad_record as dead_letter_topic = BadRecord::Stop,
     snapshot, schema_changes, retry, limits, alerts, already_delivered, partitioned_tables,
@@ -333,7 +335,7 @@ map_message!(KafkaTask => pb::KafkaTask {
     sync_configs = SyncConfigs::default(),
     sync_groups, sync_acls, new_topics, on_bad_record,
     shards = Shards::Auto,
-    delivery, retry, limits, alerts,
+    delivery, data_path, retry, limits, alerts,
 } prepare keep_compression_by_default);
 
 fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut Decoder) -> pb::KafkaTask {

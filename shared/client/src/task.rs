@@ -10,6 +10,15 @@ pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
     task.shards.iter().flat_map(|shard| &shard.report)
 }
 
+/// Returns the data path that a shard uses, as documents name it, or `None` until it streams.
+pub fn data_path(shard: &pb::Shard) -> Option<&'static str> {
+    match shard.report.as_ref()?.data_path() {
+        wire::DataPath::Batch => Some("batch"),
+        wire::DataPath::Librdkafka => Some("librdkafka"),
+        wire::DataPath::Auto | wire::DataPath::Unspecified => None,
+    }
+}
+
 /// Returns a task's delay, or `None` if it is unknown.
 pub fn delay_ms(task: &pb::Task) -> Option<u64> {
     reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)

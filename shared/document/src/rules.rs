@@ -19,7 +19,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::id::InvalidName;
-use tidewire_shared::spec::{Flavor, Retry, SecurityProtocol, TlsMode};
+use tidewire_shared::spec::{DataPath, Delivery, Flavor, Retry, SecurityProtocol, TlsMode};
 use tidewire_shared::unit::InvalidQuantity;
 use tidewire_shared::{
     AlertName, ByteSize, ChannelName, ConnectionName, Period, SecretName, TaskName, TaskSpec,
@@ -31,6 +31,13 @@ use crate::registry::Registry;
 
 pub(crate) use copy::check_unwritable;
 pub use table_name::{parse_table_reference, quote_identifier};
+
+fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
+    if path == DataPath::Batch && delivery != Delivery::ExactlyOnce {
+        let remedy = "set delivery: exactly_once, or set dataPath: auto";
+        task.key("dataPath").error("the batch path requires delivery: exactly_once", remedy);
+    }
+}
 
 /// A value with a short form.
 #[derive(Serialize, Deserialize, JsonSchema)]

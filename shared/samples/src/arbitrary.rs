@@ -14,7 +14,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use tidewire_shared::alert::{AlertRule, When};
-use tidewire_shared::spec::{Delivery, Limits, Retry};
+use tidewire_shared::spec::{DataPath, Delivery, Limits, Retry};
 use tidewire_shared::{ByteSize, Health, Period, Phase, SecretRef, TaskName, TaskSpec};
 
 pub use cdc::postgres_task;
@@ -63,8 +63,13 @@ fn display_name() -> impl Strategy<Value = String> {
     prop_oneof![Just(String::new()), text()]
 }
 
-fn delivery() -> impl Strategy<Value = Delivery> {
-    one_of(&[Delivery::ExactlyOnce, Delivery::AtLeastOnce])
+fn delivery() -> impl Strategy<Value = (Delivery, DataPath)> {
+    one_of(&[
+        (Delivery::ExactlyOnce, DataPath::Auto),
+        (Delivery::ExactlyOnce, DataPath::Batch),
+        (Delivery::AtLeastOnce, DataPath::Auto),
+        (Delivery::AtLeastOnce, DataPath::Librdkafka),
+    ])
 }
 
 fn retry() -> impl Strategy<Value = Retry> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Delivery, KafkaSecurity, KafkaTarget, Limits, NamePattern, Retry};
+use super::{DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, NamePattern, Retry};
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
 use crate::schema::{
@@ -60,6 +60,10 @@ pub struct KafkaTask {
     /// Delivery guarantee.
     #[serde(default)]
     pub delivery: Delivery,
+    /// The Kafka clients that carry the records.
+    #[serde(default, skip_serializing_if = "DataPath::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub data_path: DataPath,
     /// How long transient errors are retried.
     #[serde(default)]
     pub retry: Retry,

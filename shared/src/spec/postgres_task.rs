@@ -3,7 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry, Snapshot};
+use super::{
+    DataPath, Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry, Snapshot,
+};
 use crate::alert::AlertRule;
 use crate::id::TaskName;
 use crate::lsn::Lsn;
@@ -38,6 +40,10 @@ pub struct PostgresTask {
     /// Delivery guarantee.
     #[serde(default)]
     pub delivery: Delivery,
+    /// The Kafka clients that carry the records.
+    #[serde(default, skip_serializing_if = "DataPath::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub data_path: DataPath,
     /// Whether each source transaction becomes visible to consumers atomically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]

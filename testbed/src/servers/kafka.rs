@@ -350,7 +350,7 @@ impl Kafka {
     fn relaunch(&self, broker: usize) -> Result<()> {
         self.kill_broker(broker);
         if let Some(zookeeper) = &self.plan.zookeeper {
-            zookeeper.unregister_broker();
+            zookeeper.unregister_broker(broker);
         }
         let process = self.plan.launch(broker)?;
         *self.brokers().get_mut(broker).ok_or_else(|| anyhow!("no broker {broker}"))? =

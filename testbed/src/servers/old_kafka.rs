@@ -131,7 +131,7 @@ impl OldKafka {
     /// Fails if the broker does not start.
     pub fn restart(&mut self) -> Result<()> {
         self.broker = None;
-        self.zookeeper.unregister_broker();
+        self.zookeeper.unregister_broker(0);
         self.launch()
     }
 

@@ -66,9 +66,9 @@ impl ZooKeeper {
     }
 
     /// Deletes what a killed broker's session would otherwise hold until it expires, so that the
-    /// broker can register again. It must be the cluster's only broker.
-    pub(super) fn unregister_broker(&self) {
-        for path in ["/brokers/ids/0", "/controller"] {
+    /// broker can register again.
+    pub(super) fn unregister_broker(&self, broker: usize) {
+        for path in [&format!("/brokers/ids/{broker}"), "/controller"] {
             let mut shell = self.java();
             shell.args(["org.apache.zookeeper.ZooKeeperMain", "-server", &self.address()]);
             // A broker that shut down cleanly has deleted them itself.

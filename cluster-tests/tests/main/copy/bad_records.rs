@@ -10,7 +10,7 @@ const LIMIT: &str = "max.message.bytes";
 const FUTURE_LIMIT: &str = "message.timestamp.after.max.ms";
 
 /// Returns a record that does not compress.
-fn noise(bytes: usize) -> ProducerRecord {
+pub(super) fn noise(bytes: usize) -> ProducerRecord {
     let states = std::iter::successors(Some(bytes as u64), |it| {
         Some(it.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
     });

@@ -55,8 +55,19 @@ fn copies_every_codec_unchanged_and_skips_aborted_records() {
 
     let status = task.wait_for(|status| status["caughtUp"] == true && status["delayMs"] == 0);
     assert_eq!(status["kind"], "kafka_to_kafka");
-    assert_eq!(status["counters"]["restamped"], 5, "timestamp 0 becomes the current time");
-    task.wait_for_log(&["records have the timestamp 0"]);
+    assert_eq!(status["counters"]["restamped"], 0);
+    assert!(task.target.records("dr.lz4").iter().any(|it| it.timestamp == 0));
+
+    task.start(
+        "name: single\nshards: 1\ndataPath: librdkafka\ntopics: [{all: true, rename: 's.{topic}'}]",
+    );
+    let single = (&task.cluster, "single");
+    single.catch_up();
+    let all = [&codecs[..], &["transactional"]].concat();
+    assert_eq!(task.prove_renamed(&all, |topic| format!("s.{topic}")), 5 * 9 + 4);
+    single.wait_for(|it| it["counters"]["restamped"] == 5);
+    single.wait_for_log(&["records have the timestamp 0"]);
+    single.run("delete");
 
     // Topics created and records written after the task started are also copied.
     task.source.create_topic("later", 1, &[]).unwrap();

@@ -15,11 +15,12 @@ fn survives(
     mut task: CopyTask,
     shards: u32,
     rate: u32,
+    lines: &str,
     faults: impl FnOnce(&mut CopyTask) -> Result<()>,
 ) {
     let partitions = 2 * shards;
     task.source.create_topic("orders", partitions, &[]).unwrap();
-    task.start(&format!("shards: {shards}"));
+    task.start(&format!("shards: {shards}\n{lines}"));
     let load = CopyLoad::start(&task.source, "orders", partitions, rate * partitions).unwrap();
     task.wait_for_more_records().unwrap();
     faults(&mut task).unwrap();
@@ -55,7 +56,7 @@ fn mixed_workload_survives_killed_owner_and_leader() {
 
 #[test]
 fn frozen_owner_is_fenced_at_every_fault_point() {
-    survives(CopyTask::new(2), 2, 4, |task| {
+    survives(CopyTask::new(2), 2, 4, "", |task| {
         let points = ["before_init_producer", "after_claim", "before_end_txn", "after_end_txn"];
         points.into_iter().try_for_each(|point| faults::freeze_at(task, point, FREEZE))
     });
@@ -63,7 +64,7 @@ fn frozen_owner_is_fenced_at_every_fault_point() {
 
 #[test]
 fn node_failure_or_drain_moves_only_its_shards() {
-    survives(CopyTask::new(3), 6, 4, |task| {
+    survives(CopyTask::new(3), 6, 4, "", |task| {
         let before = task.shards()?;
         let [killed, drained, _] = Vec::from_iter(owners(&before))[..] else {
             panic!("all nodes must share the task: {before:?}")
@@ -79,7 +80,7 @@ fn node_failure_or_drain_moves_only_its_shards() {
 /// Rebalancing starts once the cluster has been stable for 30 s, and moves one shard at a time.
 #[test]
 fn shards_rebalance_onto_new_node_under_load() {
-    survives(CopyTask::new(2), 6, 4, |task| {
+    survives(CopyTask::new(2), 6, 4, "", |task| {
         task.cluster.add_node("added", &[])?;
         task.wait_for(|it| {
             items(&it["shards"]).filter(|shard| shard["node"] == "added").count() >= 2
@@ -95,16 +96,23 @@ fn shards_rebalance_onto_new_node_under_load() {
 fn separately_read_partitions_survive_owner_kill_and_broker_restart() {
     let env = vec![FaultPoints::flags("read_apart")];
     let cluster = TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 2) }).unwrap();
-    survives(CopyTask::between(Broker::lease(), Broker::lease(), cluster), 2, 150, |task| {
-        let wait_for_split = |task: &CopyTask, before: usize| {
-            until("busy partitions are read separately", || {
-                let splits = task.cluster.logged("moved busy partitions to a dedicated consumer");
-                splits.map(|splits| (splits > before).then_some(splits))
-            })
-        };
-        let before = wait_for_split(task, 0);
-        faults::kill_owner(task)?;
-        wait_for_split(task, before);
-        faults::restart_broker(&task.source, 0)
-    });
+    survives(
+        CopyTask::between(Broker::lease(), Broker::lease(), cluster),
+        2,
+        150,
+        "dataPath: librdkafka",
+        |task| {
+            let wait_for_split = |task: &CopyTask, before: usize| {
+                until("busy partitions are read separately", || {
+                    let splits =
+                        task.cluster.logged("moved busy partitions to a dedicated consumer");
+                    splits.map(|splits| (splits > before).then_some(splits))
+                })
+            };
+            let before = wait_for_split(task, 0);
+            faults::kill_owner(task)?;
+            wait_for_split(task, before);
+            faults::restart_broker(&task.source, 0)
+        },
+    );
 }

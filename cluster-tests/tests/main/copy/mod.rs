@@ -6,6 +6,7 @@ mod conflicts;
 mod cutover;
 mod cutover_findings;
 mod cutover_guide;
+mod data_path;
 mod delivery;
 mod failback;
 mod failover;

@@ -22,7 +22,7 @@ use super::facts::{CopyPrecheck, CopyTopicFacts};
 use super::{CopiedTopic, selected_topics};
 use crate::facts::OtherTask;
 use crate::precheck::exactly_once::{ExactlyOnceFacts, TopicId};
-use crate::precheck::{Finding, auth, lines, listed, topics};
+use crate::precheck::{Finding, auth, lines, listed, network, topics};
 
 pub use configs::setting_warnings;
 pub use earlier_position::CopySuccessor;
@@ -67,6 +67,12 @@ pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
     let context = CopyContext { task, positions_in, previous_targets, other_tasks, facts, copies };
     let mut items = context.source();
     items.extend(context.target());
+    for (cluster, name) in
+        [(&facts.source.cluster, "source_network"), (&facts.target.cluster, "target_network")]
+    {
+        let link = cluster.as_ref().ok().and_then(|it| it.link);
+        items.extend(link.map(|it| network::check(it, task.limits.bytes_per_second).item(name)));
+    }
     items
 }
 

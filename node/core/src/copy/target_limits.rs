@@ -14,7 +14,7 @@ pub struct RecordShape {
     pub bytes: u64,
     /// Whether the key is not null.
     pub has_key: bool,
-    /// Unix milliseconds. Neither 0 nor -1 is validated, because the producer replaces the first.
+    /// Unix milliseconds. Brokers do not validate -1.
     pub timestamp: i64,
 }
 
@@ -73,11 +73,17 @@ impl TargetLimits {
         self.max_bytes
     }
 
+    /// Whether the header of a batch does not tell if the topic accepts its records.
+    #[must_use]
+    pub fn depends_on_each_record(&self) -> bool {
+        self.is_compacted || self.before_ms.min(self.difference_ms) < i64::MAX
+    }
+
     /// Returns a reason why the topic would reject the record. Its size is checked last.
     #[must_use]
     pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<Violation> {
         let ahead_ms = match record.timestamp {
-            -1 | 0 => 0,
+            -1 => 0,
             timestamp => timestamp.saturating_sub(now_ms),
         };
         if self.is_compacted && !record.has_key {

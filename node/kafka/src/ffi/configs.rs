@@ -34,10 +34,29 @@ impl Client {
         timeout: Duration,
     ) -> Result<Settings, KafkaError> {
         let resources = names.iter().map(|name| resource(name)).collect::<Result<Vec<_>, _>>()?;
+        self.settings(&resources, timeout)
+    }
+
+    /// Returns a setting of a broker, if the user may read it.
+    pub(crate) fn broker_setting(
+        &self,
+        broker: i32,
+        name: &str,
+        timeout: Duration,
+    ) -> Option<String> {
+        let resource = resource_of(
+            sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_BROKER,
+            &broker.to_string(),
+        )
+        .ok()?;
+        Some(self.settings(&[resource], timeout).ok()?.pop_first()?.1.ok()?.remove(name)?.value)
+    }
+
+    fn settings(&self, resources: &[Resource], timeout: Duration) -> Result<Settings, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe {
-            admin_request(self, operation, sys::rd_kafka_DescribeConfigs, &resources, timeout)
+            admin_request(self, operation, sys::rd_kafka_DescribeConfigs, resources, timeout)
         }?;
         let result = sys::rd_kafka_event_DescribeConfigs_result;
         // SAFETY: both accessors belong to this request.
@@ -186,8 +205,11 @@ type Resource = Owned<sys::rd_kafka_ConfigResource_t>;
 
 /// Creates the configuration resource for a topic.
 fn resource(topic: &str) -> Result<Resource, KafkaError> {
-    let name = c_string(topic)?;
-    let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+    resource_of(sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC, topic)
+}
+
+fn resource_of(kind: sys::rd_kafka_ResourceType_t, name: &str) -> Result<Resource, KafkaError> {
+    let name = c_string(name)?;
     // SAFETY: the name is copied.
     let native = unsafe { sys::rd_kafka_ConfigResource_new(kind, name.as_ptr()) };
     let failure = "invalid topic name";

@@ -7,6 +7,7 @@ use std::ptr::{self, NonNull};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use rdkafka_sys::rd_kafka_timestamp_type_t as Kind;
+use tidewire_node_core::record_batch::{Header, RecordHeaders};
 
 use super::record::Timestamp;
 use super::sys;
@@ -125,40 +126,49 @@ fn bytes<'a>(start: *mut c_void, length: usize) -> Option<&'a [u8]> {
 /// The unmodified headers of a consumed record, in order. They are parsed on first access.
 #[derive(Clone, Copy, Debug)]
 pub struct HeaderList<'a> {
-    message: &'a Message,
+    /// The message of librdkafka, if the record is not part of a whole batch.
+    message: Option<&'a Message>,
+    encoded: RecordHeaders<'a>,
+}
+
+impl<'a> From<RecordHeaders<'a>> for HeaderList<'a> {
+    fn from(encoded: RecordHeaders<'a>) -> Self {
+        Self { message: None, encoded }
+    }
 }
 
 impl<'a> HeaderList<'a> {
     pub(crate) fn of(message: &'a Message) -> Self {
-        Self { message }
+        Self { message: Some(message), encoded: RecordHeaders::default() }
     }
 
     /// Returns whether the record has no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.native().is_none()
+        self.native().is_none() && self.encoded.iter().next().is_none()
     }
 
-    /// Iterates over header names and values. Names may repeat and values may be null. A name is
-    /// truncated at its first NUL byte here, but [`crate::Headers::Of`] forwards it in full.
-    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
-        self.message.headers_borrowed.set(true);
+    /// Iterates over header names and values. Names may repeat and values may be null. librdkafka
+    /// truncates a name at its first NUL byte here, but [`crate::Headers::Of`] forwards it in full.
+    pub fn iter(&self) -> impl Iterator<Item = Header<'a>> + Clone + use<'a> {
+        self.message.inspect(|message| message.headers_borrowed.set(true));
         let list = self.native();
-        (0..).map_while(move |index| header(list?, index))
+        (0..).map_while(move |index| header(list?, index)).chain(self.encoded.iter())
     }
 
     fn native(&self) -> Option<NonNull<sys::rd_kafka_headers_t>> {
         let mut list = ptr::null_mut();
         // SAFETY: the message is live and keeps ownership of the list.
         let code =
-            unsafe { sys::rd_kafka_message_headers(self.message.native.as_ptr(), &raw mut list) };
+            unsafe { sys::rd_kafka_message_headers(self.message?.native.as_ptr(), &raw mut list) };
         NonNull::new(list).filter(|_| code == Resp::RD_KAFKA_RESP_ERR_NO_ERROR)
     }
 
     /// Returns a header list owned by the caller, or `None` if there are no headers. This can be
     /// called repeatedly because the message keeps the raw header bytes.
     pub(super) fn own(&self) -> Result<Option<NonNull<sys::rd_kafka_headers_t>>, Code> {
-        if self.message.headers_borrowed.get() {
+        let message = self.message.ok_or(Code::NotImplemented)?;
+        if message.headers_borrowed.get() {
             // References into the message's own list may still exist, so copy it.
             // SAFETY: the list is live, and the caller owns the copy.
             let copy = |list: NonNull<_>| unsafe { sys::rd_kafka_headers_copy(list.as_ptr()) };
@@ -167,9 +177,8 @@ impl<'a> HeaderList<'a> {
         let mut list = ptr::null_mut();
         // SAFETY: the message is live and not shared between threads, and no references into its
         // list exist. The caller takes ownership of the list.
-        let code = unsafe {
-            sys::rd_kafka_message_detach_headers(self.message.native.as_ptr(), &raw mut list)
-        };
+        let code =
+            unsafe { sys::rd_kafka_message_detach_headers(message.native.as_ptr(), &raw mut list) };
         match code {
             Resp::RD_KAFKA_RESP_ERR_NO_ERROR => Ok(NonNull::new(list)),
             Resp::RD_KAFKA_RESP_ERR__NOENT => Ok(None),

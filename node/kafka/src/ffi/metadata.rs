@@ -83,7 +83,14 @@ impl Client {
             return Err(code_error(Resp::RD_KAFKA_RESP_ERR_BROKER_NOT_AVAILABLE));
         }
         let addresses = array(metadata.brokers.cast_const(), count).iter().map(address).collect();
-        Ok(ClusterFacts { id: self.cluster_id(), addresses })
+        Ok(ClusterFacts { id: self.cluster_id(), addresses, link: None })
+    }
+
+    /// Returns the ID of one running broker.
+    pub(crate) fn any_broker(&self, timeout: Duration) -> Option<i32> {
+        let response = self.metadata(MetadataScope::Known, timeout).ok()?;
+        let count = usize::try_from(response.get().broker_cnt).ok()?;
+        Some(array(response.get().brokers.cast_const(), count).first()?.id)
     }
 
     /// Returns the cluster ID from the latest metadata, or `None` if the brokers have none.

@@ -81,6 +81,11 @@ fn code_error(code: impl Into<sys::RawCode>) -> KafkaError {
     }
 }
 
+/// Describes an error code of the protocol.
+pub(crate) fn broker_error(error_code: i16) -> KafkaError {
+    code_error(sys::RawCode(error_code.into()))
+}
+
 /// Borrows a librdkafka array. The slice must not outlive the array's owner.
 fn array<'a, T>(start: *const T, count: usize) -> &'a [T] {
     if start.is_null() || count == 0 {

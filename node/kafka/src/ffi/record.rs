@@ -13,10 +13,10 @@ pub struct Record<'a> {
     pub value: Option<&'a [u8]>,
     /// The headers, in order.
     pub headers: Headers<'a>,
-    /// Milliseconds since the Unix epoch, possibly negative. `None` and 0 are written as the
-    /// current time; -1, Kafka's "no timestamp", is preserved (docs/guides/copying-topics.md).
+    /// Milliseconds since the Unix epoch, possibly negative. `None` is written as the current
+    /// time, and librdkafka treats 0 likewise. -1, Kafka's "no timestamp", is preserved.
     pub timestamp: Option<i64>,
-    /// A number under which [`crate::Queue::take_acknowledged`] reports the record's offset.
+    /// A number under which [`crate::QueueStatus::take_acknowledged`] reports the record's offset.
     pub tag: Option<usize>,
 }
 

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::{Fault, PositionHint};
 
+use crate::Transactional as _;
 use crate::config::{Isolation, Settings, TRANSACTION_TIMEOUT_MS};
 use crate::ffi::Record;
 use crate::producer::TransactionalProducer;
@@ -35,7 +36,7 @@ pub const PARTITIONS: u32 = 64;
 
 /// Longest useful timeout for [`Positions::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.
-pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS + 15_000);
+pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS as u64 + 15_000);
 
 /// The validated positions topic of a target cluster.
 #[derive(Clone, Debug)]

@@ -1,14 +1,16 @@
 //! The producers of both delivery modes.
 //!
-//! They share a [`Queue`]. They differ in how records become durable, and in which error they report
+//! They share a queue. They differ in how records become durable, and in which error they report
 //! as the cause of a failed delivery.
 
 mod destination;
 mod drain;
+mod interface;
 mod plain;
 mod queue;
 mod transactional;
 
+pub use interface::{Batch, EndReport, QueueStatus, Sent, TopicHandle, Transactional};
 pub use plain::PlainProducer;
-pub use queue::{Queue, Sent};
-pub use transactional::{EndReport, TopicHandle, TransactionalProducer};
+pub use queue::{check_record_size, rejected_record};
+pub use transactional::TransactionalProducer;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::queue::{Queue, SendError, Sent, rejected_record};
+use super::queue::{Queue, SendError, rejected_record};
+use super::{QueueStatus, Sent};
 use crate::config::{Idempotence, Settings};
 use crate::fault::kind_of;
 use crate::ffi::{Kind, Record};
@@ -100,7 +101,7 @@ impl PlainProducer {
 
     /// Returns the queue of undelivered records.
     #[must_use]
-    pub fn queue(&self) -> &Queue {
+    pub fn queue(&self) -> &dyn QueueStatus {
         &self.queue
     }
 

@@ -11,6 +11,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::destination::Destination;
 use super::drain::Drain;
+use super::{QueueStatus, Sent};
 use crate::config::Settings;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{Client, Record};
@@ -23,15 +24,6 @@ const SENDS_PER_POLL: u32 = 64;
 /// The brokers' default `max.message.bytes`, without the batch header.
 const DEFAULT_LIMIT_BYTES: usize = 1 << 20;
 
-/// Whether a record was queued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
-    /// The record is queued. The next commit or flush reports whether it was delivered.
-    Queued,
-    /// The queue is full. Call the producer's `wait_for_capacity`, then send the record again.
-    Full,
-}
-
 /// Why a record was not queued.
 pub(super) enum SendError {
     /// The record or its topic is invalid.
@@ -42,7 +34,7 @@ pub(super) enum SendError {
 
 /// The records that a producer has not delivered yet.
 #[derive(Debug)]
-pub struct Queue {
+pub(super) struct Queue {
     // Declared first so that the topics are dropped before their client.
     topics: Vec<Destination>,
     pub(super) client: Arc<Client>,
@@ -95,12 +87,8 @@ impl Queue {
             let message = format!("has no topic with index {topic}");
             return Err(SendError::Invalid(Fault::new(FaultKind::Internal, "producer", message)));
         };
-        let size = record.size();
-        if u64::try_from(size).unwrap_or(u64::MAX) > self.record_bytes {
-            let bound = format!("limits.recordBytes is {}", self.record_bytes);
-            let fault = too_large((&destination.name, record.partition), size, &bound);
-            return Err(SendError::Invalid(fault));
-        }
+        check_record_size(&destination.name, record, self.record_bytes)
+            .map_err(SendError::Invalid)?;
         if self.drain.is_full(self.client.queued_bytes()) {
             return Ok(Sent::Full);
         }
@@ -112,7 +100,12 @@ impl Queue {
             Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
             Err(call) => {
                 self.client.poll(Duration::ZERO);
-                let fault = rejected_record(&destination.name, record.partition, size, &call.error);
+                let fault = rejected_record(
+                    &destination.name,
+                    record.partition,
+                    record.size(),
+                    &call.error,
+                );
                 Err(SendError::Refused(fault))
             }
         }
@@ -127,52 +120,52 @@ impl Queue {
     pub(super) fn flush(&self, timeout: Duration) -> bool {
         self.drain.flush(&self.client, timeout)
     }
+}
 
-    /// Returns the offsets of the tagged records that were delivered since the last call, as ranges with
-    /// their tag. The ranges of one partition are in order.
-    #[must_use]
-    pub fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
+impl QueueStatus for Queue {
+    fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
         self.client.take_acknowledged()
     }
 
-    /// Returns the number of undelivered records and unserved delivery reports.
-    #[must_use]
-    pub fn outstanding(&self) -> u32 {
+    fn outstanding(&self) -> u32 {
         self.client.outstanding()
     }
 
-    /// Returns the memory that undelivered records use.
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.client.queued_bytes()
     }
 
-    /// Returns the number of partitions written since the queue was last empty.
-    #[must_use]
-    pub fn partitions(&self) -> usize {
+    fn partitions(&self) -> usize {
         self.drain.partitions()
     }
 
-    /// Returns the network round-trip time to the brokers, or zero before their first response.
-    #[must_use]
-    pub fn round_trip(&self) -> Duration {
+    fn round_trip(&self) -> Duration {
         self.client.round_trip()
     }
 
-    /// Returns the size of the largest record in a batch that the brokers rejected as too large.
-    #[must_use]
-    pub fn oversized(&self) -> Option<usize> {
+    fn oversized(&self) -> Option<usize> {
         self.client.failed_delivery()?.oversized()
     }
 }
 
+/// Checks a record against the task's limit.
+///
+/// # Errors
+/// `Encode` if its key and value exceed `limit`.
+pub fn check_record_size(topic: &str, record: &Record<'_>, limit: u64) -> Result<(), Fault> {
+    if record.size() as u64 <= limit {
+        return Ok(());
+    }
+    Err(too_large(
+        (topic, record.partition),
+        record.size(),
+        &format!("limits.recordBytes is {limit}"),
+    ))
+}
+
 /// Returns the error for a record rejected by a broker or by librdkafka.
-pub(super) fn rejected_record(
-    topic: &str,
-    partition: u32,
-    size: usize,
-    error: &KafkaError,
-) -> Fault {
+#[must_use]
+pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaError) -> Fault {
     let is_size_error = matches!(
         error.code,
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize

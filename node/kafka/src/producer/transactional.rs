@@ -5,17 +5,17 @@
 //! the call succeeded and exactly one EndTxn was sent (or none, for an empty transaction). After
 //! any other end, and after every abort, the producer must be replaced (docs/concepts/delivery.md).
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::queue::{Queue, SendError, Sent, rejected_record};
+use super::queue::{Queue, SendError, rejected_record};
+use super::{Batch, EndReport, QueueStatus, Sent, TopicHandle, Transactional};
 use crate::config::Settings;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
-use crate::ffi::{CallError, Client, Headers, Kind, Record};
+use crate::ffi::{CallError, Client, Kind, Record};
 use crate::side::Side;
 
 /// Maximum duration of one blocking librdkafka call. Connection errors are checked between calls.
@@ -24,37 +24,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a transaction ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use]
-pub struct EndReport {
-    /// `true` if no delayed request from this transaction can affect a later one.
-    pub clean: bool,
-    /// The result of the commit or abort. If it is `Ok` but `clean` is false, the transaction ended
-    /// as requested but the producer must be dropped.
-    pub outcome: Result<(), Fault>,
-    /// EndTxn requests sent since the transaction began.
-    pub end_requests: u32,
-}
-
-/// A topic registered with a producer. Valid only for that producer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct TopicHandle {
-    producer: u64,
-    index: usize,
-}
-
-/// A blocking producer with a `transactional.id`, used by one thread at a time.
-///
-/// Dropping it discards queued records and takes well under 200 ms. An open transaction stays open
-/// until the next producer with the same ID is initialised, so abort first if there is time.
+/// librdkafka's transactional producer.
 #[derive(Debug)]
 pub struct TransactionalProducer {
     queue: Queue,
     /// For each topic of the queue, whether the open transaction wrote to it.
     touched: Vec<bool>,
     transactional_id: String,
-    number: u64,
     phase: Phase,
     /// Records sent since the transaction began.
     sent: u64,
@@ -89,273 +65,14 @@ impl TransactionalProducer {
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
     pub fn create(settings: &Settings, transactional_id: &str) -> Result<Self, Fault> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
         let client = settings.client(Kind::Producer, &settings.producer(transactional_id))?;
         Ok(Self {
             queue: Queue::new(settings, client),
             touched: Vec::new(),
             transactional_id: transactional_id.to_owned(),
-            number: NUMBER.fetch_add(1, Ordering::Relaxed),
             phase: Phase::Created,
             sent: 0,
         })
-    }
-
-    /// Sends InitProducerId, which fences the previous owner of the `transactional.id` and ends its
-    /// open transaction.
-    ///
-    /// # Errors
-    ///
-    /// `TargetDenied`, `TargetUnreachable` or `TargetBusy`. After an error, drop the producer.
-    pub fn init(&mut self, timeout: Duration) -> Result<(), Fault> {
-        self.init_while(timeout, || true)
-    }
-
-    /// Like [`Self::init`], but gives up within about a second once `is_wanted` returns `false`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::init`].
-    pub fn init_while(
-        &mut self,
-        timeout: Duration,
-        is_wanted: impl Fn() -> bool,
-    ) -> Result<(), Fault> {
-        self.expect(Phase::Created)?;
-        let deadline = Instant::now() + timeout;
-        let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
-            Ok(()) => {
-                let remaining = deadline.saturating_duration_since(Instant::now());
-                let attempt = |client: &Client, timeout| {
-                    let outcome = client.init_transactions(timeout);
-                    outcome.map_err(|it| CallError { retriable: it.retriable && is_wanted(), ..it })
-                };
-                self.retry_call(remaining, attempt).map_err(|error| self.fault(&error))
-            }
-            Err(auth_error) => Err(auth_error.fault(self.object())),
-        };
-        self.phase = if outcome.is_ok() { Phase::Ready } else { Phase::Unusable };
-        outcome
-    }
-
-    /// Registers a topic if necessary and returns its handle for [`Self::send`].
-    pub fn topic(&mut self, name: &str) -> TopicHandle {
-        self.register_topic(name, None)
-    }
-
-    /// Like [`Self::topic`], with a compression codec. A registered topic keeps its original codec.
-    pub fn topic_compressed(&mut self, name: &str, compression: Compression) -> TopicHandle {
-        self.register_topic(name, Some(compression))
-    }
-
-    fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
-        let known = self.queue.topics().position(|known| known == name);
-        let index = known.unwrap_or_else(|| {
-            self.touched.push(false);
-            self.queue.add_topic(name, compression)
-        });
-        TopicHandle { producer: self.number, index }
-    }
-
-    /// Begins a transaction. No request is sent until the first record.
-    ///
-    /// # Errors
-    ///
-    /// `Fenced` if a newer producer has the same ID; `Internal` in the wrong phase.
-    pub fn begin(&mut self) -> Result<(), Fault> {
-        self.expect(Phase::Ready)?;
-        self.queue.client.take_end_requests();
-        self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
-        self.sent = 0;
-        self.touched.fill(false);
-        self.phase = Phase::InTransaction;
-        Ok(())
-    }
-
-    /// Queues a copy of a record.
-    ///
-    /// # Errors
-    ///
-    /// The error of the transaction's first failed delivery, `Encode` if the record is too large,
-    /// or an error for an unknown topic or partition. After an error, call [`Self::abort`] and drop
-    /// the producer.
-    pub fn send(
-        &mut self,
-        topic: &TopicHandle,
-        partition: u32,
-        key: Option<&[u8]>,
-        value: &[u8],
-        headers: &[(&str, Option<&[u8]>)],
-    ) -> Result<Sent, Fault> {
-        self.enqueue(topic, &record(partition, key, Some(value), headers), false)
-    }
-
-    /// Like [`Self::send`], but takes a complete [`Record`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::send`].
-    pub fn send_record(&mut self, topic: &TopicHandle, record: &Record<'_>) -> Result<Sent, Fault> {
-        self.enqueue(topic, record, false)
-    }
-
-    /// Like [`Self::send_record`], but waits for space in the queue.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::send`]. `TargetBusy` if the queue stays full for `timeout`.
-    pub fn send_waiting(
-        &mut self,
-        topic: &TopicHandle,
-        record: &Record<'_>,
-        timeout: Duration,
-    ) -> Result<(), Fault> {
-        while self.send_record(topic, record)? == Sent::Full {
-            if !self.wait_for_capacity(timeout)? {
-                return Err(Fault::new(
-                    FaultKind::TargetBusy,
-                    "producer queue",
-                    "is full and makes no progress",
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::send`], but records the delivered offset for [`Self::marked_offset`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::send`].
-    pub fn send_marked(
-        &mut self,
-        topic: &TopicHandle,
-        partition: u32,
-        key: Option<&[u8]>,
-        value: &[u8],
-    ) -> Result<Sent, Fault> {
-        self.enqueue(topic, &record(partition, key, Some(value), &[]), true)
-    }
-
-    /// Returns the offset of the last acknowledged marked record. After a commit, that is the last
-    /// one sent.
-    #[must_use]
-    pub fn marked_offset(&self) -> Option<i64> {
-        self.queue.client.marked_offset()
-    }
-
-    fn enqueue(
-        &mut self,
-        handle: &TopicHandle,
-        record: &Record<'_>,
-        marked: bool,
-    ) -> Result<Sent, Fault> {
-        self.expect(Phase::InTransaction)?;
-        if self.queue.poll_if_due() {
-            self.check_deliveries()?;
-        }
-        if handle.producer != self.number {
-            return Err(self.misuse("the topic handle belongs to another producer"));
-        }
-        match self.queue.send(handle.index, record, marked) {
-            Ok(Sent::Queued) => {
-                self.sent += 1;
-                self.touched[handle.index] = true;
-                Ok(Sent::Queued)
-            }
-            Ok(Sent::Full) => Ok(Sent::Full),
-            Err(SendError::Invalid(fault)) => Err(fault),
-            Err(SendError::Refused(fault)) => {
-                self.check_fatal()?;
-                self.check_deliveries()?;
-                self.check_transaction()?;
-                Err(fault)
-            }
-        }
-    }
-
-    /// Waits until an eighth of the queue has drained or `timeout` expires. Returns `false` if no
-    /// record was delivered.
-    ///
-    /// # Errors
-    ///
-    /// The error of the first failed delivery.
-    pub fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
-        let progressed = self.queue.wait_for_capacity(timeout);
-        self.check_deliveries()?;
-        Ok(progressed)
-    }
-
-    /// Sends all queued records, and waits for their delivery for at most `timeout`.
-    ///
-    /// # Errors
-    ///
-    /// The error of the first failed delivery.
-    pub fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
-        self.queue.flush(timeout);
-        self.check_deliveries()
-    }
-
-    /// Like [`Self::flush`], but fails unless all records were delivered.
-    ///
-    /// # Errors
-    ///
-    /// The error of the first failed delivery, or of the transaction. `TargetBusy` after `timeout`.
-    pub fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
-        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
-        self.check_deliveries()?;
-        flushed.map_err(|call| self.fault(&call))
-    }
-
-    /// Returns the queue of undelivered records.
-    #[must_use]
-    pub fn queue(&self) -> &Queue {
-        &self.queue
-    }
-
-    /// Commits the transaction. Retries until `timeout` while the outcome is unknown, and aborts if
-    /// the commit cannot succeed.
-    pub fn commit(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.expect(Phase::InTransaction) {
-            return self.end(Err(fault), false);
-        }
-        let deadline = Instant::now() + timeout;
-        // librdkafka's commit also flushes, but it would not stop for a delivery that only
-        // `check_deliveries` counts as failed.
-        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
-        if let Err(fault) = self.check_deliveries() {
-            self.try_abort();
-            return self.end(Err(fault), false);
-        }
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match flushed.and_then(|()| self.retry_call(remaining, Client::commit_transaction)) {
-            Ok(()) => self.end(Ok(()), true),
-            Err(call) => {
-                let fault = self.check_deliveries().err().unwrap_or_else(|| self.fault(&call));
-                if call.requires_abort {
-                    self.try_abort();
-                }
-                self.end(Err(fault), false)
-            }
-        }
-    }
-
-    /// Aborts the transaction. The producer cannot be used afterwards.
-    pub fn abort(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.expect(Phase::InTransaction) {
-            return self.end(Err(fault), false);
-        }
-        let outcome =
-            self.retry_call(timeout, Client::abort_transaction).map_err(|error| self.fault(&error));
-        let end = self.end(outcome, true);
-        self.phase = Phase::Unusable;
-        end
-    }
-
-    /// Returns whether the producer must be dropped.
-    #[must_use]
-    pub fn is_unusable(&self) -> bool {
-        self.phase == Phase::Unusable
     }
 
     fn end(&mut self, outcome: Result<(), Fault>, may_be_clean: bool) -> EndReport {
@@ -489,11 +206,137 @@ impl TransactionalProducer {
     }
 }
 
-fn record<'a>(
-    partition: u32,
-    key: Option<&'a [u8]>,
-    value: Option<&'a [u8]>,
-    headers: &'a [(&'a str, Option<&'a [u8]>)],
-) -> Record<'a> {
-    Record { partition, key, value, headers: Headers::Pairs(headers), ..Record::default() }
+impl Transactional for TransactionalProducer {
+    fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
+        self.expect(Phase::Created)?;
+        let deadline = Instant::now() + timeout;
+        let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
+            Ok(()) => {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                let attempt = |client: &Client, timeout| {
+                    let outcome = client.init_transactions(timeout);
+                    outcome.map_err(|it| CallError { retriable: it.retriable && is_wanted(), ..it })
+                };
+                self.retry_call(remaining, attempt).map_err(|error| self.fault(&error))
+            }
+            Err(auth_error) => Err(auth_error.fault(self.object())),
+        };
+        self.phase = if outcome.is_ok() { Phase::Ready } else { Phase::Unusable };
+        outcome
+    }
+
+    fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
+        let known = self.queue.topics().position(|known| known == name);
+        let index = known.unwrap_or_else(|| {
+            self.touched.push(false);
+            self.queue.add_topic(name, compression)
+        });
+        TopicHandle(index)
+    }
+
+    fn begin(&mut self) -> Result<(), Fault> {
+        self.expect(Phase::Ready)?;
+        self.queue.client.take_end_requests();
+        self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
+        self.sent = 0;
+        self.touched.fill(false);
+        self.phase = Phase::InTransaction;
+        Ok(())
+    }
+
+    fn marked_offset(&self) -> Option<i64> {
+        self.queue.client.marked_offset()
+    }
+
+    fn enqueue(
+        &mut self,
+        handle: &TopicHandle,
+        record: &Record<'_>,
+        marked: bool,
+    ) -> Result<Sent, Fault> {
+        self.expect(Phase::InTransaction)?;
+        if self.queue.poll_if_due() {
+            self.check_deliveries()?;
+        }
+        match self.queue.send(handle.0, record, marked) {
+            Ok(Sent::Queued) => {
+                self.sent += 1;
+                self.touched[handle.0] = true;
+                Ok(Sent::Queued)
+            }
+            Ok(Sent::Full) => Ok(Sent::Full),
+            Err(SendError::Invalid(fault)) => Err(fault),
+            Err(SendError::Refused(fault)) => {
+                self.check_fatal()?;
+                self.check_deliveries()?;
+                self.check_transaction()?;
+                Err(fault)
+            }
+        }
+    }
+
+    fn send_batch(&mut self, _topic: &TopicHandle, _batch: Batch) -> Result<(), Fault> {
+        Err(self.misuse("accepts only single records"))
+    }
+
+    fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        let progressed = self.queue.wait_for_capacity(timeout);
+        self.check_deliveries()?;
+        Ok(progressed)
+    }
+
+    fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
+        self.queue.flush(timeout);
+        self.check_deliveries()
+    }
+
+    fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
+        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
+        self.check_deliveries()?;
+        flushed.map_err(|call| self.fault(&call))
+    }
+
+    fn queue(&self) -> &dyn QueueStatus {
+        &self.queue
+    }
+
+    fn commit(&mut self, timeout: Duration) -> EndReport {
+        if let Err(fault) = self.expect(Phase::InTransaction) {
+            return self.end(Err(fault), false);
+        }
+        let deadline = Instant::now() + timeout;
+        // librdkafka's commit also flushes, but it would not stop for a delivery that only
+        // `check_deliveries` counts as failed.
+        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
+        if let Err(fault) = self.check_deliveries() {
+            self.try_abort();
+            return self.end(Err(fault), false);
+        }
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match flushed.and_then(|()| self.retry_call(remaining, Client::commit_transaction)) {
+            Ok(()) => self.end(Ok(()), true),
+            Err(call) => {
+                let fault = self.check_deliveries().err().unwrap_or_else(|| self.fault(&call));
+                if call.requires_abort {
+                    self.try_abort();
+                }
+                self.end(Err(fault), false)
+            }
+        }
+    }
+
+    fn abort(&mut self, timeout: Duration) -> EndReport {
+        if let Err(fault) = self.expect(Phase::InTransaction) {
+            return self.end(Err(fault), false);
+        }
+        let outcome =
+            self.retry_call(timeout, Client::abort_transaction).map_err(|error| self.fault(&error));
+        let end = self.end(outcome, true);
+        self.phase = Phase::Unusable;
+        end
+    }
+
+    fn is_unusable(&self) -> bool {
+        self.phase == Phase::Unusable
+    }
 }

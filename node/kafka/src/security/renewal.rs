@@ -27,11 +27,11 @@ pub(crate) fn log_in(
     match sasl.cloned() {
         None | Some(Sasl::Password(_)) => create(Login::Fixed),
         Some(Sasl::Token(source)) => {
-            let mut current = token::obtain(&source).map_err(at_side)?;
+            let mut current = token::obtain_token(&source, side)?;
             let client = create(Login::Token(source.clone()))?;
             token::install(&client, &source, &current).map_err(at_side)?;
             repeat(&client, move |client| {
-                let newest = token::obtain(&source)?;
+                let newest = token::obtain_token(&source, side)?;
                 if let Some(client) =
                     client.upgrade().filter(|_| token::is_newer(&newest, &current))
                 {

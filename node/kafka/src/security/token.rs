@@ -7,12 +7,18 @@ use tidewire_shared::spec::TokenSource;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::ffi::Client;
+use crate::side::Side;
 
-pub(super) fn obtain(source: &TokenSource) -> Result<Token, Fault> {
-    match source {
+/// Returns the current token for the cluster on `side`.
+///
+/// # Errors
+/// Fails if the token's issuer is unreachable or rejects the credentials.
+pub fn obtain_token(source: &TokenSource, side: Side) -> Result<Token, Fault> {
+    let token = match source {
         TokenSource::OAuth(settings) => oauth::token(settings),
         TokenSource::AwsIam(settings) => aws::msk_token(settings),
-    }
+    };
+    if side == Side::Source { token.map_err(tidewire_login::at_source) } else { token }
 }
 
 /// An endpoint may return the same opaque token with a later expiry, which matters once the known one is near.

@@ -16,7 +16,7 @@ use crate::topics::retry_if_stale;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the error to report for a partition whose fetch failed at `offset`.
-pub(super) fn diagnose(
+pub(crate) fn diagnose(
     client: &Client,
     side: Side,
     (topic, partition, offset): (&str, i32, i64),

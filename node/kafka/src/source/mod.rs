@@ -18,6 +18,7 @@ mod reader;
 mod slots;
 
 pub use consumer::Consumer;
+pub(crate) use fetch_error::diagnose;
 pub use fetched::{Fetched, Item, Items, SourceRecord};
 pub use reader::{PartitionReader, scan};
 pub use tidewire_node_core::copy::SourcePartition;

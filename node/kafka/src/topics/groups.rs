@@ -12,6 +12,9 @@ use super::Topics;
 use crate::fault::KafkaError;
 use crate::ffi::{Client, Element, Kind, Partitions};
 
+/// The time limit of a request's first attempt. It doubles with each further one.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// A consumer group's committed offset for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupOffset {
@@ -91,7 +94,7 @@ impl Topics {
                 metadata: element.metadata(),
             })
         };
-        let offsets = self.ask_coordinator(group, "Describe", |client| {
+        let offsets = self.ask_coordinator(group, "Describe", timeout, |client, timeout| {
             client.group_offsets(group, timeout, convert)
         })?;
         Ok(offsets.into_iter().flatten().collect())
@@ -102,23 +105,36 @@ impl Topics {
     /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12 looks
     /// up the client's own group and crashes if there is none. It is reused only after a success,
     /// because it would keep retrying a request that has timed out or was denied.
+    ///
+    /// librdkafka stops looking for a coordinator after a few refusals, and then never completes the
+    /// request. That happens while a cluster creates `__consumer_offsets`, so the request is repeated.
     fn ask_coordinator<T>(
         &self,
         group: &str,
         operation: &str,
-        request: impl FnOnce(&Client) -> Result<T, KafkaError>,
+        timeout: Duration,
+        request: impl Fn(&Client, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let client = match &mut *cached() {
-            Some(client) => Arc::clone(client),
-            none => Arc::clone(
-                none.insert(self.settings.client(Kind::Consumer, &self.settings.group_admin())?),
-            ),
-        };
-        request(&client).map_err(|error| {
+        let (mut remaining, mut limit) = (timeout, FIRST_ATTEMPT_TIMEOUT);
+        loop {
+            let client =
+                match &mut *cached() {
+                    Some(client) => Arc::clone(client),
+                    none => Arc::clone(none.insert(
+                        self.settings.client(Kind::Consumer, &self.settings.group_admin())?,
+                    )),
+                };
+            let error = match request(&client, limit.min(remaining)) {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
             cached().take_if(|it| Arc::ptr_eq(it, &client));
-            self.group_fault(group, operation, &error)
-        })
+            (remaining, limit) = (remaining.saturating_sub(limit), 2 * limit);
+            if error.code != Code::OperationTimedOut || remaining.is_zero() {
+                return Err(self.group_fault(group, operation, &error));
+            }
+        }
     }
 
     /// Sets a group's committed offsets, creating the group if necessary. Requires Read on the
@@ -133,7 +149,7 @@ impl Topics {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        self.change_offsets(group, offsets, "Read", |client, list| {
+        self.change_offsets(group, offsets, "Read", timeout, |client, list, timeout| {
             client.alter_group_offsets(group, list, timeout, |it| it.error())
         })
     }
@@ -150,7 +166,7 @@ impl Topics {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        self.change_offsets(group, offsets, "Delete", |client, list| {
+        self.change_offsets(group, offsets, "Delete", timeout, |client, list, timeout| {
             client.delete_group_offsets(group, list, timeout)
         })
     }
@@ -161,13 +177,16 @@ impl Topics {
         group: &str,
         offsets: &[GroupOffset],
         operation: &str,
-        request: impl FnOnce(&Client, &Partitions) -> Result<Vec<Option<KafkaError>>, KafkaError>,
+        timeout: Duration,
+        request: impl Fn(&Client, &Partitions, Duration) -> Result<Vec<Option<KafkaError>>, KafkaError>,
     ) -> Result<(), Fault> {
         if offsets.is_empty() {
             return Ok(());
         }
         let list = partition_list(group, offsets)?;
-        let errors = self.ask_coordinator(group, operation, |client| request(client, &list))?;
+        let errors = self.ask_coordinator(group, operation, timeout, |client, timeout| {
+            request(client, &list, timeout)
+        })?;
         let first_error = errors.into_iter().flatten().next();
         first_error.map_or(Ok(()), |error| Err(self.group_fault(group, operation, &error)))
     }

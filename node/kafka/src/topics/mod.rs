@@ -19,13 +19,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use tidewire_node_core::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
 use tidewire_shared::spec::{CreateTopics, Limits};
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::Settings;
+use crate::config::{FAR_ROUND_TRIP, Settings};
 use crate::fault::{KafkaError, kind_of};
 use crate::ffi::{Client, DescribedTopic, Kind};
+use crate::side::Side;
 
 /// One result per topic, in request order. `Ok(None)` means that the topic does not exist.
 pub type TopicResults<T> = Vec<(String, Result<Option<T>, Fault>)>;
@@ -167,6 +168,26 @@ impl Topics {
     /// Returns the cluster ID and broker addresses.
     pub(crate) fn cluster(&self, timeout: Duration) -> Result<ClusterFacts, Fault> {
         self.client.cluster(timeout).map_err(|error| self.fault(&error))
+    }
+
+    /// Describes the link to the brokers if they are far away.
+    pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
+        /// A busy broker nearby answers at least one of this many requests quickly.
+        const SAMPLES: usize = 20;
+        let (started, mut broker) = (Instant::now(), None);
+        for _ in (0..SAMPLES).take_while(|_| started.elapsed() < timeout) {
+            broker = self.client.any_broker(timeout).or(broker);
+            if self.round_trip() < FAR_ROUND_TRIP {
+                return None;
+            }
+        }
+        let setting = match self.settings.side() {
+            Side::Source => "socket.send.buffer.bytes",
+            Side::Target | Side::Connection => "socket.receive.buffer.bytes",
+        };
+        let buffer_bytes =
+            self.client.broker_setting(broker?, setting, timeout).and_then(|it| it.parse().ok());
+        Some(DistantLink { round_trip: self.round_trip(), setting, buffer_bytes })
     }
 
     /// Returns the ID and partition count of each topic, using batched requests.

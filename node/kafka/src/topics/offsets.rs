@@ -38,6 +38,23 @@ const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 
 impl Topics {
+    /// Explains why a partition cannot be fetched at `offset`, with its current offsets where they matter.
+    #[must_use]
+    pub fn diagnose_fetch(
+        &self,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+        error: &crate::KafkaError,
+    ) -> Fault {
+        crate::source::diagnose(
+            &self.client,
+            self.settings.side(),
+            (topic, partition, offset),
+            error,
+        )
+    }
+
     /// Makes offset lookups wait for a partition's leader until their timeout. By default, they soon
     /// give up on that partition, so that it does not delay the others.
     #[must_use]

@@ -5,7 +5,7 @@ use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{Compression, KafkaTarget};
 use tidewire_testbed::servers::kafka::Kafka;
 
-use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, producer, unique_name};
+use crate::broker::{CreateProducer, PRODUCERS, REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
 
 /// The codec and record count of one record batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ fn batches(kafka: &Kafka, topic: &str) -> Vec<Batch> {
 }
 
 /// Writes ten records that compress well, in one transaction.
-fn write_batches(change: impl FnOnce(&mut KafkaTarget)) -> Vec<Batch> {
+fn write_batches(producer: CreateProducer, change: impl FnOnce(&mut KafkaTarget)) -> Vec<Batch> {
     let kafka = broker();
     let mut target = KafkaTarget { brokers: vec![kafka.bootstrap()], ..KafkaTarget::default() };
     change(&mut target);
@@ -59,24 +59,31 @@ fn write_batches(change: impl FnOnce(&mut KafkaTarget)) -> Vec<Batch> {
 
 #[test]
 fn batches_use_configured_codec() {
-    let codecs = [
-        (Compression::None, 0),
-        (Compression::Gzip, 1),
-        (Compression::Snappy, 2),
-        (Compression::Lz4, 3),
-        (Compression::Zstd, 4),
-    ];
-    for (compression, codec) in codecs {
-        let batches = write_batches(|target| target.compression = compression);
-        assert!(batches.iter().all(|batch| batch.codec == codec), "{compression:?}: {batches:?}");
+    for producer in PRODUCERS {
+        let codecs = [
+            (Compression::None, 0),
+            (Compression::Gzip, 1),
+            (Compression::Snappy, 2),
+            (Compression::Lz4, 3),
+            (Compression::Zstd, 4),
+        ];
+        for (compression, codec) in codecs {
+            let batches = write_batches(producer, |target| target.compression = compression);
+            assert!(
+                batches.iter().all(|batch| batch.codec == codec),
+                "{compression:?}: {batches:?}"
+            );
+        }
     }
 }
 
 #[test]
 fn properties_change_how_records_are_sent() {
-    assert!(write_batches(|_| {}).len() < 10, "records share batches");
-    let unbatched = write_batches(|target| {
-        target.properties.insert("batch.num.messages".to_owned(), "1".to_owned());
-    });
-    assert_eq!(unbatched.len(), 10, "{unbatched:?}");
+    for producer in PRODUCERS {
+        assert!(write_batches(producer, |_| {}).len() < 10, "records share batches");
+        let unbatched = write_batches(producer, |target| {
+            target.properties.insert("batch.num.messages".to_owned(), "1".to_owned());
+        });
+        assert_eq!(unbatched.len(), 10, "{unbatched:?}");
+    }
 }

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use tidewire_batch::{BatchProducer, Fallback};
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Settings, TransactionalProducer, positions};
+use tidewire_kafka::{Settings, Transactional, TransactionalProducer, positions};
 use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{Compression, KafkaTarget};
 use tidewire_testbed::proxy::KafkaProxy;
@@ -55,13 +56,15 @@ pub(crate) fn broker_without_positions() -> MutexGuard<'static, Kafka> {
     kafka
 }
 
-/// Lends out a broker and the proxy through which clients reach it.
+/// Lends out a broker and the proxy through which clients reach it. It has transactions v1, which
+/// do not protect against late requests.
 pub(crate) fn proxied_broker() -> MutexGuard<'static, (KafkaProxy, Kafka)> {
     static EXCLUSIVE: OnceLock<Mutex<(KafkaProxy, Kafka)>> = OnceLock::new();
     lend(&EXCLUSIVE, || {
         let proxy = KafkaProxy::reserve(1).expect("port");
         let advertised = Some(proxy.ports().expect("port"));
-        let kafka = Kafka::start(KafkaOptions { advertised, ..KafkaOptions::default() });
+        let format = vec!["--feature=transaction.version=1".to_owned()];
+        let kafka = Kafka::start(KafkaOptions { advertised, format, ..KafkaOptions::default() });
         let kafka = kafka.expect("a broker");
         proxy.serve(&kafka.broker_ports()).expect("serve");
         (proxy, kafka)
@@ -111,8 +114,23 @@ pub(crate) fn producer(settings: &Settings, id: &str) -> TransactionalProducer {
     producer
 }
 
+/// Like [`producer`], for the batch path.
+pub(crate) fn batch_producer(settings: &Settings, id: &str) -> BatchProducer {
+    let mut producer = BatchProducer::create(settings, id, &Fallback::default()).expect("producer");
+    producer.init(REQUEST_TIMEOUT).expect("init");
+    producer
+}
+
+pub(crate) type CreateProducer = fn(&Settings, &str) -> Box<dyn Transactional>;
+
+/// The producers of both data paths.
+pub(crate) const PRODUCERS: [CreateProducer; 2] = [
+    |settings, id| Box::new(producer(settings, id)),
+    |settings, id| Box::new(batch_producer(settings, id)),
+];
+
 /// Waits until the brokers have acknowledged every record of the open transaction.
-pub(crate) fn wait_for_delivery(producer: &mut TransactionalProducer) {
+pub(crate) fn wait_for_delivery(producer: &mut (impl Transactional + ?Sized)) {
     wait_until("the acknowledgements", || {
         producer.flush(REQUEST_TIMEOUT).expect("delivery");
         producer.queue().outstanding() == 0

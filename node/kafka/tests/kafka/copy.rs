@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tidewire_kafka::{
-    Consumer, Headers, Idempotence, Item, PlainProducer, Record, Sent, TransactionalProducer,
+    Consumer, Headers, Idempotence, Item, PlainProducer, Record, Sent, Transactional as _,
+    TransactionalProducer,
 };
 use tidewire_shared::spec::Compression;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -51,7 +52,7 @@ fn send_all(
     topic: &str,
     count: usize,
 ) {
-    let handle = producer.topic_compressed(topic, Compression::Zstd);
+    let handle = producer.register_topic(topic, Some(Compression::Zstd));
     producer.begin().expect("begin");
     let mut sent = 0;
     while sent < count {

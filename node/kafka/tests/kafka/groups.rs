@@ -129,6 +129,24 @@ fn group_with_an_empty_name_survives_a_coordinator_change() {
 }
 
 #[test]
+fn request_outlasts_a_coordinator_that_is_not_available_yet() {
+    const FIND_COORDINATOR: i16 = 10;
+    let (proxy, kafka) = &*proxied_broker();
+    assert_eq!(committed_offsets(&Topics::new(&settings(kafka)).expect("topics"), "late"), []);
+    // The error code, which becomes COORDINATOR_NOT_AVAILABLE, precedes its message.
+    proxy.rewrite_responses(FIND_COORDINATOR, b"\0\0\0\x04NONE", b"\0\x0f\0\x04NONE");
+    let topics = Topics::new(&settings(kafka)).expect("topics");
+    std::thread::scope(|scope| {
+        let request = scope.spawn(|| topics.group_offsets("late", REQUEST_TIMEOUT));
+        // librdkafka gives no sign when it has used up its retries.
+        std::thread::sleep(Duration::from_secs(3));
+        assert!(!request.is_finished(), "the coordinator was available");
+        proxy.stop_rewriting(FIND_COORDINATOR);
+        assert_eq!(request.join().expect("no panic"), Ok(Vec::new()));
+    });
+}
+
+#[test]
 fn client_needs_no_access_to_its_own_group() {
     let kafka = Kafka::start(KafkaOptions::authorizing()).expect("a broker");
     kafka.allow_group("User:other", "READ", "tidewire-admin").expect("an ACL");

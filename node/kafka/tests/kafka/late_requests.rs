@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{Settings, TransactionalProducer};
+use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::proxy::{EndTxnFault, Ending};
 

@@ -1,7 +1,8 @@
-//! Integration tests of this crate against real brokers.
+//! Integration tests of this crate and of the batch path against real brokers.
 
 mod acls;
 mod batch_format;
+mod batch_path;
 mod broker;
 mod broker_startup;
 mod busy_partitions;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_kafka::positions::{self, Positions, TOPIC};
-use tidewire_kafka::{PositionRead, Settings, TransactionalProducer};
+use tidewire_kafka::{PositionRead, Settings, Transactional as _, TransactionalProducer};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{FaultKind, PositionHint};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{Settings, TransactionalProducer, precheck};
+use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
 use tidewire_shared::FaultKind;
@@ -211,7 +211,9 @@ fn transactions_require_a_sufficient_max_timeout() {
 }
 
 #[test]
-fn slow_new_cluster_passes() {
+fn slow_new_cluster_gets_only_a_warning_about_its_socket_buffer() {
     let (kafka, _proxy) = DelayProxy::start_kafka(Duration::from_millis(600)).expect("a broker");
-    assert_eq!(non_passing(&task(&kafka, &fresh_topic(&kafka, 1))), []);
+    let item = only_finding(&task(&kafka, &fresh_topic(&kafka, 1)), "target_network");
+    assert_eq!(item.result, CheckResult::Warn);
+    assert!(item.found.ends_with("socket.receive.buffer.bytes 102400"), "{item:?}");
 }

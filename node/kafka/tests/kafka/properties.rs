@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{
-    Consumer, Idempotence, PlainProducer, Settings, SourceLimits, TransactionalProducer,
+    Consumer, Idempotence, PlainProducer, Settings, SourceLimits, Transactional as _,
+    TransactionalProducer,
 };
 use tidewire_shared::spec::{KafkaSecurity, KafkaSource, KafkaTarget};
 use tidewire_shared::{ByteSize, Fault, FaultKind};

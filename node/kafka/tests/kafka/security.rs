@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use tidewire_batch::{BatchProducer, Fallback};
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Positions, Settings, positions, precheck};
+use tidewire_kafka::{Positions, Settings, Transactional as _, positions, precheck};
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::{
     Compression, KafkaSecurity, KafkaTarget, SaslMechanism, SecurityProtocol,
@@ -13,7 +14,7 @@ use tidewire_testbed::authority::Authority;
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 
-use crate::broker::{REQUEST_TIMEOUT, producer, unique_name};
+use crate::broker::{PRODUCERS, REQUEST_TIMEOUT, unique_name};
 use crate::precheck::{non_passing, only_finding, task_at};
 
 fn settings(broker: String, security: KafkaSecurity) -> Settings {
@@ -60,17 +61,19 @@ fn mutual(secured: &SecuredKafka, clients: &Authority) -> KafkaSecurity {
 }
 
 /// Exercises each client type (admin, producer, topic identity and positions). Returns a topic
-/// containing one record.
+/// containing one record of each producer.
 fn exercise_clients(secured: &SecuredKafka, settings: &Settings) -> String {
     let topic = unique_name("secured");
     secured.kafka.create_topic(&topic, 1, &[]).expect("topic");
     assert_eq!(Topics::new(settings).expect("topics").count_brokers(REQUEST_TIMEOUT), Ok(1));
-    let mut producer = producer(settings, &unique_name("id"));
-    let handle = producer.topic(&topic);
-    producer.begin().expect("begin");
-    producer.send(&handle, 0, None, b"carried", &[]).expect("queued");
-    let end = producer.commit(REQUEST_TIMEOUT);
-    assert!(end.clean, "{end:?}");
+    for producer in PRODUCERS {
+        let mut producer = producer(settings, &unique_name("id"));
+        let handle = producer.topic(&topic);
+        producer.begin().expect("begin");
+        producer.send(&handle, 0, None, b"carried", &[]).expect("queued");
+        let end = producer.commit(REQUEST_TIMEOUT);
+        assert!(end.clean, "{end:?}");
+    }
     let pins = crate::target::pins(settings, &[&topic]);
     assert_eq!(pins.len(), 1);
     let positions = Positions::ensure(settings, 2, REQUEST_TIMEOUT).expect("positions topic");
@@ -86,7 +89,15 @@ fn expect_rejection(settings: &Settings) -> Fault {
     let producer = tidewire_kafka::TransactionalProducer::create(settings, &unique_name("id"));
     let fault = producer.expect("producer").init(REQUEST_TIMEOUT).expect_err("refused");
     assert_eq!(precheck.kind, fault.kind, "{precheck:?}, {fault:?}");
-    for fault in [&precheck, &fault] {
+    let fallback = Fallback::default();
+    let producer = BatchProducer::create(settings, &unique_name("id"), &fallback);
+    let of_batch_path = producer.expect("producer").init(REQUEST_TIMEOUT).expect_err("refused");
+    assert_eq!(
+        (of_batch_path.kind, fallback.reason().is_some()),
+        (fault.kind, settings.tls().is_some()),
+        "{of_batch_path:?}"
+    );
+    for fault in [&precheck, &fault, &of_batch_path] {
         assert!(!format!("{fault:?}").contains(PASSWORD) && !fault.remedy.is_empty(), "{fault:?}");
     }
     assert!(!format!("{settings:?}").contains(PASSWORD));
@@ -108,8 +119,8 @@ fn sasl_and_tls_accept_only_valid_credentials() {
     }
     let topics: Vec<_> = clients.iter().map(|client| exercise_clients(&secured, client)).collect();
     let topics: Vec<_> = topics.iter().map(String::as_str).collect();
-    crate::wait_until("one committed record per client", || {
-        Reader::all(&secured.kafka, &topics).expect("reader").len() == clients.len()
+    crate::wait_until("one committed record per producer", || {
+        Reader::all(&secured.kafka, &topics).expect("reader").len() == 2 * clients.len()
     });
     let facts = precheck::inspect(clients.first().expect("client"), &topics);
     assert_eq!((facts.brokers, facts.transactions), (Ok(1), Ok(())));

@@ -9,13 +9,14 @@ use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
+use crate::batch_path::{fetch_to_end, fetcher_at};
 use crate::broker::{REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, unique_name};
 use crate::source::{
     POLL_TIMEOUT, consumer_at, fast_limits, from, poll_until_error, read_to_ends, source, source_at,
 };
 use crate::{wait_for, wait_until};
 
-fn topic_with_records(kafka: &Kafka, partitions: u32) -> String {
+pub(crate) fn topic_with_records(kafka: &Kafka, partitions: u32) -> String {
     let topic = fresh_topic(kafka, partitions);
     let records: Vec<_> = (0..10).map(|n| ProducerRecord::value(format!("v{n}"))).collect();
     Writer::start(kafka, "none", None).expect("writer").send(&topic, &records).expect("sent");
@@ -37,6 +38,7 @@ fn deleted_offset_error_includes_available_range() {
     assert!(fault.remedy.contains("gap"), "{fault:?}");
     // Later polls return the same error.
     assert_eq!(consumer.next(Duration::ZERO).expect_err("ended"), fault);
+    assert_eq!(fetch_to_end(&mut fetcher_at(kafka, from(&topic, 0, 2))), Err(fault));
 }
 
 #[test]
@@ -80,6 +82,7 @@ fn a_topic_that_is_deleted_ends_the_stream() {
     assert_eq!(fault.kind, FaultKind::SourceState, "{fault:?}");
     assert_eq!(fault.object, format!("topic {topic}"));
     assert!(fault.message.contains("deleted"), "{fault:?}");
+    assert_eq!(fetch_to_end(&mut fetcher_at(kafka, from(&topic, 0, 0))), Err(fault));
 }
 
 #[test]
@@ -117,6 +120,8 @@ fn detects_log_truncation() {
     let (records, _) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(records.len(), 2, "consumes from a valid position");
     drop(consumer);
+    let mut fetcher = fetcher_at(&kafka, position(0));
+    assert_eq!(fetch_to_end(&mut fetcher), Ok(2));
     // Restart the broker to begin a new leader epoch.
     kafka.restart_broker(0).expect("restarted");
     let mut writer = Writer::start(&kafka, "none", None).expect("writer");
@@ -129,10 +134,12 @@ fn detects_log_truncation() {
     // A position past the end of its own epoch: epoch 0 ended at 10.
     let lost = SourcePartition { leader_epoch: Some(0), ..from(&topic, 0, 11) };
     assert!(newest > 0, "the restart increases the leader epoch");
-    let mut consumer = consumer_at(&kafka, lost);
+    let mut consumer = consumer_at(&kafka, lost.clone());
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     assert!(fault.message.contains("log truncation removed"), "{fault:?}");
+    assert_eq!(fetch_to_end(&mut fetcher_at(&kafka, lost)), Err(fault));
+    assert_eq!(fetch_to_end(&mut fetcher), Ok(1), "continues with the new leader");
 }
 
 #[test]

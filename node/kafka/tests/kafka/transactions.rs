@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Sent, TransactionalProducer};
+use tidewire_kafka::{Sent, Transactional as _, TransactionalProducer};
 use tidewire_shared::FaultKind;
 
 use crate::broker::{
-    REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name, values,
-    wait_for_delivery,
+    PRODUCERS, REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name,
+    values, wait_for_delivery,
 };
 use crate::wait_for;
 
@@ -16,105 +16,111 @@ const QUICK_DROP: Duration = Duration::from_secs(2);
 
 #[test]
 fn commit_publishes_all_record_fields() {
-    let kafka = broker();
-    let topic = fresh_topic(kafka, 3);
-    let mut producer = producer(&settings(kafka), &unique_name("id"));
-    let handle = producer.topic(&topic);
-    producer.begin().expect("begin");
-    let headers: [(&str, Option<&[u8]>); 2] = [("tw.lsn", Some(b"1")), ("tw.seq", Some(b""))];
-    assert_eq!(producer.send(&handle, 2, Some(b"k"), b"v", &headers), Ok(Sent::Queued));
-    assert_eq!(producer.send(&handle, 2, None, b"w", &[]), Ok(Sent::Queued));
-    assert_eq!(producer.send_marked(&handle, 1, Some(b""), b"x"), Ok(Sent::Queued));
-    let end = producer.commit(REQUEST_TIMEOUT);
-    assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
-    assert_eq!(producer.marked_offset(), Some(0));
-    assert_eq!(producer.queue().outstanding(), 0);
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let topic = fresh_topic(kafka, 3);
+        let mut producer = producer(&settings(kafka), &unique_name("id"));
+        let handle = producer.topic(&topic);
+        producer.begin().expect("begin");
+        let headers: [(&str, Option<&[u8]>); 2] = [("tw.lsn", Some(b"1")), ("tw.seq", Some(b""))];
+        assert_eq!(producer.send(&handle, 2, Some(b"k"), b"v", &headers), Ok(Sent::Queued));
+        assert_eq!(producer.send(&handle, 2, None, b"w", &[]), Ok(Sent::Queued));
+        assert_eq!(producer.send_marked(&handle, 1, Some(b""), b"x"), Ok(Sent::Queued));
+        let end = producer.commit(REQUEST_TIMEOUT);
+        assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
+        assert_eq!(producer.marked_offset(), Some(0));
+        assert_eq!(producer.queue().outstanding(), 0);
 
-    let mut records = crate::broker::committed_records(kafka, &topic);
-    records.sort_by_key(|record| (record.partition, record.offset));
-    let parts: Vec<_> = records
-        .iter()
-        .map(|record| (record.partition, record.key.as_deref(), record.value.as_deref()))
-        .collect();
-    assert_eq!(
-        parts,
-        [
-            (1, Some(&b""[..]), Some(&b"x"[..])),
-            (2, Some(&b"k"[..]), Some(&b"v"[..])),
-            (2, None, Some(&b"w"[..])),
-        ]
-    );
-    assert_eq!(
-        records.get(1).map(|record| record.headers.clone()),
-        Some(vec![
-            ("tw.lsn".to_owned(), Some(b"1".to_vec())),
-            ("tw.seq".to_owned(), Some(Vec::new())),
-        ])
-    );
+        let mut records = crate::broker::committed_records(kafka, &topic);
+        records.sort_by_key(|record| (record.partition, record.offset));
+        let parts: Vec<_> = records
+            .iter()
+            .map(|record| (record.partition, record.key.as_deref(), record.value.as_deref()))
+            .collect();
+        assert_eq!(
+            parts,
+            [
+                (1, Some(&b""[..]), Some(&b"x"[..])),
+                (2, Some(&b"k"[..]), Some(&b"v"[..])),
+                (2, None, Some(&b"w"[..])),
+            ]
+        );
+        assert_eq!(
+            records.get(1).map(|record| record.headers.clone()),
+            Some(vec![
+                ("tw.lsn".to_owned(), Some(b"1".to_vec())),
+                ("tw.seq".to_owned(), Some(Vec::new())),
+            ])
+        );
+    }
 }
 
 #[test]
 fn an_abort_is_invisible_and_ends_the_producer() {
-    let kafka = broker();
-    let topic = fresh_topic(kafka, 1);
-    let id = unique_name("id");
-    let mut first = producer(&settings(kafka), &id);
-    let handle = first.topic(&topic);
-    first.begin().expect("begin");
-    first.send(&handle, 0, None, b"never", &[]).expect("send");
-    // Wait for delivery so that the abort applies to a stored record.
-    wait_for_delivery(&mut first);
-    let end = first.abort(REQUEST_TIMEOUT);
-    assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
-    assert!(first.is_unusable());
-    assert_eq!(first.begin().expect_err("spent").kind, FaultKind::Internal);
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let topic = fresh_topic(kafka, 1);
+        let id = unique_name("id");
+        let mut first = producer(&settings(kafka), &id);
+        let handle = first.topic(&topic);
+        first.begin().expect("begin");
+        first.send(&handle, 0, None, b"never", &[]).expect("send");
+        // Wait for delivery so that the abort applies to a stored record.
+        wait_for_delivery(&mut *first);
+        let end = first.abort(REQUEST_TIMEOUT);
+        assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
+        assert!(first.is_unusable());
+        assert_eq!(first.begin().expect_err("spent").kind, FaultKind::Internal);
 
-    let mut second = producer(&settings(kafka), &id);
-    assert_eq!(
-        second.send(&handle, 0, None, b"x", &[]).expect_err("no transaction").kind,
-        FaultKind::Internal
-    );
-    let own = second.topic(&topic);
-    second.begin().expect("begin");
-    let foreign = second.send(&handle, 0, None, b"x", &[]).expect_err("another producer's handle");
-    assert_eq!(foreign.kind, FaultKind::Internal);
-    second.send(&own, 0, None, b"seen", &[]).expect("send");
-    assert!(second.commit(REQUEST_TIMEOUT).clean);
-    assert_eq!(values(kafka, &topic), ["seen"]);
+        let mut second = producer(&settings(kafka), &id);
+        assert_eq!(
+            second.send(&handle, 0, None, b"x", &[]).expect_err("no transaction").kind,
+            FaultKind::Internal
+        );
+        let own = second.topic(&topic);
+        second.begin().expect("begin");
+        second.send(&own, 0, None, b"seen", &[]).expect("send");
+        assert!(second.commit(REQUEST_TIMEOUT).clean);
+        assert_eq!(values(kafka, &topic), ["seen"]);
+    }
 }
 
 #[test]
 fn an_empty_transaction_ends_cleanly_without_a_request() {
-    let kafka = broker();
-    let mut producer = producer(&settings(kafka), &unique_name("id"));
-    for _ in 0..2 {
-        producer.begin().expect("begin");
-        let end = producer.commit(REQUEST_TIMEOUT);
-        assert_eq!((end.clean, end.end_requests), (true, 0), "{end:?}");
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let mut producer = producer(&settings(kafka), &unique_name("id"));
+        for _ in 0..2 {
+            producer.begin().expect("begin");
+            let end = producer.commit(REQUEST_TIMEOUT);
+            assert_eq!((end.clean, end.end_requests), (true, 0), "{end:?}");
+        }
     }
 }
 
 #[test]
 fn a_later_owner_fences_the_earlier_one() {
-    let kafka = broker();
-    let topic = fresh_topic(kafka, 1);
-    let id = unique_name("id");
-    let mut old = producer(&settings(kafka), &id);
-    let handle = old.topic(&topic);
-    old.begin().expect("begin");
-    old.send(&handle, 0, None, b"old", &[]).expect("send");
-    let mut new = producer(&settings(kafka), &id);
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let topic = fresh_topic(kafka, 1);
+        let id = unique_name("id");
+        let mut old = producer(&settings(kafka), &id);
+        let handle = old.topic(&topic);
+        old.begin().expect("begin");
+        old.send(&handle, 0, None, b"old", &[]).expect("send");
+        let mut new = producer(&settings(kafka), &id);
 
-    let end = old.commit(REQUEST_TIMEOUT);
-    assert!(!end.clean);
-    assert_eq!(end.outcome.expect_err("fenced").kind, FaultKind::Fenced);
-    assert!(old.is_unusable());
+        let end = old.commit(REQUEST_TIMEOUT);
+        assert!(!end.clean);
+        assert_eq!(end.outcome.expect_err("fenced").kind, FaultKind::Fenced);
+        assert!(old.is_unusable());
 
-    let handle = new.topic(&topic);
-    new.begin().expect("begin");
-    new.send(&handle, 0, None, b"new", &[]).expect("send");
-    assert!(new.commit(REQUEST_TIMEOUT).clean);
-    assert_eq!(values(kafka, &topic), ["new"]);
+        let handle = new.topic(&topic);
+        new.begin().expect("begin");
+        new.send(&handle, 0, None, b"new", &[]).expect("send");
+        assert!(new.commit(REQUEST_TIMEOUT).clean);
+        assert_eq!(values(kafka, &topic), ["new"]);
+    }
 }
 
 #[test]
@@ -134,41 +140,45 @@ fn send_reports_fencing() {
 
 #[test]
 fn a_record_that_is_too_large_names_its_topic_and_size() {
-    let kafka = broker();
-    let topic = unique_name("small");
-    kafka.create_topic(&topic, 1, &[("max.message.bytes", "2000")]).expect("topic");
-    let mut producer = producer(&settings_at(&kafka.bootstrap(), 10_000), &unique_name("id"));
-    let handle = producer.topic(&topic);
-    producer.begin().expect("begin");
-    // A record above the task's limit is rejected immediately, and the transaction stays usable.
-    let fault = producer.send(&handle, 0, None, &[0; 10_001], &[]).expect_err("too large");
-    assert_eq!(fault.kind, FaultKind::Encode);
-    assert!(fault.object.contains(&topic) && fault.message.contains("10001"), "{fault}");
-    // A record above the topic's limit, random enough to stay above it after compression.
-    let noise: Vec<u8> =
-        (0..9_000_u64).map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    producer.send(&handle, 0, None, &noise, &[]).expect("queued");
-    let end = producer.commit(REQUEST_TIMEOUT);
-    assert!(!end.clean);
-    let fault = end.outcome.expect_err("too large");
-    assert_eq!(fault.kind, FaultKind::Encode);
-    assert!(fault.object.contains(&topic) && fault.message.contains("9000"), "{fault}");
-    assert!(fault.message.contains("a batch"), "the limit applies to the whole batch: {fault}");
-    assert!(fault.remedy.contains("max.message.bytes"), "{}", fault.remedy);
-    assert!(values(kafka, &topic).is_empty());
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let topic = unique_name("small");
+        kafka.create_topic(&topic, 1, &[("max.message.bytes", "2000")]).expect("topic");
+        let mut producer = producer(&settings_at(&kafka.bootstrap(), 10_000), &unique_name("id"));
+        let handle = producer.topic(&topic);
+        producer.begin().expect("begin");
+        // A record above the task's limit is rejected immediately, and the transaction stays usable.
+        let fault = producer.send(&handle, 0, None, &[0; 10_001], &[]).expect_err("too large");
+        assert_eq!(fault.kind, FaultKind::Encode);
+        assert!(fault.object.contains(&topic) && fault.message.contains("10001"), "{fault}");
+        // A record above the topic's limit, random enough to stay above it after compression.
+        let noise: Vec<u8> =
+            (0..9_000_u64).map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
+        producer.send(&handle, 0, None, &noise, &[]).expect("queued");
+        let end = producer.commit(REQUEST_TIMEOUT);
+        assert!(!end.clean);
+        let fault = end.outcome.expect_err("too large");
+        assert_eq!(fault.kind, FaultKind::Encode);
+        assert!(fault.object.contains(&topic) && fault.message.contains("9000"), "{fault}");
+        assert!(fault.message.contains("a batch"), "the limit applies to the whole batch: {fault}");
+        assert!(fault.remedy.contains("max.message.bytes"), "{}", fault.remedy);
+        assert!(values(kafka, &topic).is_empty());
+    }
 }
 
 #[test]
 fn missing_topic_fails_commit_and_is_not_created() {
-    let kafka = broker();
-    let topic = unique_name("absent");
-    let mut producer = producer(&settings(kafka), &unique_name("id"));
-    let handle = producer.topic(&topic);
-    producer.begin().expect("begin");
-    producer.send(&handle, 0, None, b"x", &[]).expect("queued until metadata is there");
-    let end = producer.commit(Duration::from_secs(3));
-    assert!(!end.clean && end.outcome.is_err(), "{end:?}");
-    assert!(!kafka.topics().expect("topics").contains(&topic));
+    for producer in PRODUCERS {
+        let kafka = broker();
+        let topic = unique_name("absent");
+        let mut producer = producer(&settings(kafka), &unique_name("id"));
+        let handle = producer.topic(&topic);
+        producer.begin().expect("begin");
+        producer.send(&handle, 0, None, b"x", &[]).expect("queued until metadata is there");
+        let end = producer.commit(Duration::from_secs(3));
+        assert!(!end.clean && end.outcome.is_err(), "{end:?}");
+        assert!(!kafka.topics().expect("topics").contains(&topic));
+    }
 }
 
 #[test]

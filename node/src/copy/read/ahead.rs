@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 
 use futures::executor::block_on;
-use tidewire_kafka::Fetched;
 use tidewire_node_core::delivery::memory::MemoryShare;
 use tokio::sync::mpsc;
 
+use super::Polled;
 use crate::copy::delivery::CopyBatch;
 use crate::runtime::memory;
 
@@ -30,7 +30,7 @@ impl ReadAhead {
 
     /// Queues a batch. Returns `false` if the delivery thread has exited.
     pub(crate) fn send(&mut self, batch: CopyBatch) -> bool {
-        self.sizes.push_back(batch.fetched.as_ref().map_or(0, Fetched::memory_bytes));
+        self.sizes.push_back(batch.fetched.as_ref().map_or(0, Polled::memory_bytes));
         self.sender.blocking_send(batch).is_ok()
     }
 

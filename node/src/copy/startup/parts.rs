@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use tidewire_batch::Fetcher;
 use tidewire_kafka::topics::{Config, Topics};
 use tidewire_kafka::{BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, codec};
 use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
@@ -13,6 +14,7 @@ use tidewire_node_core::copy::{
 };
 use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
+use tidewire_node_core::record_batch::Codec;
 use tidewire_shared::spec::{
     BadCopyRecord, Compression, Delivery as DeliveryMode, KafkaTask, Limits,
 };
@@ -29,11 +31,12 @@ use crate::copy::maps::{Maps, Resumed, open_maps};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
 use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
-use crate::copy::read::Reader;
+use crate::copy::read::{Reader, Source};
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
 use crate::fault_point;
 use crate::lease::Lease;
+use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::Delivery;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
@@ -47,6 +50,7 @@ pub(super) struct PipelineBuilder<'a> {
     pub(super) clients: Clients,
     pub(super) layout: Layout,
     pub(super) facts: Vec<PartitionFacts>,
+    pub(super) replicated: BTreeSet<String>,
     pub(super) start: Start<KafkaPosition>,
     pub(super) meter: &'a Meter,
     pub(super) state: CopyState,
@@ -72,7 +76,7 @@ impl PipelineBuilder<'_> {
         let sink =
             target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill)).await?;
         let slots = self.slots(&topics, &maps)?;
-        let consumer = self.open().await?;
+        let source = self.open(&target.path).await?;
         let identity = self.identity();
         let has_diverged = self.state.lock().blocks.mark_diverged(&mut self.start.claim.position);
         let mut progress =
@@ -94,7 +98,7 @@ impl PipelineBuilder<'_> {
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill, groups_ended);
         Ok(CopyParts {
             reader: Reader {
-                consumer,
+                source,
                 slots: count,
                 identity: identity.clone(),
                 meter: self.meter.clone(),
@@ -144,6 +148,7 @@ impl PipelineBuilder<'_> {
             limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&Config::new())),
             is_compressed: topic.compression.unwrap_or(self.task.target.compression)
                 != Compression::None,
+            is_replicated: self.replicated.contains(&copied.target),
             fixed: BTreeSet::new(),
             read_at_ms: 0,
             copied,
@@ -156,7 +161,10 @@ impl PipelineBuilder<'_> {
             record_limit: self.task.record_limit(),
             capacity: target.settings.record_bytes(),
             supports_headers: target.idempotence == Idempotence::On,
-            counts_headers: self.state.lock().blocks.is_rechecking(),
+            restamps_zero: matches!(target.path, PathChoice::Librdkafka),
+            codec: Codec::named(self.task.target.compression),
+            limits_byte_rate: self.task.limits.bytes_per_second.0 > 0,
+            is_strict: self.state.lock().blocks.is_rechecking(),
             state: self.state.clone(),
             meter: self.meter.clone(),
             kill: kill.clone(),
@@ -262,17 +270,31 @@ impl PipelineBuilder<'_> {
         slots.collect()
     }
 
-    async fn open(&self) -> Result<Consumer, Fault> {
+    async fn open(&self, path: &PathChoice) -> Result<Source, Fault> {
         let settings = self.source.clone();
         let partitions = self.start.params.clone();
         let limits = cap_to_rate_limits(limits(partitions.len()), &self.task.limits)
             .at_distance(self.clients.source.round_trip());
+        if let PathChoice::Batch(fallback) = path {
+            let fetcher = Fetcher::open(
+                &settings,
+                &limits,
+                &partitions,
+                Arc::clone(&self.clients.source),
+                fallback,
+            )?;
+            return Ok(Source::Batch {
+                fetcher: Box::new(fetcher),
+                limits: self.task.limits,
+                pending: Default::default(),
+            });
+        }
         blocking(move || {
             let mut consumer = Consumer::open(&settings, limits)?;
             if !partitions.is_empty() {
                 consumer.assign(&partitions, REQUEST_TIMEOUT)?;
             }
-            Ok(consumer)
+            Ok(Source::Librdkafka(Box::new(consumer)))
         })
         .await
     }

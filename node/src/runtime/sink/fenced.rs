@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{EndReport, Sent, TopicHandle, TransactionalProducer};
+use tidewire_kafka::{EndReport, TopicHandle, Transactional};
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::Outgoing;
 use crate::fault_point;
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
@@ -24,7 +23,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A transactional producer and its position writer.
 pub(crate) struct FencedSink {
-    pub(crate) producer: TransactionalProducer,
+    pub(crate) producer: Box<dyn Transactional>,
     /// The task's topics, in the encoder's index order.
     pub(crate) topics: Vec<TopicHandle>,
     pub(crate) positions: PositionWriter,
@@ -32,10 +31,11 @@ pub(crate) struct FencedSink {
 }
 
 impl FencedSink {
-    pub(super) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
-        let invalid_index = || Fault::new(FaultKind::Internal, "record", "has no topic");
-        let topic = *self.topics.get(record.topic).ok_or_else(invalid_index)?;
-        self.producer.send_record(&topic, &record.record)
+    pub(super) fn topic(&self, index: usize) -> Result<TopicHandle, Fault> {
+        self.topics
+            .get(index)
+            .copied()
+            .ok_or_else(|| Fault::new(FaultKind::Internal, "record", "has no topic"))
     }
 
     pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
@@ -46,15 +46,20 @@ impl FencedSink {
         &mut self,
         entry: &PositionEntry<P>,
     ) -> Result<Option<PositionHint>, Fault> {
+        self.wait_for_delivery()?;
         fault_point::reach("before_end_txn");
         let end = self.producer.commit(COMMIT_TIMEOUT);
         fault_point::reach("after_end_txn");
         check_clean_end(&end)?;
-        Ok(self.positions.committed_hint(&self.producer, entry.serial))
+        Ok(self.positions.committed_hint(&*self.producer, entry.serial))
     }
 
     pub(super) fn abandon(&mut self) {
         if !self.producer.is_unusable() {
+            // The batch path keeps a small transaction in memory, and then has nothing to abort.
+            if fault_point::is_enabled("flush_before_abort") {
+                drop(self.producer.flush(ABORT_TIMEOUT / 4));
+            }
             fault_point::reach("before_abort");
             let end = self.producer.abort(ABORT_TIMEOUT);
             tracing::debug!(?end, "discarded the producer");

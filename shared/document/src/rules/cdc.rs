@@ -53,6 +53,7 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
         let remedy = "choose a codec such as lz4";
         at.key("target").key("compression").error("`keep` applies only to copy tasks", remedy);
     }
+    super::check_data_path(at, task.data_path, task.delivery);
     if task.atomic && task.delivery == Delivery::AtLeastOnce {
         let remedy = "set delivery: exactly_once, or set atomic: false";
         at.key("atomic").error("requires Kafka transactions", remedy);

@@ -92,6 +92,7 @@ pub(super) fn register(types: &mut Registry) {
 
 fn task(at: &Cursor<'_>, task: &mut KafkaTask) {
     alert::check(&at.key("alerts"), &task.alerts, false);
+    super::check_data_path(at, task.data_path, task.delivery);
     let mut seen = BTreeSet::new();
     for (at, rule) in at.key("topics").items().zip(&task.topics) {
         for (at, topic) in at.key("match").items().zip(&rule.topics) {

@@ -165,7 +165,7 @@ prop_compose! {
         ]).prop_flat_map(|policy| (Just(policy), objects(policy))),
         format in format().boxed(),
         key_change in one_of(&[KeyChange::Split, KeyChange::Keep]),
-        (delivery, atomic) in (delivery(), any::<bool>()),
+        ((delivery, data_path), atomic) in (delivery(), any::<bool>()),
         (lsn, mut snapshot) in (option::of(1..=u64::MAX), snapshot()),
         // The prefix makes the topic differ from all table topics.
         dead_letter_topic in option::of("dead-letters-of-[a-z]{1,9}"),
@@ -186,6 +186,7 @@ prop_compose! {
         };
         PostgresTask {
             name, display_name, source, target, objects, format, partition, key_change, delivery,
+            data_path,
             start, snapshot, retry, limits, alerts,
             already_delivered: Vec::new(),
             partitioned_tables: PartitionedTables::Auto,

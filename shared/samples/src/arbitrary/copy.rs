@@ -94,7 +94,8 @@ prop_compose! {
             topic_name().prop_map(BadCopyRecord::DeadLetterTopic),
         ],
         shards in prop_oneof![Just(Shards::Auto), (1..=Shards::MAX).prop_map(Shards::Count)],
-        (delivery, retry, limits, alerts) in (delivery(), retry(), limits(), alerts(false)),
+        ((delivery, data_path), retry, limits, alerts) in
+            (delivery(), retry(), limits(), alerts(false)),
     ) -> KafkaTask {
         let KafkaTarget { connection, brokers, security, mut properties, .. } = source;
         properties.retain(|name, _| KafkaSource::ALLOWED_PROPERTIES.contains(&name.as_str()));
@@ -108,7 +109,7 @@ prop_compose! {
             },
             sync_configs: SyncConfigs { enabled, exclude },
             name, display_name, start, existing_data, topics, sync_groups, sync_acls, new_topics,
-            on_bad_record, shards, delivery, retry, limits, alerts,
+            on_bad_record, shards, delivery, data_path, retry, limits, alerts,
         }
     }
 }

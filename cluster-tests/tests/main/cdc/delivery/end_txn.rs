@@ -5,34 +5,36 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::proxy::{EndTxnFault, Ending};
 use tidewire_testbed::servers::KafkaOptions;
 
-fn survives(name: &str, fault: EndTxnFault) {
+fn survives(name: &str, data_path: &str, injected: &[EndTxnFault]) {
     let (proxy, kafka) = Broker::behind_proxy(KafkaOptions::default()).unwrap();
-    let mut task = CdcTask::named(name).workload().kafka(&kafka).start();
-    task.prove_under_load(|task| {
-        for ending in [Ending::Commit, Ending::Abort] {
-            faults::disrupt_end_txn(task, &proxy, fault, ending)?;
-            until("the disrupted request has reached the broker", || {
-                proxy.events().iter().all(|event| event.forwarded_at_micros.is_some())
-            });
-            task.wait_for_more_records()?;
+    let task =
+        CdcTask::named(name).workload().kafka(&kafka).with(&format!("dataPath: {data_path}"));
+    let disrupt = |task: &mut CdcTask| {
+        for &fault in injected {
+            for ending in [Ending::Commit, Ending::Abort] {
+                faults::disrupt_end_txn(task, &proxy, fault, ending)?;
+                task.wait_for_more_records()?;
+            }
         }
         Ok(())
-    })
-    .unwrap();
+    };
+    task.start().prove_under_load(disrupt).unwrap();
+    assert_eq!(proxy.events().iter().any(|it| it.repeated > 0), data_path == "librdkafka");
 }
+
+const LATE: EndTxnFault = EndTxnFault::CutAndForwardLate(Duration::from_secs(3));
 
 /// The delay is longer than the two seconds for which a node waits for an abort.
 #[test]
-fn delayed_end_txn_preserves_exactly_once() {
-    survives("end-held", EndTxnFault::Hold(Duration::from_secs(5)));
+fn delayed_unanswered_and_late_end_txn_preserve_exactly_once() {
+    survives(
+        "end-batch",
+        "batch",
+        &[EndTxnFault::Hold(Duration::from_secs(5)), EndTxnFault::DropResponse, LATE],
+    );
 }
 
 #[test]
-fn lost_end_txn_response_preserves_exactly_once() {
-    survives("end-unanswered", EndTxnFault::DropResponse);
-}
-
-#[test]
-fn end_txn_arriving_after_disconnect_preserves_exactly_once() {
-    survives("end-cut", EndTxnFault::CutAndForwardLate(Duration::from_secs(3)));
+fn end_txn_that_librdkafka_repeats_preserves_exactly_once() {
+    survives("end-repeated", "librdkafka", &[LATE]);
 }

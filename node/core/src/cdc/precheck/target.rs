@@ -14,7 +14,7 @@ use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::connection;
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
 use crate::precheck::topics::{Problem, alter_config_command};
-use crate::precheck::{Finding, counted, lines};
+use crate::precheck::{Finding, counted, lines, network};
 
 /// Input to the target precheck.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +50,10 @@ pub fn check_target(input: &TargetInput<'_>) -> Vec<CheckItem> {
         topics::collision(input).item("topic_collision"),
         transactions(input).item("target_transactions"),
     ]);
+    let rate_limit = spec.limits.bytes_per_second;
+    items.extend(
+        observed.cluster.link.map(|it| network::check(it, rate_limit).item("target_network")),
+    );
     items
 }
 

@@ -492,7 +492,11 @@ fn topic() -> TopicFacts {
 fn target(topic: Option<TopicFacts>) -> TargetPrecheck {
     TargetPrecheck {
         brokers: Ok(1),
-        cluster: ClusterFacts { id: Some("k".into()), addresses: vec!["k:9092".into()] },
+        cluster: ClusterFacts {
+            id: Some("k".into()),
+            addresses: vec!["k:9092".into()],
+            link: None,
+        },
         release: Some(Release::V2_8),
         health: Vec::new(),
         topics: vec![("orders".into(), Ok(topic))],

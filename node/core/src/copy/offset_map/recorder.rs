@@ -39,6 +39,12 @@ impl MapRecorder {
         &self.map
     }
 
+    /// Whether the open transaction has handled any record.
+    #[must_use]
+    pub fn has_records(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
     /// Notes that the records at these source offsets were sent.
     pub fn send(&mut self, offsets: Range<i64>, bytes: i64) {
         self.push(Run { offsets, is_skipped: false, bytes });

@@ -60,6 +60,7 @@ fn listed(name: &str, partitions: u32) -> SourceTopic {
 fn endpoint(id: &str, broker: &str) -> EndpointFacts {
     EndpointFacts {
         cluster: Ok(ClusterFacts {
+            link: None,
             id: Some(id.to_owned()),
             addresses: vec![format!("{broker}:9092")],
         }),

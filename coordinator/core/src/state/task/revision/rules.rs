@@ -76,6 +76,7 @@ const RULES: &[(&str, Mutability)] = &[
         "delivery",
         Immutable("each delivery mode stores the task's position in a different location"),
     ),
+    ("dataPath", Mutable),
     ("atomic", Mutable),
     ("start", Immutable("the start position applies only to the first run")),
     ("alreadyDelivered", Immutable("it is part of the start position")),
@@ -166,6 +167,7 @@ pub(super) fn copy_sample() -> KafkaTask {
         existing_data: ExistingData::Append,
         topics: vec![tidewire_samples::topic_rule(&["orders"], "{topic}")],
         sync_acls: true,
+        data_path: tidewire_shared::spec::DataPath::Batch,
         on_bad_record: BadCopyRecord::Skip,
         shards: Shards::Count(3),
         ..tidewire_samples::kafka_task()

@@ -1,0 +1,83 @@
+//! What the batch path does with whole batches, and how a task changes its path.
+
+use std::fs;
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::bad_records::noise;
+use super::{assert_identical, shared_document, start_shared};
+
+/// Returns the stored bodies of a partition's batches, without transaction markers.
+fn bodies(kafka: &Broker, topic: &str) -> Vec<Vec<u8>> {
+    let log = fs::read(kafka.log_file(topic, 0)).unwrap();
+    let (mut rest, mut bodies) = (&log[..], Vec::new());
+    while let Some(length) = rest.get(8..12) {
+        let batch =
+            rest.split_off(..12 + u32::from_be_bytes(length.try_into().unwrap()) as usize).unwrap();
+        bodies.extend((batch[22] & 0x20 == 0).then(|| batch[61..].to_vec()));
+    }
+    bodies
+}
+
+fn wait_for_path(task: &impl Task, path: &str) {
+    task.wait_for(|status| items(&status["shards"]).all(|shard| shard["dataPath"] == path));
+}
+
+#[test]
+fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
+    let (name, target) = ("whole", acl_broker());
+    let topics = ["whole", "whole-merged", "whole-split"];
+    let mut writer = Writer::start(kafka(), "snappy", None).unwrap();
+    for (topic, bytes) in topics.into_iter().zip([26_000, 10, 26_000]) {
+        kafka().create_topic(topic, 1, &[]).unwrap();
+        for round in 0..10 {
+            writer.send(topic, &[noise(bytes + round), noise(bytes + round + 10)]).unwrap();
+        }
+    }
+    target.create_topic("whole-split", 1, &[("max.message.bytes", "30000")]).unwrap();
+    let document = shared_document(name, target)
+        .with("topics: [{match: ['whole*']}]\nsyncConfigs.enabled: false");
+    cluster().apply(document, "--override message_size --start --wait");
+    let task = (cluster(), name);
+    task.catch_up();
+    wait_for_path(&task, "batch");
+    assert_mentions(&task.exits("get", 0, &[]).stdout, &["data path: batch"]);
+    for topic in topics {
+        assert_identical(&kafka().records(topic), &target.records(topic), 20);
+    }
+    assert!(bodies(target, "whole") == bodies(kafka(), "whole"));
+    assert_eq!(
+        [bodies(target, "whole-merged").len(), bodies(target, "whole-split").len()],
+        [1, 20]
+    );
+    task.run("delete");
+}
+
+#[test]
+fn path_changes_under_load_without_a_lost_or_repeated_record() {
+    let change_paths = |task: &mut CopyTask| {
+        for (lines, path) in [
+            ("", "batch"),
+            ("source.properties: {client.rack: a}", "librdkafka"),
+            ("dataPath: batch", "batch"),
+        ] {
+            task.update(&format!("shards: 1\n{lines}"));
+            wait_for_path(task, path);
+            task.wait_for_more_records()?;
+        }
+        task.wait_for_log(&["using librdkafka: source.properties: sets client.rack"]);
+        Ok(())
+    };
+    CopyTask::new(1).prove_under_load("shards: 1\ndataPath: librdkafka", change_paths).unwrap();
+}
+
+#[test]
+fn forced_batch_path_fails_instead_of_falling_back() {
+    kafka().create_topic("forced", 1, &[]).unwrap();
+    let document = shared_document("forced", acl_broker()).with("dataPath: batch");
+    let task = start_shared("forced", document.clone());
+    cluster().apply(document.with("target.properties: {compression.level: 1}"), "");
+    let status = task.wait_for(|status| status["phase"] == "Failed");
+    assert_mentions(&status["error"].to_string(), &["compression.level", "dataPath"]);
+    task.run("delete");
+}

@@ -1,0 +1,183 @@
+//! Asks any broker of a cluster for the leaders of partitions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{MetadataRequest, TopicName};
+use tidewire_kafka::{Code, KafkaError};
+use tidewire_shared::{Fault, FaultKind};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::connection::{Address, Api, Connection, Connector, is_transient, pause_until};
+
+/// How long one broker may try to connect before the next one also tries.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
+/// After this long, another broker is asked, in case the metadata of the first is stale.
+const BROKER_TURN: Duration = Duration::from_secs(3);
+
+/// The leader of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leader {
+    pub(crate) broker: i32,
+    pub(crate) epoch: i32,
+}
+
+#[derive(Debug)]
+struct Topic {
+    error_code: i16,
+    id: Uuid,
+    leaders: BTreeMap<i32, Leader>,
+}
+
+/// What the brokers have reported.
+#[derive(Debug, Default)]
+pub(crate) struct Metadata {
+    pub(crate) brokers: BTreeMap<i32, Address>,
+    topics: BTreeMap<TopicName, Topic>,
+}
+
+impl Metadata {
+    /// Adds a newer response, which may cover other topics. A topic keeps the first ID that it had, and
+    /// counts as unknown under any other, because it was then recreated.
+    pub(crate) fn update(&mut self, newer: Self) {
+        self.brokers.extend(newer.brokers);
+        for (name, mut topic) in newer.topics {
+            let first_id = self.topic_id(&name);
+            if !first_id.is_nil() {
+                if topic.error_code == 0 && !topic.id.is_nil() && topic.id != first_id {
+                    topic.error_code = Code::UnknownTopicId as i16;
+                }
+                topic.id = first_id;
+            }
+            self.topics.insert(name, topic);
+        }
+    }
+
+    /// Returns the ID of a topic, which is nil before Kafka 2.8.
+    pub(crate) fn topic_id(&self, name: &TopicName) -> Uuid {
+        self.topics.get(name).map_or_else(Uuid::nil, |topic| topic.id)
+    }
+
+    pub(crate) fn leader(&self, name: &TopicName, partition: i32) -> Result<Leader, KafkaError> {
+        let error = |code: Code| KafkaError::from_code(code as i16);
+        let topic = self.topics.get(name).ok_or_else(|| error(Code::UnknownTopicOrPartition))?;
+        KafkaError::check(topic.error_code)?;
+        let leader =
+            topic.leaders.get(&partition).ok_or_else(|| error(Code::UnknownTopicOrPartition))?;
+        self.brokers
+            .contains_key(&leader.broker)
+            .then_some(*leader)
+            .ok_or_else(|| error(Code::LeaderNotAvailable))
+    }
+}
+
+/// Sends the requests that any broker can answer.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    connector: Arc<Connector>,
+    bootstrap: Vec<Address>,
+    advertised: Vec<Address>,
+    connection: Option<Connection>,
+    connected_at: Instant,
+    turn: usize,
+}
+
+impl Cluster {
+    pub(crate) fn new(connector: &Arc<Connector>) -> Result<Self, Fault> {
+        let settings = &connector.settings;
+        let parse = |text| {
+            let unsupported = || {
+                connector.fallback.unsupported(
+                    settings.side().key("brokers"),
+                    format_args!("has the address {text}"),
+                )
+            };
+            Address::parse(text).ok_or_else(unsupported)
+        };
+        Ok(Self {
+            connector: Arc::clone(connector),
+            bootstrap: settings.brokers().split(',').map(parse).collect::<Result<_, _>>()?,
+            advertised: Vec::new(),
+            connection: None,
+            connected_at: Instant::now(),
+            turn: 0,
+        })
+    }
+
+    pub(crate) async fn metadata(&mut self, topics: Vec<TopicName>) -> Result<Metadata, Fault> {
+        let topics =
+            topics.into_iter().map(|name| MetadataRequestTopic::default().with_name(Some(name)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(topics.collect()))
+            .with_allow_auto_topic_creation(false);
+        let response = self.call(&request, &[10, 9]).await?;
+        // The texts of a response share its buffer, so the names that are kept are copied.
+        let topics = response.topics.into_iter().filter_map(|topic| {
+            let leaders = topic.partitions.iter();
+            let leaders = leaders.map(|it| {
+                (it.partition_index, Leader { broker: it.leader_id.0, epoch: it.leader_epoch })
+            });
+            Some((
+                topic_name(&topic.name?),
+                Topic {
+                    error_code: topic.error_code,
+                    id: topic.topic_id,
+                    leaders: leaders.collect(),
+                },
+            ))
+        });
+        let brokers =
+            response.brokers.iter().map(|it| (it.node_id.0, Address::new(&it.host, it.port)));
+        let metadata = Metadata { brokers: brokers.collect(), topics: topics.collect() };
+        self.advertised = metadata.brokers.values().cloned().collect();
+        Ok(metadata)
+    }
+
+    pub(crate) async fn call<R: Api>(
+        &mut self,
+        request: &R,
+        versions: &[i16],
+    ) -> Result<R::Response, Fault> {
+        let is_recent = self.connected_at.elapsed() < BROKER_TURN;
+        let mut connection = match self.connection.take().take_if(|it| is_recent && it.is_usable())
+        {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        let response = connection.call(request, versions).await?;
+        self.connection = Some(connection);
+        Ok(response)
+    }
+
+    /// Returns the first connection that succeeds.
+    async fn connect(&mut self) -> Result<Connection, Fault> {
+        let unlisted = self.bootstrap.iter().filter(|it| !self.advertised.contains(it));
+        let mut addresses = Vec::from_iter(self.advertised.iter().chain(unlisted));
+        let first = self.turn % addresses.len();
+        addresses.rotate_left(first);
+        (self.turn, self.connected_at) = (first + 1, Instant::now());
+        let (connector, now) = (&self.connector, self.connected_at);
+        let mut attempts = FuturesUnordered::new();
+        for (address, index) in addresses.into_iter().zip(0..) {
+            attempts.push(async move {
+                pause_until(now + ATTEMPT_DELAY * index).await;
+                connector.open(address).await
+            });
+        }
+        while let Some(outcome) = attempts.next().await {
+            if attempts.is_empty() || !outcome.as_ref().is_err_and(is_transient) {
+                return outcome;
+            }
+        }
+        Err(Fault::new(FaultKind::Internal, "Kafka client", "has no brokers"))
+    }
+}
+
+pub(crate) fn topic_name(name: &str) -> TopicName {
+    TopicName(name.to_owned().into())
+}

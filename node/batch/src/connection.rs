@@ -1,0 +1,343 @@
+//! A connection to one broker: opening it, agreeing on versions, and exchanging requests.
+
+mod api;
+mod layout;
+mod sasl;
+mod socket;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes};
+use futures::FutureExt as _;
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
+use kafka_protocol::protocol::{Encodable as _, StrBytes};
+use tidewire_kafka::{Code, KafkaError, Settings};
+use tidewire_shared::spec::Sasl;
+use tidewire_shared::{Fault, FaultKind};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::Fallback;
+
+pub(crate) use api::Api;
+pub(crate) use socket::Address;
+
+/// Time limit for a response that the broker has no reason to delay.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// An idle connection is replaced before a load balancer would drop it silently.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// A larger response gets its memory only as its bytes arrive.
+const PREALLOCATED_BYTES: usize = 8 << 20;
+/// Allowed task properties whose effect only librdkafka has.
+const LIBRDKAFKA_PROPERTIES: [&str; 3] = ["client.dns.lookup", "client.rack", "compression.level"];
+
+trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T {}
+
+/// Opens the connections of one client.
+#[derive(Debug)]
+pub(crate) struct Connector {
+    pub(crate) settings: Settings,
+    pub(crate) fallback: Fallback,
+    tls: Option<Arc<rustls::ClientConfig>>,
+    client_id: StrBytes,
+    /// The quickest response so far.
+    round_trip_micros: AtomicU64,
+}
+
+impl Connector {
+    pub(crate) fn new(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
+        let key = |name: &str| settings.side().key(name);
+        if let Some(name) =
+            LIBRDKAFKA_PROPERTIES.iter().find(|it| settings.property::<String>(it).is_some())
+        {
+            return Err(fallback.unsupported(key("properties"), format_args!("sets {name}")));
+        }
+        if let Some(Sasl::Kerberos(_)) = settings.sasl() {
+            return Err(fallback.unsupported(key("security"), "uses GSSAPI"));
+        }
+        let unusable = || fallback.unsupported(key("security"), "has a kind of certificate or key");
+        Ok(Arc::new(Self {
+            tls: settings.tls().map(|it| tls::config(&it).ok_or_else(unusable)).transpose()?,
+            client_id: settings
+                .property::<String>("client.id")
+                .map_or_else(|| "tidewire".into(), Into::into),
+            settings: settings.clone(),
+            fallback: fallback.clone(),
+            round_trip_micros: AtomicU64::new(u64::MAX),
+        }))
+    }
+
+    /// Returns the network round-trip time, or zero before the first response.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let micros = self.round_trip_micros.load(Ordering::Relaxed);
+        Duration::from_micros(if micros == u64::MAX { 0 } else { micros })
+    }
+
+    /// Connects and logs in.
+    pub(crate) async fn open(self: &Arc<Self>, address: &Address) -> Result<Connection, Fault> {
+        let peer = Peer { connector: Arc::clone(self), address: address.clone() };
+        let credential = sasl::Credential::obtain(&self.settings).await?;
+        let stream = socket::connect(&peer).await.map_err(|error| peer.io_fault(&error))?;
+        let (reader, writer) = tokio::io::split(stream);
+        let now = Instant::now();
+        let mut connection = Connection {
+            requests: Requests {
+                writer,
+                peer: peer.clone(),
+                correlation: 0,
+                used_at: now,
+                expires_at: None,
+            },
+            responses: Responses { reader: BufReader::new(reader), peer, correlation: 0 },
+            versions: BTreeMap::new(),
+            throttled_until: now,
+        };
+        // Every release that has this request answers version 0.
+        let response =
+            connection.exchange(&ApiVersionsRequest::default(), 0, RESPONSE_TIMEOUT).await?;
+        connection.versions = response
+            .api_keys
+            .iter()
+            .map(|it| (it.api_key, (it.min_version, it.max_version)))
+            .collect();
+        if connection.max_version(ApiKey::InitProducerId) < 3 {
+            return Err(connection.peer().unsupported("has the protocol of Kafka before 2.5"));
+        }
+        if let Some(credential) = credential {
+            // A new connection takes the place of reauthentication.
+            let lifetime = Box::pin(credential.log_in(&mut connection)).await?;
+            connection.requests.expires_at = lifetime.and_then(|it| now.checked_add(it / 2));
+        }
+        Ok(connection)
+    }
+
+    /// Returns `cached` if it is still usable for this address, and otherwise a new connection.
+    pub(crate) async fn reuse(
+        self: &Arc<Self>,
+        mut cached: Option<Connection>,
+        address: &Address,
+    ) -> Result<Connection, Fault> {
+        match cached.take_if(|it| it.peer().address == *address && it.is_usable()) {
+            Some(connection) => Ok(connection),
+            None => Box::pin(self.open(address)).await,
+        }
+    }
+
+    /// Converts an error that concerns a broker.
+    pub(crate) fn fault(&self, address: &Address, code: Code, text: impl Display) -> Fault {
+        let side = self.settings.side();
+        KafkaError { code, text: text.to_string() }
+            .fault_at(side, format!("{} broker {address}", side.as_str()))
+    }
+
+    pub(crate) fn no_response(&self, address: &Address) -> Fault {
+        self.fault(address, Code::BrokerTransportFailure, "is not responding to requests")
+    }
+}
+
+/// Whether the same client may succeed later, possibly with another broker.
+pub(crate) fn is_transient(fault: &Fault) -> bool {
+    use FaultKind::{SourceBusy, SourceUnreachable, TargetBusy, TargetUnreachable};
+    matches!(fault.kind, SourceBusy | SourceUnreachable | TargetBusy | TargetUnreachable)
+}
+
+/// The broker at the other end of a connection.
+#[derive(Clone, Debug)]
+struct Peer {
+    connector: Arc<Connector>,
+    address: Address,
+}
+
+impl Peer {
+    fn fault(&self, code: Code, text: impl Display) -> Fault {
+        self.connector.fault(&self.address, code, text)
+    }
+
+    fn unsupported(&self, message: impl Display) -> Fault {
+        let object = format!("{} broker {}", self.connector.settings.side().as_str(), self.address);
+        self.connector.fallback.unsupported(object, message)
+    }
+
+    fn io_fault(&self, error: &io::Error) -> Fault {
+        match error.kind() {
+            // OpenSSL accepts more than rustls, such as a host name that is only in the common name.
+            _ if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => self
+                .connector
+                .fallback
+                .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
+            io::ErrorKind::UnexpectedEof => {
+                self.fault(Code::BrokerTransportFailure, "closed the connection")
+            }
+            kind if error.raw_os_error().is_some() => {
+                self.fault(Code::BrokerTransportFailure, kind)
+            }
+            _ => self.fault(Code::BrokerTransportFailure, error),
+        }
+    }
+}
+
+/// An open connection. It must be dropped after an error or a cancelled call.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) requests: Requests,
+    pub(crate) responses: Responses,
+    /// The oldest and newest version of each API.
+    versions: BTreeMap<i16, (i16, i16)>,
+    /// The end of the pause that a quota has imposed.
+    pub(crate) throttled_until: Instant,
+}
+
+impl Connection {
+    /// Returns the broker's newest version of an API, or -1.
+    pub(crate) fn max_version(&self, key: ApiKey) -> i16 {
+        self.versions.get(&(key as i16)).map_or(-1, |(_, max)| *max)
+    }
+
+    /// Returns the first of `preferred` that the broker supports.
+    pub(crate) fn version<R: Api>(&self, preferred: &[i16]) -> Result<i16, Fault> {
+        let (min, max) = self.versions.get(&(R::KEY as i16)).copied().unwrap_or((-1, -1));
+        let version = preferred.iter().copied().find(|it| (min..=max).contains(it));
+        version.ok_or_else(|| {
+            self.peer().unsupported(format_args!("has versions {min} to {max} of {:?}", R::KEY))
+        })
+    }
+
+    /// Sends a request in the first of `versions` that the broker supports, and returns the response.
+    pub(crate) async fn call<R: Api>(
+        &mut self,
+        request: &R,
+        versions: &[i16],
+    ) -> Result<R::Response, Fault> {
+        self.exchange(request, self.version::<R>(versions)?, RESPONSE_TIMEOUT).await
+    }
+
+    /// Sends a request once the broker's throttle time has passed, and waits for at most `limit`.
+    pub(crate) async fn exchange<R: Api>(
+        &mut self,
+        request: &R,
+        version: i16,
+        limit: Duration,
+    ) -> Result<R::Response, Fault> {
+        pause_until(self.throttled_until).await;
+        let sent_at = Instant::now();
+        let exchange = async {
+            self.requests.send(request, version).await?;
+            self.responses.receive::<R>(version).await
+        };
+        let response = timeout(limit, exchange).await;
+        let Peer { connector, address } = self.peer();
+        let response = response.map_err(|_| connector.no_response(address))??;
+        let micros = u64::try_from(sent_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        connector.round_trip_micros.fetch_min(micros, Ordering::Relaxed);
+        self.throttled_until = Instant::now() + R::throttle_time(&response);
+        Ok(response)
+    }
+
+    /// Whether an idle connection can take another request.
+    pub(crate) fn is_usable(&mut self) -> bool {
+        !self.requests.is_expired_at(self.throttled_until.max(Instant::now()))
+            && self.responses.closed().now_or_never().is_none()
+    }
+
+    fn peer(&self) -> &Peer {
+        &self.requests.peer
+    }
+}
+
+/// Like `sleep_until`, without the timer's millisecond if the time has passed.
+pub(crate) async fn pause_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
+    }
+}
+
+/// The sending half of a connection.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    writer: tokio::io::WriteHalf<Box<dyn Stream>>,
+    peer: Peer,
+    correlation: i32,
+    used_at: Instant,
+    /// The middle of the login session.
+    expires_at: Option<Instant>,
+}
+
+impl Requests {
+    /// Whether a request at this time needs a new connection.
+    pub(crate) fn is_expired_at(&self, time: Instant) -> bool {
+        time > self.used_at + IDLE_TIMEOUT || self.expires_at.is_some_and(|end| time > end)
+    }
+
+    pub(crate) async fn send<R: Api>(&mut self, request: &R, version: i16) -> Result<(), Fault> {
+        (self.correlation, self.used_at) = (next_correlation(self.correlation), Instant::now());
+        let header = RequestHeader::default()
+            .with_request_api_key(R::KEY as i16)
+            .with_request_api_version(version)
+            .with_correlation_id(self.correlation)
+            .with_client_id(Some(self.peer.connector.client_id.clone()));
+        let header_version = R::header_version(version);
+        let frame = request.compute_size(version).and_then(|size| {
+            let size = size + header.compute_size(header_version)?;
+            let mut frame = Vec::with_capacity(size_of::<i32>() + size);
+            frame.put_i32(i32::try_from(size)?);
+            header.encode(&mut frame, header_version)?;
+            request.encode(&mut frame, version)?;
+            Ok(frame)
+        });
+        let frame = frame.map_err(|error| {
+            Fault::new(FaultKind::Internal, format!("{:?} request", R::KEY), error)
+        })?;
+        self.writer.write_all(&frame).await.map_err(|error| self.peer.io_fault(&error))?;
+        self.writer.flush().await.map_err(|error| self.peer.io_fault(&error))
+    }
+}
+
+fn next_correlation(previous: i32) -> i32 {
+    previous.wrapping_add(1) & i32::MAX
+}
+
+/// The receiving half of a connection. Responses arrive in the order of their requests.
+#[derive(Debug)]
+pub(crate) struct Responses {
+    reader: BufReader<tokio::io::ReadHalf<Box<dyn Stream>>>,
+    peer: Peer,
+    correlation: i32,
+}
+
+impl Responses {
+    /// Completes when the broker closes a connection that has no request in flight. Can be cancelled.
+    pub(crate) async fn closed(&mut self) {
+        drop(self.reader.fill_buf().await);
+    }
+
+    pub(crate) async fn receive<R: Api>(&mut self, version: i16) -> Result<R::Response, Fault> {
+        self.correlation = next_correlation(self.correlation);
+        let io_fault = |error| self.peer.io_fault(&error);
+        let size = self.reader.read_u32().await.map_err(io_fault)?;
+        if u64::from(size) > self.peer.connector.settings.max_response_bytes() {
+            return Err(self
+                .peer
+                .unsupported(format_args!("announced a response of {size} bytes")));
+        }
+        let mut frame = Vec::with_capacity(PREALLOCATED_BYTES.min(size as usize));
+        let mut rest = (&mut self.reader).take(size.into());
+        while rest.limit() > 0 {
+            if rest.read_buf(&mut frame).await.map_err(io_fault)? == 0 {
+                return Err(io_fault(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        let response = api::decode::<R>(Bytes::from(frame), version, self.correlation);
+        response.ok_or_else(|| {
+            self.peer.unsupported(format_args!("sent an irregular {:?} response", R::KEY))
+        })
+    }
+}

@@ -1,0 +1,124 @@
+//! The requests that the clients send, each with the type and layout of its response. A layout covers
+//! only the versions that are in use.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{self, ApiKey};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
+
+use super::layout::Field::{Array, Before, Fixed, Since, Tags, Text};
+use super::layout::{Field, Layout, Scanner};
+
+/// A request.
+pub(crate) trait Api: Encodable + HeaderVersion + Sync {
+    const KEY: ApiKey;
+    const LAYOUT: Layout;
+    type Response: Decodable + HeaderVersion + Send;
+
+    /// Returns how long a quota forbids further requests on the connection.
+    fn throttle_time(_response: &Self::Response) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// Decodes a response with its header. Returns `None` if it is malformed or answers another request.
+pub(super) fn decode<R: Api>(frame: Bytes, version: i16, correlation: i32) -> Option<R::Response> {
+    let mut scanner = Scanner::new(version, R::header_version(version) >= 2);
+    let mut body = frame.strip_prefix(&correlation.to_be_bytes())?;
+    if R::Response::header_version(version) >= 1 {
+        scanner.skip(&TAGS, &mut body)?;
+    }
+    scanner
+        .matches(R::LAYOUT, body)
+        .then(|| R::Response::decode(&mut frame.slice_ref(body), version).ok())?
+}
+
+macro_rules! api {
+    ($key:ident: $request:ident => $response:ident $(.$throttle:ident)?, $layout:expr) => {
+        impl Api for messages::$request {
+            const KEY: ApiKey = ApiKey::$key;
+            const LAYOUT: Layout = &$layout;
+            type Response = messages::$response;
+
+            $(fn throttle_time(response: &Self::Response) -> Duration {
+                Duration::from_millis(u64::try_from(response.$throttle).unwrap_or(0))
+            })?
+        }
+    };
+}
+
+const TAGS: Field = Tags(&[]);
+const ERROR: Field = Fixed(2);
+const THROTTLE: Field = Fixed(4);
+const INT: Field = Fixed(4);
+const LONG: Field = Fixed(8);
+const UUID: Field = Fixed(16);
+const PRODUCER: Field = Fixed(10);
+const INTS: Field = Array(&[INT]);
+const BROKERS: Field = Array(&[INT, Text, INT, Text, TAGS]);
+const FEATURES: Layout = &[Array(&[Text, Fixed(4), TAGS])];
+const LEADER: Layout = &[INT, INT, TAGS];
+const OFFSET_AND_EPOCH: Layout = &[Fixed(12), TAGS];
+
+const DESCRIBED_PARTITIONS: Field = Array(&[ERROR, INT, INT, INT, INTS, INTS, INTS, TAGS]);
+const DESCRIBED_TOPICS: Field =
+    Array(&[ERROR, Text, Since(10, &UUID), Fixed(1), DESCRIBED_PARTITIONS, INT, TAGS]);
+const PRODUCED_PARTITIONS: Field =
+    Array(&[INT, ERROR, LONG, LONG, LONG, Array(&[INT, Text, TAGS]), Text, Tags(&[LEADER])]);
+const PRODUCED_TOPICS: Field =
+    Array(&[Before(13, &Text), Since(13, &UUID), PRODUCED_PARTITIONS, TAGS]);
+const ABORTED: Field = Array(&[LONG, LONG, TAGS]);
+const FETCH_TAGS: Field = Tags(&[OFFSET_AND_EPOCH, LEADER, OFFSET_AND_EPOCH]);
+const FETCHED_PARTITIONS: Field =
+    Array(&[INT, ERROR, LONG, LONG, LONG, ABORTED, INT, Field::Bytes, FETCH_TAGS]);
+const FETCHED_TOPICS: Field =
+    Array(&[Before(13, &Text), Since(13, &UUID), FETCHED_PARTITIONS, TAGS]);
+const VERSION_TAGS: Field = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
+
+api!(ApiVersions: ApiVersionsRequest => ApiVersionsResponse.throttle_time_ms,
+    [ERROR, Array(&[Fixed(6), TAGS]), Since(1, &THROTTLE), VERSION_TAGS]);
+api!(SaslHandshake: SaslHandshakeRequest => SaslHandshakeResponse, [ERROR, Array(&[Text])]);
+api!(SaslAuthenticate: SaslAuthenticateRequest => SaslAuthenticateResponse,
+    [ERROR, Text, Field::Bytes, LONG]);
+api!(Metadata: MetadataRequest => MetadataResponse.throttle_time_ms,
+    [THROTTLE, BROKERS, Text, INT, DESCRIBED_TOPICS, INT, TAGS]);
+api!(FindCoordinator: FindCoordinatorRequest => FindCoordinatorResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Text, INT, Text, INT]);
+api!(InitProducerId: InitProducerIdRequest => InitProducerIdResponse.throttle_time_ms,
+    [THROTTLE, ERROR, PRODUCER, TAGS]);
+api!(AddPartitionsToTxn: AddPartitionsToTxnRequest => AddPartitionsToTxnResponse.throttle_time_ms,
+    [THROTTLE, Array(&[Text, Array(&[INT, ERROR])])]);
+api!(EndTxn: EndTxnRequest => EndTxnResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Since(5, &PRODUCER), TAGS]);
+api!(Produce: ProduceRequest => ProduceResponse.throttle_time_ms,
+    [PRODUCED_TOPICS, THROTTLE, Tags(&[&[BROKERS]])]);
+api!(Fetch: FetchRequest => FetchResponse.throttle_time_ms,
+    [THROTTLE, ERROR, INT, FETCHED_TOPICS, Tags(&[&[BROKERS]])]);
+api!(OffsetForLeaderEpoch:
+    OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse.throttle_time_ms,
+    [THROTTLE, Array(&[Text, Array(&[ERROR, INT, INT, LONG])])]);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn produce_response(version: i16, body: &[u8]) -> Option<messages::ProduceResponse> {
+        decode::<messages::ProduceRequest>([&[0, 0, 0, 7], body].concat().into(), version, 7)
+    }
+
+    /// Without the check, each of the last three asks for more than 100 GB and aborts the process.
+    #[test]
+    fn array_length_beyond_the_response_is_refused() {
+        assert_eq!(produce_response(8, &[0, 0, 0, 0, 0, 0, 0, 5]).unwrap().throttle_time_ms, 5);
+        assert_eq!(
+            produce_response(12, &[0, 1, 0, 0, 0, 5, 1, 0, 1, 1]).unwrap().throttle_time_ms,
+            5
+        );
+        assert!(produce_response(8, &[127, 255, 255, 255, 0, 0, 0, 5]).is_none());
+        assert!(produce_response(12, &[0, 255, 255, 255, 255, 15, 0, 0, 0, 5, 0]).is_none());
+        assert!(
+            produce_response(12, &[0, 1, 0, 0, 0, 5, 1, 0, 5, 255, 255, 255, 255, 15]).is_none()
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Checks the lengths in a response before it is decoded.
+//!
+//! `kafka-protocol` allocates an array for whatever length a response states, so a few damaged bytes
+//! could abort the process. After this check, every element is known to exist.
+
+/// Bounds the memory of a decoded response, which is several times its size.
+const MAX_ELEMENTS: usize = 1 << 20;
+
+/// A part of a response.
+#[derive(Debug)]
+pub(crate) enum Field {
+    /// Numbers with this total size.
+    Fixed(usize),
+    Text,
+    Bytes,
+    Array(Layout),
+    /// The tagged fields of a flexible version. It lists those that the decoder knows, from tag 0 on.
+    Tags(&'static [Layout]),
+    /// A field that exists from a version on.
+    Since(i16, &'static Self),
+    /// A field that exists before a version.
+    Before(i16, &'static Self),
+}
+
+/// The fields of a structure, in order.
+pub(crate) type Layout = &'static [Field];
+
+/// Walks over the fields of one response.
+pub(super) struct Scanner {
+    version: i16,
+    is_flexible: bool,
+    elements_left: usize,
+}
+
+impl Scanner {
+    pub(super) fn new(version: i16, is_flexible: bool) -> Self {
+        Self { version, is_flexible, elements_left: MAX_ELEMENTS }
+    }
+
+    /// Returns whether `bytes` are exactly one such structure.
+    pub(super) fn matches(&mut self, layout: Layout, mut bytes: &[u8]) -> bool {
+        layout.iter().all(|field| self.skip(field, &mut bytes).is_some()) && bytes.is_empty()
+    }
+
+    pub(super) fn skip(&mut self, field: &Field, rest: &mut &[u8]) -> Option<()> {
+        let size = match *field {
+            Field::Fixed(size) => size,
+            Field::Text => self.length(2, rest)?,
+            Field::Bytes => self.length(4, rest)?,
+            Field::Array(element) => {
+                let count = self.length(4, rest)?;
+                self.elements_left = self.elements_left.checked_sub(count)?;
+                return (0..count).flat_map(|_| element).try_for_each(|it| self.skip(it, rest));
+            }
+            Field::Tags(known) if self.is_flexible => return self.skip_tags(known, rest),
+            Field::Since(version, field) if self.version >= version => {
+                return self.skip(field, rest);
+            }
+            Field::Before(version, field) if self.version < version => {
+                return self.skip(field, rest);
+            }
+            Field::Tags(_) | Field::Since(..) | Field::Before(..) => 0,
+        };
+        rest.split_off(..size).map(drop)
+    }
+
+    fn skip_tags(&mut self, known: &[Layout], rest: &mut &[u8]) -> Option<()> {
+        let count = varint(rest)?;
+        self.elements_left = self.elements_left.checked_sub(count)?;
+        (0..count).try_for_each(|_| {
+            let (tag, size) = (varint(rest)?, varint(rest)?);
+            let value = rest.split_off(..size)?;
+            known.get(tag).is_none_or(|layout| self.matches(layout, value)).then_some(())
+        })
+    }
+
+    /// Reads a length, which has `width` bytes unless the version is flexible. Null counts as 0.
+    fn length(&self, width: usize, rest: &mut &[u8]) -> Option<usize> {
+        if self.is_flexible {
+            return Some(varint(rest)?.saturating_sub(1));
+        }
+        let length = bytes::Buf::get_int(&mut rest.split_off(..width)?, width);
+        Some(usize::try_from(length).unwrap_or(0))
+    }
+}
+
+fn varint(rest: &mut &[u8]) -> Option<usize> {
+    let mut value = 0_u32;
+    for shift in (0..32).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        value |= u32::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(value as usize);
+        }
+    }
+    None
+}

@@ -1,0 +1,118 @@
+//! Logs in with PLAIN, SCRAM or OAUTHBEARER. No error quotes the broker, whose text can repeat a secret.
+
+mod scram;
+
+use std::time::Duration;
+
+use kafka_protocol::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+};
+use tidewire_kafka::{Code, Settings};
+use tidewire_shared::spec::{Sasl, SaslMechanism, TokenSource};
+use tidewire_shared::{Fault, FaultKind, Secret};
+
+use super::Connection;
+use scram::{Hash, Scram};
+
+/// What one connection presents.
+pub(super) enum Credential<'a> {
+    Password { mechanism: SaslMechanism, user: &'a str, password: &'a Secret },
+    Token { source: &'a TokenSource, token: Secret },
+}
+
+impl<'a> Credential<'a> {
+    /// Returns `None` if the listener needs no login.
+    pub(super) async fn obtain(settings: &'a Settings) -> Result<Option<Self>, Fault> {
+        match settings.sasl() {
+            Some(Sasl::Password(login)) => Ok(settings.password().map(|password| Self::Password {
+                mechanism: login.mechanism,
+                user: &login.user,
+                password,
+            })),
+            Some(Sasl::Token(source)) => {
+                let (owned, side) = (source.clone(), settings.side());
+                let token =
+                    tokio::task::spawn_blocking(move || tidewire_kafka::obtain_token(&owned, side))
+                        .await;
+                let token = token
+                    .map_err(|error| Fault::new(FaultKind::Internal, "token request", error))??;
+                Ok(Some(Self::Token { source, token: token.value }))
+            }
+            Some(Sasl::Kerberos(_)) | None => Ok(None),
+        }
+    }
+
+    /// Returns the lifetime of the session, if the broker limits it.
+    pub(super) async fn log_in(
+        self,
+        connection: &mut Connection,
+    ) -> Result<Option<Duration>, Fault> {
+        let accepted = match self {
+            Self::Password { mechanism: SaslMechanism::ScramSha256, user, password } => {
+                scram(connection, scram::SHA_256, user, password).await?
+            }
+            Self::Password { mechanism: SaslMechanism::ScramSha512, user, password } => {
+                scram(connection, scram::SHA_512, user, password).await?
+            }
+            Self::Password { user, password, .. } => {
+                select(connection, "PLAIN").await?;
+                step(connection, format!("\0{user}\0{}", password.expose())).await?
+            }
+            Self::Token { source, token } => bearer(connection, source, &token).await?,
+        };
+        let rejected = || {
+            connection.peer().fault(Code::SaslAuthenticationFailed, "SASL authentication failed")
+        };
+        let millis = u64::try_from(accepted.ok_or_else(rejected)?.session_lifetime_ms).unwrap_or(0);
+        Ok((millis > 0).then(|| Duration::from_millis(millis)))
+    }
+}
+
+/// The broker's response, or `None` if the login has failed.
+type Reply = Result<Option<SaslAuthenticateResponse>, Fault>;
+
+async fn select(connection: &mut Connection, mechanism: &'static str) -> Result<(), Fault> {
+    let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
+    if connection.call(&request, &[1]).await?.error_code == 0 {
+        return Ok(());
+    }
+    Err(connection.peer().fault(
+        Code::UnsupportedSASLMechanism,
+        format_args!("does not offer the SASL mechanism {mechanism}"),
+    ))
+}
+
+async fn step(connection: &mut Connection, message: String) -> Reply {
+    let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+    Ok(Some(connection.call(&request, &[1]).await?).filter(|it| it.error_code == 0))
+}
+
+async fn scram(connection: &mut Connection, hash: Hash, user: &str, password: &Secret) -> Reply {
+    select(connection, hash.mechanism).await?;
+    let scram = Scram::new(hash, user, uuid::Uuid::new_v4().simple().to_string());
+    let challenge = step(connection, scram.first_message()).await?;
+    let Some(proof) = challenge.and_then(|it| scram.prove(&it.auth_bytes, password.expose()))
+    else {
+        return Ok(None);
+    };
+    Ok(step(connection, proof.message).await?.filter(|it| it.auth_bytes == proof.expected_reply))
+}
+
+/// Follows RFC 7628, in which any challenge describes an error.
+async fn bearer(connection: &mut Connection, source: &TokenSource, token: &Secret) -> Reply {
+    select(connection, "OAUTHBEARER").await?;
+    let extensions = match source {
+        TokenSource::OAuth(settings) => {
+            settings.extensions.iter().map(|(name, value)| format!("{name}={value}\x01")).collect()
+        }
+        TokenSource::AwsIam(_) => String::new(),
+    };
+    let reply =
+        step(connection, format!("n,,\x01auth=Bearer {}\x01{extensions}\x01", token.expose()))
+            .await?;
+    let accepted = reply.filter(|it| it.auth_bytes.is_empty());
+    if accepted.is_none() {
+        tidewire_login::report_rejection(source);
+    }
+    Ok(accepted)
+}

@@ -1,0 +1,97 @@
+//! Opens the byte stream to a broker, with the task's socket properties.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures::future::select_ok;
+use rustls::pki_types::ServerName;
+use tidewire_kafka::Settings;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::time::{Instant, timeout};
+
+use super::{Peer, RESPONSE_TIMEOUT, Stream, pause_until};
+
+/// The delay between the attempts for the addresses of one host name.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
+
+/// The host and port of a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    host: String,
+    port: u16,
+}
+
+impl Address {
+    /// Takes an address from a response. An invalid port becomes 0, which refuses connections.
+    pub(crate) fn new(host: &str, port: i32) -> Self {
+        Self {
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: u16::try_from(port).unwrap_or(0),
+        }
+    }
+
+    /// Parses `host:port`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':').filter(|_| !text.contains('/'))?;
+        Some(Self::new(host, port.parse().ok()?))
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') {
+            write!(out, "[{host}]:{port}")
+        } else {
+            write!(out, "{host}:{port}")
+        }
+    }
+}
+
+pub(super) async fn connect(Peer { connector, address }: &Peer) -> io::Result<Box<dyn Stream>> {
+    let settings = &connector.settings;
+    let set_up = async {
+        let stream = connect_to_host(address, settings).await?;
+        let Some(config) = connector.tls.clone() else {
+            return Ok(Box::new(stream) as Box<dyn Stream>);
+        };
+        let name = ServerName::try_from(address.host.clone());
+        let name = name.map_err(|_| io::Error::other(rustls::Error::UnsupportedNameType))?;
+        Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
+    };
+    let limit = settings.property("socket.connection.setup.timeout.ms").map(Duration::from_millis);
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out");
+    timeout(limit.unwrap_or(RESPONSE_TIMEOUT), set_up).await.map_err(timed_out)?
+}
+
+async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<TcpStream> {
+    let family = settings.property::<String>("broker.address.family");
+    let is_allowed =
+        |it: &SocketAddr| family.as_deref() != Some(if it.is_ipv4() { "v6" } else { "v4" });
+    let resolved = lookup_host((address.host.as_str(), address.port)).await?.filter(is_allowed);
+    let now = Instant::now();
+    let attempts = Vec::from_iter(resolved.zip(0..).map(|(resolved, index)| {
+        Box::pin(async move {
+            pause_until(now + ATTEMPT_DELAY * index).await;
+            socket(resolved, settings)?.connect(resolved).await
+        })
+    }));
+    if attempts.is_empty() {
+        return Err(io::Error::other("has no address of the family in broker.address.family"));
+    }
+    Ok(select_ok(attempts).await?.0)
+}
+
+fn socket(address: SocketAddr, settings: &Settings) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_nodelay(settings.property("socket.nagle.disable").unwrap_or(true))?;
+    socket.set_keepalive(settings.property("socket.keepalive.enable").unwrap_or(true))?;
+    if let Some(bytes @ 1..) = settings.property("socket.send.buffer.bytes") {
+        socket.set_send_buffer_size(bytes)?;
+    }
+    if let Some(bytes @ 1..) = settings.property("socket.receive.buffer.bytes") {
+        socket.set_recv_buffer_size(bytes)?;
+    }
+    Ok(socket)
+}

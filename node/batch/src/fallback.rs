@@ -1,0 +1,33 @@
+//! Notes why the batch path cannot serve a task that librdkafka may be able to serve.
+
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+
+use tidewire_shared::{Fault, FaultKind};
+
+/// The first such reason that any client of a shard has found. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Fallback(Arc<OnceLock<Fault>>);
+
+impl Fallback {
+    /// Returns the reason, which the client has also returned as its error.
+    #[must_use]
+    pub fn reason(&self) -> Option<&Fault> {
+        self.0.get()
+    }
+
+    /// Notes an error that librdkafka may not have, and returns it.
+    pub(crate) fn note(&self, fault: Fault) -> Fault {
+        self.0.get_or_init(|| fault.clone());
+        fault
+    }
+
+    /// Notes a missing feature, and returns its error.
+    pub(crate) fn unsupported(&self, object: impl Into<String>, message: impl Display) -> Fault {
+        let message = format!("{message}, which the batch path does not support");
+        self.note(
+            Fault::new(FaultKind::Configuration, object, message)
+                .remedy("set dataPath to auto or librdkafka"),
+        )
+    }
+}

@@ -1,0 +1,355 @@
+//! The transactional producer of the batch path.
+//!
+//! The caller's thread builds, compresses and numbers the batches. On the I/O thread, the router finds
+//! their leaders and one link per broker sends them. The producer never repeats a Produce or EndTxn
+//! request that got no response. It fails instead, and the shard's startup sequence finds the outcome.
+
+mod accumulator;
+mod coordinator;
+mod link;
+mod router;
+mod state;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::{Duration, Instant};
+
+use tidewire_kafka::producer::check_record_size;
+use tidewire_kafka::{
+    Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
+};
+use tidewire_node_core::delivery::send_queue::{Destination, Sequences};
+use tidewire_node_core::delivery::transaction::EndKind;
+use tidewire_node_core::record_batch::{Codec, OutgoingBatch};
+use tidewire_shared::spec::Compression;
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::Mutex;
+
+use crate::Fallback;
+use crate::connection::Connector;
+use crate::io_thread::IoThread;
+use accumulator::{Accumulator, Label, OpenBatch};
+use coordinator::{Coordinator, Session};
+use state::{QueuedBatch, Shared, State};
+
+/// The queue accepts no more at this size. A node's memory budget is usually the lower limit.
+const MAX_QUEUE_BYTES: u64 = 32 << 20;
+/// The I/O thread is woken once this much is queued, so that a request can hold several partitions.
+const WAKE_BYTES: usize = 256 << 10;
+/// Timeout for aborting a transaction that cannot be committed.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a wait for the coordinator checks whether it is still wanted.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Created,
+    Ready,
+    InTransaction,
+    Unusable,
+}
+
+/// A producer with a `transactional.id` that accepts whole batches as well as records.
+#[derive(Debug)]
+pub struct BatchProducer {
+    io: IoThread,
+    shared: Arc<Shared>,
+    coordinator: Arc<Mutex<Coordinator>>,
+    phase: Phase,
+    session: Session,
+    sequences: Sequences,
+    /// The name and codec of each topic.
+    topics: Vec<(String, Codec)>,
+    accumulator: Accumulator,
+    /// The partitions that the open transaction has queued a batch for.
+    partitions: BTreeSet<Destination>,
+    bytes_since_wake: usize,
+}
+
+impl BatchProducer {
+    /// Creates an uninitialised producer, which has no connection yet.
+    ///
+    /// # Errors
+    /// `Configuration` if the settings need librdkafka.
+    pub fn create(
+        settings: &Settings,
+        transactional_id: &str,
+        fallback: &Fallback,
+    ) -> Result<Self, Fault> {
+        let shared = Arc::new(Shared::new(Connector::new(settings, fallback)?, transactional_id));
+        let coordinator = Arc::new(Mutex::new(Coordinator::new(&shared)?));
+        let io = IoThread::start("kafka-write")?;
+        io.handle.spawn(router::run(Arc::clone(&shared), Arc::clone(&coordinator)));
+        Ok(Self {
+            io,
+            shared,
+            coordinator,
+            phase: Phase::Created,
+            session: Session::default(),
+            sequences: Sequences::default(),
+            topics: Vec::new(),
+            accumulator: Accumulator::new(settings),
+            partitions: BTreeSet::new(),
+            bytes_since_wake: 0,
+        })
+    }
+
+    fn expect(&self, phase: Phase) -> Result<(), Fault> {
+        if self.phase == phase {
+            return Ok(());
+        }
+        Err(self.misuse(format_args!("is in the state {:?} instead of {phase:?}", self.phase)))
+    }
+
+    fn misuse(&self, message: impl std::fmt::Display) -> Fault {
+        Fault::new(FaultKind::Internal, self.shared.object(), message)
+    }
+
+    /// Checks that the open transaction can be written to, and returns where.
+    fn destination(&self, topic: TopicHandle, partition: u32) -> Result<Destination, Fault> {
+        self.expect(Phase::InTransaction)?;
+        self.shared.check()?;
+        let partition = i32::try_from(partition).ok().filter(|_| topic.0 < self.topics.len());
+        Ok(Destination {
+            topic: topic.0,
+            partition: partition.ok_or_else(|| self.misuse("has no such partition"))?,
+        })
+    }
+
+    fn close(&mut self, batches: impl IntoIterator<Item = OpenBatch>) -> Result<(), Fault> {
+        for OpenBatch { to, builder, label, largest_record } in batches {
+            let batch = builder.finish(self.topics[to.topic].1);
+            let batch =
+                batch.map_err(|error| self.misuse(format_args!("built a batch that {error}")))?;
+            self.push(to, batch, label, largest_record);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, to: Destination, batch: OutgoingBatch, label: Label, largest_record: usize) {
+        let count = batch.count();
+        let bytes = batch.seal(self.session.producer, self.sequences.assign(to, count));
+        self.bytes_since_wake += bytes.len();
+        self.partitions.insert(to);
+        self.shared.push(to, QueuedBatch { bytes, count, label, largest_record });
+        if self.bytes_since_wake >= WAKE_BYTES {
+            self.wake();
+        }
+    }
+
+    fn wake(&mut self) {
+        if std::mem::take(&mut self.bytes_since_wake) > 0 {
+            self.shared.work.notify_waiters();
+        }
+    }
+
+    /// Sends what is queued, and returns whether `is_done` held within `timeout`.
+    fn wait(&mut self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> Result<bool, Fault> {
+        self.wake();
+        let is_done = self.shared.wait(timeout, |state| self.shared.has_failed() || is_done(state));
+        self.shared.check().map(|()| is_done)
+    }
+
+    /// Runs a call on the I/O thread, and continues with the session that it returns. Cancels the call
+    /// after `timeout` or once it is not wanted.
+    fn renew_session(
+        &mut self,
+        call: impl Future<Output = Result<Session, Fault>> + Send + 'static,
+        timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), Fault> {
+        self.phase = Phase::Unusable;
+        let (deadline, (sender, receiver)) = (Instant::now() + timeout, sync_channel(1));
+        let task = self.io.handle.spawn(async move { drop(sender.send(call.await)) });
+        let session = loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(outcome) => break outcome?,
+                Err(RecvTimeoutError::Timeout) if Instant::now() < deadline && is_wanted() => {}
+                Err(_) => {
+                    task.abort();
+                    return Err(self.shared.timed_out(
+                        "the transaction coordinator did not respond in time".to_owned(),
+                    ));
+                }
+            }
+        };
+        if session.producer != self.session.producer {
+            self.sequences = Sequences::default();
+        }
+        self.shared.lock().reset(session);
+        self.partitions.clear();
+        (self.session, self.phase) = (session, Phase::Ready);
+        Ok(())
+    }
+
+    fn end(&mut self, kind: EndKind, timeout: Duration) -> EndReport {
+        if self.partitions.is_empty() {
+            self.phase = Phase::Ready;
+            return EndReport { clean: true, outcome: Ok(()), end_requests: 0 };
+        }
+        let (coordinator, session) = (Arc::clone(&self.coordinator), self.session);
+        let call = async move { coordinator.lock().await.end_transaction(session, kind).await };
+        let outcome = self.renew_session(call, timeout, &|| true);
+        EndReport { clean: outcome.is_ok(), outcome, end_requests: 1 }
+    }
+}
+
+fn not_ended(fault: Fault) -> EndReport {
+    EndReport { clean: false, outcome: Err(fault), end_requests: 0 }
+}
+
+impl Transactional for BatchProducer {
+    fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
+        self.expect(Phase::Created)?;
+        let coordinator = Arc::clone(&self.coordinator);
+        self.renew_session(
+            async move { coordinator.lock().await.init_producer().await },
+            timeout,
+            is_wanted,
+        )
+    }
+
+    fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
+        TopicHandle(self.topics.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
+            let compression =
+                compression.unwrap_or_else(|| self.shared.connector.settings.compression());
+            self.topics.push((name.to_owned(), Codec::named(compression).unwrap_or(Codec::Lz4)));
+            self.shared.lock().add_topic(name);
+            self.topics.len() - 1
+        }))
+    }
+
+    fn begin(&mut self) -> Result<(), Fault> {
+        self.expect(Phase::Ready)?;
+        self.phase = Phase::InTransaction;
+        Ok(())
+    }
+
+    fn enqueue(
+        &mut self,
+        topic: &TopicHandle,
+        record: &Record<'_>,
+        is_marked: bool,
+    ) -> Result<Sent, Fault> {
+        let to = self.destination(*topic, record.partition)?;
+        check_record_size(
+            &self.topics[to.topic].0,
+            record,
+            self.shared.connector.settings.record_bytes(),
+        )?;
+        if self.bytes() >= MAX_QUEUE_BYTES {
+            return Ok(Sent::Full);
+        }
+        while let Some(full) = self.accumulator.append(to, record, is_marked) {
+            self.close([full])?;
+        }
+        Ok(Sent::Queued)
+    }
+
+    fn send_batch(&mut self, topic: &TopicHandle, batch: Batch) -> Result<(), Fault> {
+        let to = self.destination(*topic, batch.partition)?;
+        let earlier = self.accumulator.take(to);
+        self.close(earlier)?;
+        self.push(to, batch.records, Label { tag: Some(batch.tag), marked: None }, 0);
+        Ok(())
+    }
+
+    fn marked_offset(&self) -> Option<i64> {
+        self.shared.lock().marked_offset
+    }
+
+    fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        if self.accumulator.memory() > self.shared.queued_bytes() {
+            let largest = self.accumulator.take_largest();
+            self.close(largest)?;
+            self.wake();
+            return self.shared.check().map(|()| true);
+        }
+        let before = self.shared.lock().queue.records();
+        self.wait(timeout, |state| state.queue.records() <= before - before.div_ceil(8))?;
+        Ok(before == 0 || self.shared.lock().queue.records() < before)
+    }
+
+    fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
+        let all = self.accumulator.take_all();
+        self.close(all)?;
+        self.wait(timeout, |state| state.queue.records() == 0).map(drop)
+    }
+
+    fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
+        self.flush(timeout)?;
+        match self.outstanding() {
+            0 => self.shared.check(),
+            records => Err(self
+                .shared
+                .timed_out(format!("{records} records were not acknowledged in time"))),
+        }
+    }
+
+    fn queue(&self) -> &dyn QueueStatus {
+        self
+    }
+
+    fn commit(&mut self, timeout: Duration) -> EndReport {
+        let started = Instant::now();
+        if let Err(fault) =
+            self.expect(Phase::InTransaction).and_then(|()| self.wait_for_delivery(timeout))
+        {
+            let aborted = self.abort(ABORT_TIMEOUT);
+            tracing::debug!(?aborted, "the transaction cannot commit");
+            return not_ended(fault);
+        }
+        self.end(EndKind::Commit, timeout.saturating_sub(started.elapsed()))
+    }
+
+    fn abort(&mut self, timeout: Duration) -> EndReport {
+        let started = Instant::now();
+        self.shared.fail(self.misuse("was aborted"));
+        // Under transactions v1, a batch that arrives after the abort marker would block the partition's
+        // consumers indefinitely. The next InitProducerId or the transaction's timeout fences it instead.
+        let is_safe = |state: &State| {
+            state.session.is_v2 || state.unanswered.values().all(|count| *count == 0)
+        };
+        let report = match self.expect(Phase::InTransaction) {
+            Ok(()) if self.shared.wait(timeout, is_safe) => {
+                self.end(EndKind::Abort, timeout.saturating_sub(started.elapsed()))
+            }
+            Ok(()) => not_ended(self.shared.timed_out("batches are still in flight".to_owned())),
+            Err(fault) => not_ended(fault),
+        };
+        self.phase = Phase::Unusable;
+        report
+    }
+
+    fn is_unusable(&self) -> bool {
+        self.phase == Phase::Unusable
+    }
+}
+
+impl QueueStatus for BatchProducer {
+    fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
+        std::mem::take(&mut self.shared.lock().acknowledged)
+    }
+
+    fn outstanding(&self) -> u32 {
+        self.accumulator.records() + self.shared.lock().queue.records()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.accumulator.memory() + self.shared.queued_bytes()
+    }
+
+    fn partitions(&self) -> usize {
+        self.partitions.len().max(self.accumulator.partitions())
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.shared.connector.round_trip()
+    }
+
+    fn oversized(&self) -> Option<usize> {
+        self.shared.lock().oversized
+    }
+}

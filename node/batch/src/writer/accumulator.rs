@@ -1,0 +1,125 @@
+//! Collects single records into one open batch per partition.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use tidewire_kafka::{Headers, Record, Settings};
+use tidewire_node_core::delivery::send_queue::Destination;
+use tidewire_node_core::record_batch::BatchBuilder;
+
+/// What the caller wants to know about the offsets of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Label {
+    /// The tag of all its records.
+    pub(super) tag: Option<usize>,
+    /// The index of its last marked record.
+    pub(super) marked: Option<u32>,
+}
+
+#[derive(Debug)]
+pub(super) struct OpenBatch {
+    pub(super) to: Destination,
+    pub(super) builder: BatchBuilder,
+    pub(super) label: Label,
+    pub(super) largest_record: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Accumulator {
+    batches: BTreeMap<Destination, OpenBatch>,
+    max_bytes: usize,
+    max_records: u32,
+    memory: usize,
+    records: u32,
+}
+
+impl Accumulator {
+    pub(super) fn new(settings: &Settings) -> Self {
+        Self {
+            batches: BTreeMap::new(),
+            max_bytes: usize::try_from(settings.batch_bytes()).unwrap_or(usize::MAX),
+            max_records: settings.property("batch.num.messages").unwrap_or(u32::MAX).max(1),
+            memory: 0,
+            records: 0,
+        }
+    }
+
+    /// Appends a record, or else removes and returns the partition's batch, which cannot take it.
+    pub(super) fn append(
+        &mut self,
+        to: Destination,
+        record: &Record<'_>,
+        is_marked: bool,
+    ) -> Option<OpenBatch> {
+        let batch = self.batches.entry(to).or_insert_with(|| {
+            let builder = BatchBuilder::new(self.max_bytes);
+            self.memory += builder.memory();
+            OpenBatch {
+                to,
+                builder,
+                label: Label { tag: record.tag, marked: None },
+                largest_record: 0,
+            }
+        });
+        let (index, memory) = (batch.builder.count(), batch.builder.memory());
+        if batch.label.tag != record.tag
+            || index == self.max_records
+            || !push(&mut batch.builder, record)
+        {
+            return self.take(to);
+        }
+        batch.label.marked = is_marked.then_some(index).or(batch.label.marked);
+        batch.largest_record = batch.largest_record.max(record.size());
+        self.memory += batch.builder.memory() - memory;
+        self.records += 1;
+        None
+    }
+
+    pub(super) fn take(&mut self, to: Destination) -> Option<OpenBatch> {
+        let batch = self.batches.remove(&to)?;
+        self.memory -= batch.builder.memory();
+        self.records -= batch.builder.count();
+        Some(batch)
+    }
+
+    /// Removes the batches that have at least the average size.
+    pub(super) fn take_largest(&mut self) -> Vec<OpenBatch> {
+        let average = self.memory / self.batches.len().max(1);
+        let largest = self.batches.values().filter(|it| it.builder.memory() >= average);
+        Vec::from_iter(largest.map(|it| it.to)).into_iter().filter_map(|to| self.take(to)).collect()
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = OpenBatch> + use<> {
+        (self.memory, self.records) = (0, 0);
+        std::mem::take(&mut self.batches).into_values()
+    }
+
+    pub(super) fn memory(&self) -> u64 {
+        self.memory as u64
+    }
+
+    pub(super) fn records(&self) -> u32 {
+        self.records
+    }
+
+    pub(super) fn partitions(&self) -> usize {
+        self.batches.len()
+    }
+}
+
+fn push(builder: &mut BatchBuilder, record: &Record<'_>) -> bool {
+    let now_ms =
+        || i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
+    let (timestamp, key, value) =
+        (record.timestamp.unwrap_or_else(now_ms), record.key, record.value);
+    match record.headers {
+        Headers::None => builder.push(timestamp, key, value, std::iter::empty()),
+        Headers::Pairs(pairs) => builder.push(
+            timestamp,
+            key,
+            value,
+            pairs.iter().map(|(name, value)| (name.as_bytes(), *value)),
+        ),
+        Headers::Of(list) => builder.push(timestamp, key, value, list.iter()),
+    }
+}

@@ -1,0 +1,193 @@
+//! The requests to the transaction coordinator, under both versions of the transaction protocol.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::{
+    AddPartitionsToTxnRequest, ApiVersionsRequest, EndTxnRequest, FindCoordinatorRequest,
+    InitProducerIdRequest,
+};
+use tidewire_kafka::config::TRANSACTION_TIMEOUT_MS;
+use tidewire_kafka::producer::rejected_record;
+use tidewire_kafka::{Code, KafkaError, Side};
+use tidewire_node_core::delivery::transaction::EndKind;
+use tidewire_node_core::record_batch::ProducerEpoch;
+use tidewire_shared::Fault;
+
+use super::state::{Shared, is_retriable};
+use crate::cluster::Cluster;
+use crate::connection::{Address, Connection, is_transient};
+
+/// The key type of FindCoordinator for a transactional ID.
+const TRANSACTION_KEY: i8 = 1;
+
+/// The producer's identity in one transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Session {
+    pub(super) producer: ProducerEpoch,
+    /// Under transactions v2, leaders add their partitions themselves, and each end starts a new epoch.
+    pub(super) is_v2: bool,
+}
+
+/// Why an attempt has failed.
+pub(super) enum AttemptError {
+    Retry(Fault),
+    Fail(Fault),
+}
+
+impl From<Fault> for AttemptError {
+    fn from(fault: Fault) -> Self {
+        if is_transient(&fault) { Self::Retry(fault) } else { Self::Fail(fault) }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Coordinator {
+    shared: Arc<Shared>,
+    pub(super) cluster: Cluster,
+    /// Absent after an error that may mean that the coordinator has moved.
+    connection: Option<Connection>,
+}
+
+impl Coordinator {
+    pub(super) fn new(shared: &Arc<Shared>) -> Result<Self, Fault> {
+        Ok(Self {
+            cluster: Cluster::new(&shared.connector)?,
+            shared: Arc::clone(shared),
+            connection: None,
+        })
+    }
+
+    /// Fences earlier producers and ends their transaction. Retries until it is cancelled.
+    pub(super) async fn init_producer(&mut self) -> Result<Session, Fault> {
+        loop {
+            match self.try_init().await {
+                Ok(session) => return Ok(session),
+                Err(error) => self.pause(error).await?,
+            }
+        }
+    }
+
+    /// Commits or aborts, and returns the session of the next transaction. Retries only what the
+    /// coordinator has refused: under transactions v1, a late request would end the next transaction.
+    pub(super) async fn end_transaction(
+        &mut self,
+        session: Session,
+        kind: EndKind,
+    ) -> Result<Session, Fault> {
+        loop {
+            match self.try_end(session, kind).await {
+                Ok(next) => return Ok(next),
+                Err(error) => self.pause(error).await?,
+            }
+        }
+    }
+
+    /// Adds partitions to the transaction, as transactions v1 requires before their first batch.
+    pub(super) async fn add_partitions(
+        &mut self,
+        producer: ProducerEpoch,
+        topics: Vec<AddPartitionsToTxnTopic>,
+    ) -> Result<(), AttemptError> {
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.shared.transactional_id.clone())
+            .with_v3_and_below_producer_id(producer.id.into())
+            .with_v3_and_below_producer_epoch(producer.epoch)
+            .with_v3_and_below_topics(topics);
+        let mut connection = self.connect().await?;
+        let response = connection.call(&request, &[1]).await?;
+        let results = response.results_by_topic_v3_and_below.iter().flat_map(|topic| {
+            topic
+                .results_by_partition
+                .iter()
+                .map(move |it| (it.partition_error_code, &topic.name, it.partition_index))
+        });
+        // If one partition is refused, the others are not attempted.
+        let cause = results
+            .filter(|(code, ..)| *code != 0)
+            .min_by_key(|(code, ..)| *code == Code::OperationNotAttempted as i16);
+        let Some((error_code, topic, partition)) = cause else {
+            return self.conclude(connection, 0);
+        };
+        let error = KafkaError::from_code(error_code);
+        if error.code == Code::TopicAuthorizationFailed || error.is_unknown_topic() {
+            self.connection = Some(connection);
+            return Err(rejected_record(topic, partition.cast_unsigned(), 0, &error).into());
+        }
+        self.conclude(connection, error_code)
+    }
+
+    async fn try_init(&mut self) -> Result<Session, AttemptError> {
+        let mut connection = self.connect().await?;
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name("tidewire".into())
+            .with_client_software_version(env!("CARGO_PKG_VERSION").into());
+        let features = connection.call(&request, &[3]).await?.finalized_features;
+        let is_v2 = features
+            .iter()
+            .any(|it| it.name.as_str() == "transaction.version" && it.max_version_level >= 2);
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(self.shared.transactional_id.clone()))
+            .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS.into());
+        let response = connection.call(&request, &[3]).await?;
+        self.conclude(connection, response.error_code)?;
+        Ok(Session {
+            producer: ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch },
+            is_v2,
+        })
+    }
+
+    async fn try_end(&mut self, session: Session, kind: EndKind) -> Result<Session, AttemptError> {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.shared.transactional_id.clone())
+            .with_producer_id(session.producer.id.into())
+            .with_producer_epoch(session.producer.epoch)
+            .with_committed(kind == EndKind::Commit);
+        let mut connection = self.connect().await?;
+        let version = connection.version::<EndTxnRequest>(&[if session.is_v2 { 5 } else { 1 }])?;
+        let limit = Duration::from_millis(TRANSACTION_TIMEOUT_MS.into());
+        let response =
+            connection.exchange(&request, version, limit).await.map_err(AttemptError::Fail)?;
+        self.conclude(connection, response.error_code)?;
+        let next = ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
+        Ok(if session.is_v2 { Session { producer: next, ..session } } else { session })
+    }
+
+    async fn connect(&mut self) -> Result<Connection, AttemptError> {
+        if let Some(connection) = self.connection.take().take_if(Connection::is_usable) {
+            return Ok(connection);
+        }
+        let request = FindCoordinatorRequest::default()
+            .with_key(self.shared.transactional_id.0.clone())
+            .with_key_type(TRANSACTION_KEY);
+        let response = self.cluster.call(&request, &[2]).await?;
+        self.check(response.error_code)?;
+        Ok(self.shared.connector.reuse(None, &Address::new(&response.host, response.port)).await?)
+    }
+
+    /// Checks a response, and keeps the connection if its broker is still the coordinator.
+    fn conclude(&mut self, connection: Connection, error_code: i16) -> Result<(), AttemptError> {
+        let has_moved = [Code::NotCoordinator as i16, Code::CoordinatorNotAvailable as i16]
+            .contains(&error_code);
+        self.connection = (!has_moved).then_some(connection);
+        self.check(error_code)
+    }
+
+    fn check(&self, error_code: i16) -> Result<(), AttemptError> {
+        let classify =
+            if is_retriable(error_code) { AttemptError::Retry } else { AttemptError::Fail };
+        KafkaError::check(error_code)
+            .map_err(|error| classify(error.fault_at(Side::Target, self.shared.object())))
+    }
+
+    async fn pause(&self, error: AttemptError) -> Result<(), Fault> {
+        match error {
+            AttemptError::Retry(fault) => self.shared.lock().retry_after(fault),
+            AttemptError::Fail(fault) => return Err(fault),
+        }
+        let pause = self.shared.lock().take_pause();
+        tokio::time::sleep(pause.unwrap_or_default()).await;
+        Ok(())
+    }
+}

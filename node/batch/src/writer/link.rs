@@ -1,0 +1,221 @@
+//! Sends Produce requests to one broker, without waiting for the responses to earlier ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{ApiKey, ProduceRequest, ProduceResponse};
+use tidewire_node_core::delivery::send_queue::Destination;
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+
+use super::state::{QueuedBatch, Shared, State};
+use crate::connection::{
+    Address, Api as _, Connection, RESPONSE_TIMEOUT, Requests, Responses, is_transient, pause_until,
+};
+
+/// The number of requests in flight that Kafka's own clients never exceed.
+const STANDARD_WINDOW: usize = 5;
+/// The memory budget is usually the lower limit.
+const DEEP_WINDOW: usize = 256;
+/// The newest versions of Produce, Fetch and ListOffsets in Kafka 2.8, 3.9 and 4.1, the releases on which
+/// the deep window is tested. Brokers do not report their release.
+const DEEP_WINDOW_RELEASES: [[i16; 3]; 3] = [[9, 12, 6], [11, 17, 9], [13, 18, 10]];
+/// How long a leader may wait for its followers. Shorter than a commit's timeout, so its error is known.
+const REPLICATION_TIMEOUT_MS: i32 = 20_000;
+/// From this version on, requests name topics by ID, so a recreated topic is refused.
+const TOPIC_ID_VERSION: i16 = 13;
+/// The value of `acks` that waits for all in-sync replicas.
+const ALL_REPLICAS: i16 = -1;
+
+type Batches = Vec<(Destination, QueuedBatch)>;
+
+/// Runs until the producer is dropped. Connects whenever the broker has batches and no connection.
+pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
+    loop {
+        let address = shared
+            .next_work(|state| {
+                state
+                    .metadata
+                    .brokers
+                    .get(&broker)
+                    .filter(|_| state.queue.has_request(broker))
+                    .cloned()
+            })
+            .await;
+        match shared.connector.open(&address).await {
+            Ok(connection) => {
+                if let Err(fault) = Link::serve(&shared, broker, address, connection).await {
+                    shared.fail(fault);
+                }
+            }
+            Err(fault) if is_transient(&fault) => {
+                let state = &mut *shared.lock();
+                state.queue.unroute(broker);
+                state.stale_topics.extend(0..state.topics.len());
+                state.retry_after(fault);
+                shared.work.notify_waiters();
+            }
+            Err(fault) => shared.fail(fault),
+        }
+    }
+}
+
+struct Link<'a> {
+    shared: &'a Shared,
+    broker: i32,
+    address: Address,
+    version: i16,
+    window: usize,
+    throttled_until: watch::Sender<Instant>,
+}
+
+impl<'a> Link<'a> {
+    /// Uses a connection until it expires or is closed. Fails if a request is left without a response.
+    async fn serve(
+        shared: &'a Shared,
+        broker: i32,
+        address: Address,
+        connection: Connection,
+    ) -> Result<(), Fault> {
+        // A leader infers the version of the transaction protocol from that of the request.
+        let is_v2 = shared.lock().session.is_v2;
+        let version = connection.version::<ProduceRequest>(if is_v2 { &[13, 12] } else { &[8] })?;
+        let release = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ListOffsets]
+            .map(|key| connection.max_version(key));
+        let window =
+            if DEEP_WINDOW_RELEASES.contains(&release) { DEEP_WINDOW } else { STANDARD_WINDOW };
+        tracing::debug!(%address, version, window, "connected to a partition leader");
+        let link = Self {
+            shared,
+            broker,
+            address,
+            version,
+            window,
+            throttled_until: watch::Sender::new(connection.throttled_until),
+        };
+        let (in_flight, awaited) = mpsc::channel(window);
+        tokio::select! {
+            Err(fault) = link.send(connection.requests, in_flight) => Err(fault),
+            outcome = link.receive(connection.responses, awaited) => outcome,
+        }
+    }
+
+    async fn send(
+        &self,
+        mut requests: Requests,
+        in_flight: mpsc::Sender<Batches>,
+    ) -> Result<(), Fault> {
+        let can_send = |state: &State| {
+            state.queue.has_request(self.broker)
+                && state.unanswered.get(&self.broker).is_none_or(|count| *count < self.window)
+        };
+        while let Ok(place) = in_flight.reserve().await {
+            self.shared.next_work(|state| can_send(state).then_some(())).await;
+            let throttled_until = *self.throttled_until.borrow();
+            if throttled_until > Instant::now() {
+                pause_until(throttled_until).await;
+                continue;
+            }
+            if requests.is_expired_at(Instant::now()) {
+                break;
+            }
+            let (request, batches) =
+                self.shared.next_work(|state| Some(self.take_request(state))).await;
+            place.send(batches);
+            requests.send(&request, self.version).await?;
+        }
+        Ok(())
+    }
+
+    fn take_request(&self, state: &mut State) -> (ProduceRequest, Batches) {
+        let batches = state.queue.next_request(self.broker);
+        *state.unanswered.entry(self.broker).or_default() += 1;
+        let topics = batches.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(|of_topic| {
+            let partitions = of_topic.iter().map(|(to, batch)| {
+                PartitionProduceData::default()
+                    .with_index(to.partition)
+                    .with_records(Some(batch.bytes.clone()))
+            });
+            let name = &state.topics[of_topic[0].0.topic];
+            TopicProduceData::default()
+                .with_name(name.clone())
+                .with_topic_id(state.metadata.topic_id(name))
+                .with_partition_data(partitions.collect())
+        });
+        let request = ProduceRequest::default()
+            .with_transactional_id(Some(self.shared.transactional_id.clone()))
+            .with_acks(ALL_REPLICAS)
+            .with_timeout_ms(REPLICATION_TIMEOUT_MS)
+            .with_topic_data(topics.collect());
+        (request, batches)
+    }
+
+    async fn receive(
+        &self,
+        mut responses: Responses,
+        mut awaited: mpsc::Receiver<Batches>,
+    ) -> Result<(), Fault> {
+        loop {
+            let next = tokio::select! {
+                next = awaited.recv() => next,
+                () = responses.closed() => awaited.try_recv().ok(),
+            };
+            let Some(batches) = next else { return Ok(()) };
+            let response = self.response(&mut responses).await?;
+            let throttle_time = ProduceRequest::throttle_time(&response);
+            if throttle_time > Duration::ZERO {
+                self.throttled_until.send_replace(Instant::now() + throttle_time);
+            }
+            // After a failure, the remaining responses only tell when it is safe to abort.
+            if let Err(fault) = self.shared.check().and_then(|()| self.apply(&batches, &response)) {
+                self.shared.fail(fault);
+            }
+            self.shared.lock().unanswered.entry(self.broker).and_modify(|count| *count -= 1);
+            self.shared.progress.notify_all();
+            self.shared.work.notify_waiters();
+        }
+    }
+
+    /// Waits for the next response. The producer's caller has the timeout, which then names this broker.
+    async fn response(&self, responses: &mut Responses) -> Result<ProduceResponse, Fault> {
+        let mut response = std::pin::pin!(responses.receive::<ProduceRequest>(self.version));
+        let throttle_time = self.throttled_until.borrow().duration_since(Instant::now());
+        if let Ok(response) = timeout(throttle_time + RESPONSE_TIMEOUT, &mut response).await {
+            return response;
+        }
+        self.shared.lock().retry_after(self.shared.connector.no_response(&self.address));
+        response.await
+    }
+
+    fn apply(&self, batches: &Batches, response: &ProduceResponse) -> Result<(), Fault> {
+        let mut answers = BTreeMap::new();
+        for topic in &response.responses {
+            for it in &topic.partition_responses {
+                let answer =
+                    if it.error_code == 0 { Ok(it.base_offset) } else { Err(it.error_code) };
+                answers.insert((topic.topic_id, topic.name.clone(), it.index), answer);
+            }
+        }
+        for (to, batch) in batches {
+            let name = self.shared.lock().topics[to.topic].clone();
+            let key = match self.version >= TOPIC_ID_VERSION {
+                true => {
+                    (self.shared.lock().metadata.topic_id(&name), Default::default(), to.partition)
+                }
+                false => (Default::default(), name, to.partition),
+            };
+            let omitted = || {
+                Fault::new(
+                    FaultKind::TargetBusy,
+                    format!("target broker {}", self.address),
+                    "omitted a partition from its response",
+                )
+            };
+            self.shared.answer(*to, batch, answers.remove(&key).ok_or_else(omitted)?)?;
+        }
+        Ok(())
+    }
+}

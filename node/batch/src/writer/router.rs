@@ -1,0 +1,113 @@
+//! Finds the leaders of the partitions that have batches, and adds those partitions to the transaction.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use tidewire_node_core::delivery::send_queue::Destination;
+use tidewire_shared::Fault;
+use tokio::sync::Mutex;
+
+use super::coordinator::{AttemptError, Coordinator};
+use super::link;
+use super::state::Shared;
+use crate::connection::is_transient;
+
+/// Time for a new topic to reach the metadata of all brokers.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Router {
+    shared: Arc<Shared>,
+    /// The brokers that have a link.
+    links: BTreeSet<i32>,
+    /// Since when each round has met an unknown topic.
+    unknown_since: Option<Instant>,
+}
+
+/// Runs until the producer is dropped.
+pub(super) async fn run(shared: Arc<Shared>, coordinator: Arc<Mutex<Coordinator>>) {
+    let mut router =
+        Router { shared: Arc::clone(&shared), links: BTreeSet::new(), unknown_since: None };
+    loop {
+        if let Some(pause) = shared
+            .next_work(|state| (!state.queue.unrouted().is_empty()).then(|| state.take_pause()))
+            .await
+        {
+            tokio::time::sleep(pause).await;
+            // Errors during the pause need no second one.
+            shared.lock().take_pause();
+        }
+        match router.route(&mut *coordinator.lock().await).await {
+            Ok(()) => shared.work.notify_waiters(),
+            Err(AttemptError::Retry(fault)) => shared.lock().retry_after(fault),
+            Err(AttemptError::Fail(fault)) => shared.fail(fault),
+        }
+    }
+}
+
+impl Router {
+    async fn route(&mut self, coordinator: &mut Coordinator) -> Result<(), AttemptError> {
+        // After an abort, adding a partition would begin another transaction.
+        self.shared.check().map_err(AttemptError::Fail)?;
+        self.refresh_metadata(coordinator).await?;
+        let leaders = self.leaders().map_err(AttemptError::Fail)?;
+        let session = self.shared.lock().session;
+        if !session.is_v2 && !leaders.is_empty() {
+            let topics = Vec::from_iter(leaders.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(
+                |of_topic| {
+                    AddPartitionsToTxnTopic::default()
+                        .with_name(self.shared.lock().topics[of_topic[0].0.topic].clone())
+                        .with_partitions(of_topic.iter().map(|(to, _)| to.partition).collect())
+                },
+            ));
+            coordinator.add_partitions(session.producer, topics).await?;
+        }
+        let mut state = self.shared.lock();
+        for (to, broker) in leaders {
+            state.queue.route(to, broker);
+            if self.links.insert(broker) {
+                tokio::spawn(link::run(Arc::clone(&self.shared), broker));
+            }
+        }
+        Ok(())
+    }
+
+    async fn refresh_metadata(&self, coordinator: &mut Coordinator) -> Result<(), Fault> {
+        let stale = self.shared.lock().stale_topics.clone();
+        if stale.is_empty() {
+            return Ok(());
+        }
+        let names = stale.iter().map(|topic| self.shared.lock().topics[*topic].clone()).collect();
+        let metadata = coordinator.cluster.metadata(names).await?;
+        let mut state = self.shared.lock();
+        state.metadata.update(metadata);
+        state.stale_topics.retain(|topic| !stale.contains(topic));
+        Ok(())
+    }
+
+    /// Returns the unrouted partitions that have a leader. The others wait for the next round.
+    fn leaders(&mut self) -> Result<Vec<(Destination, i32)>, Fault> {
+        let (state, mut leaders) = (&mut *self.shared.lock(), Vec::new());
+        let unknown_since = self.unknown_since.take().unwrap_or_else(Instant::now);
+        for to in state.queue.unrouted().clone() {
+            match state.metadata.leader(&state.topics[to.topic], to.partition) {
+                Ok(leader) => leaders.push((to, leader.broker)),
+                Err(error) => {
+                    let fault = state.partition_fault(to, 0, &error);
+                    if error.is_unknown_topic() {
+                        self.unknown_since = Some(unknown_since);
+                    }
+                    if !is_transient(&fault)
+                        || self.unknown_since.is_some_and(|it| it.elapsed() > PROPAGATION_TIMEOUT)
+                    {
+                        return Err(fault);
+                    }
+                    state.stale_topics.insert(to.topic);
+                    state.retry_after(fault);
+                }
+            }
+        }
+        Ok(leaders)
+    }
+}

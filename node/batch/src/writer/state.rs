@@ -1,0 +1,239 @@
+//! What the producer's caller, router and links share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{TopicName, TransactionalId};
+use tidewire_kafka::producer::rejected_record;
+use tidewire_kafka::{Code, KafkaError, Side};
+use tidewire_node_core::delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::Notify;
+
+use super::accumulator::Label;
+use super::coordinator::Session;
+use crate::cluster::{Metadata, topic_name};
+use crate::connection::Connector;
+
+/// The first retry is quick, because the previous transaction's markers are the usual obstacle.
+const MIN_BACKOFF: Duration = Duration::from_millis(1);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug)]
+pub(super) struct QueuedBatch {
+    pub(super) bytes: Bytes,
+    pub(super) count: u32,
+    pub(super) label: Label,
+    /// 0 for a batch that the caller has built.
+    pub(super) largest_record: usize,
+}
+
+impl SealedBatch for QueuedBatch {
+    fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn count(&self) -> u32 {
+        self.count
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) session: Session,
+    pub(super) queue: SendQueue<QueuedBatch>,
+    pub(super) topics: Vec<TopicName>,
+    pub(super) metadata: Metadata,
+    /// Topics whose leaders must be looked up before a partition is routed.
+    pub(super) stale_topics: BTreeSet<usize>,
+    /// The number of Produce requests without a response, by broker. It includes lost ones.
+    pub(super) unanswered: BTreeMap<i32, usize>,
+    /// The latest error that is being retried, and whether the router has yet to pause for it.
+    obstacle: Option<Fault>,
+    needs_pause: bool,
+    backoff: Duration,
+    pub(super) acknowledged: Vec<(usize, Range<i64>)>,
+    pub(super) marked_offset: Option<i64>,
+    pub(super) oversized: Option<usize>,
+}
+
+impl State {
+    pub(super) fn add_topic(&mut self, name: &str) {
+        self.stale_topics.insert(self.topics.len());
+        self.topics.push(topic_name(name));
+    }
+
+    /// Prepares for the next transaction.
+    pub(super) fn reset(&mut self, session: Session) {
+        self.queue.end_transaction();
+        (self.session, self.obstacle, self.backoff) = (session, None, Duration::ZERO);
+    }
+
+    /// Notes an error that is retried.
+    pub(super) fn retry_after(&mut self, fault: Fault) {
+        tracing::debug!(%fault, "retrying a Kafka request");
+        (self.obstacle, self.needs_pause) = (Some(fault), true);
+    }
+
+    /// Returns how long to pause if there was an error since the last call.
+    pub(super) fn take_pause(&mut self) -> Option<Duration> {
+        std::mem::take(&mut self.needs_pause).then(|| {
+            self.backoff = (self.backoff * 3 / 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            self.backoff
+        })
+    }
+
+    pub(super) fn partition_fault(
+        &self,
+        to: Destination,
+        largest_record: usize,
+        error: &KafkaError,
+    ) -> Fault {
+        rejected_record(&self.topics[to.topic], to.partition.cast_unsigned(), largest_record, error)
+    }
+
+    fn order_fault(&self, to: Destination, error: OrderError) -> Fault {
+        let object =
+            format!("topic {}, partition {}", self.topics[to.topic].as_str(), to.partition);
+        Fault::new(FaultKind::TargetBusy, object, error)
+            .remedy("no action is needed; the task repeats the transaction")
+    }
+}
+
+/// Whether a request that a broker has answered with this error may be sent again.
+pub(super) fn is_retriable(error_code: i16) -> bool {
+    ResponseError::try_from_code(error_code).is_some_and(|error| match error {
+        ResponseError::ConcurrentTransactions => true,
+        // The same bytes would be refused again.
+        ResponseError::CorruptMessage => false,
+        _ => error.is_retriable(),
+    })
+}
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) connector: Arc<Connector>,
+    pub(super) transactional_id: TransactionalId,
+    state: Mutex<State>,
+    /// Wakes the router and the links.
+    pub(super) work: Notify,
+    /// Wakes the caller.
+    pub(super) progress: Condvar,
+    /// The first error that ends the producer. No batch is sent after it.
+    failure: OnceLock<Fault>,
+    queued_bytes: AtomicU64,
+}
+
+impl Shared {
+    pub(super) fn new(connector: Arc<Connector>, transactional_id: &str) -> Self {
+        let (state, work, progress, failure, queued_bytes) = Default::default();
+        let transactional_id = TransactionalId(transactional_id.to_owned().into());
+        Self { connector, transactional_id, state, work, progress, failure, queued_bytes }
+    }
+
+    pub(super) fn object(&self) -> String {
+        format!("producer {}", self.transactional_id.as_str())
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn push(&self, to: Destination, batch: QueuedBatch) {
+        self.queued_bytes.fetch_add(batch.size() as u64, Ordering::Relaxed);
+        self.lock().queue.push(to, batch);
+    }
+
+    /// Applies a broker's answer for one batch: its first offset, or an error code.
+    pub(super) fn answer(
+        &self,
+        to: Destination,
+        batch: &QueuedBatch,
+        answer: Result<i64, i16>,
+    ) -> Result<(), Fault> {
+        let state = &mut *self.lock();
+        let error_code = match answer {
+            Ok(offset) => {
+                let offsets =
+                    state.queue.accept(to, offset).map_err(|error| state.order_fault(to, error))?;
+                self.queued_bytes.fetch_sub(batch.size() as u64, Ordering::Relaxed);
+                state.acknowledged.extend(batch.label.tag.map(|tag| (tag, offsets)));
+                state.marked_offset = batch
+                    .label
+                    .marked
+                    .map(|it| offset.saturating_add(it.into()))
+                    .or(state.marked_offset);
+                return Ok(());
+            }
+            Err(error_code) => error_code,
+        };
+        let error = KafkaError::from_code(error_code);
+        if !(error.code == Code::OutOfOrderSequenceNumber && state.queue.follows_refusal(to)) {
+            let fault = state.partition_fault(to, batch.largest_record, &error);
+            if !is_retriable(error_code) {
+                let is_too_large =
+                    matches!(error.code, Code::MessageSizeTooLarge | Code::MessageBatchTooLarge);
+                state.oversized = is_too_large.then_some(batch.largest_record);
+                return Err(fault);
+            }
+            state.retry_after(fault);
+            state
+                .stale_topics
+                .extend((error.code != Code::ConcurrentTransactions).then_some(to.topic));
+        }
+        state.queue.refuse(to).map_err(|error| state.order_fault(to, error))
+    }
+
+    pub(super) fn fail(&self, fault: Fault) {
+        // The lock orders the failure with the caller's wait and with a link that takes a request.
+        let _state = self.lock();
+        self.failure.get_or_init(|| fault);
+        self.progress.notify_all();
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.get().is_some()
+    }
+
+    pub(super) fn check(&self) -> Result<(), Fault> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns the error for a timeout: its cause, if that is known.
+    pub(super) fn timed_out(&self, text: String) -> Fault {
+        let obstacle = self.lock().obstacle.clone();
+        obstacle.unwrap_or_else(|| {
+            KafkaError { code: Code::OperationTimedOut, text }.fault_at(Side::Target, self.object())
+        })
+    }
+
+    /// Blocks the caller, and returns whether `is_done` held within `timeout`.
+    pub(super) fn wait(&self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> bool {
+        let waited =
+            self.progress.wait_timeout_while(self.lock(), timeout, |state| !is_done(state));
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+    }
+
+    /// Waits on the I/O thread until `take` finds work. Never completes after a failure.
+    pub(super) async fn next_work<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            let notified = self.work.notified();
+            if let Some(work) = Some(self.lock())
+                .filter(|_| !self.has_failed())
+                .and_then(|mut state| take(&mut state))
+            {
+                return work;
+            }
+            notified.await;
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Turns a partition's fetched data into the steps of a copy, and paces them under rate limits.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use tidewire_shared::PartitionPosition;
+
+use crate::record_batch::{BatchError, CommittedFilter, RecordBatch};
+
+/// Committed records of one batch that have yet to be copied.
+#[derive(Clone, Debug)]
+pub struct BatchPart {
+    /// The batch.
+    pub batch: RecordBatch,
+    /// The offsets to copy. A broker returns whole batches, even if the position is inside one.
+    pub offsets: Range<i64>,
+    /// Whether the fetch returned no other records of the partition.
+    pub is_alone: bool,
+}
+
+/// What a fetch has found in a partition.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Records to copy.
+    Records(BatchPart),
+    /// Nothing below this position is left to copy.
+    Skip(PartitionPosition),
+    /// The partition has been read to its end, which is at this offset.
+    End(i64),
+}
+
+/// Steps in order, each with the index of its partition in the shard.
+pub type Steps = Vec<(usize, Step)>;
+
+/// Returns the steps for a partition's data, and advances `position` past them. If a batch cannot be
+/// read, they end before it.
+pub fn read_steps(
+    mut data: Bytes,
+    mut filter: CommittedFilter,
+    position: &mut PartitionPosition,
+) -> (Vec<Step>, Result<(), BatchError>) {
+    let (mut steps, mut skipped) = (Vec::new(), None);
+    let mut read_all = || {
+        while let Some(batch) = RecordBatch::take(&mut data)? {
+            let is_visible = filter.is_visible(&batch)?;
+            let offsets = batch.offsets().start.max(position.next)..batch.offsets().end;
+            if !offsets.is_empty() {
+                *position =
+                    PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
+                skipped = (!is_visible).then_some(*position);
+                steps.extend(is_visible.then_some(Step::Records(BatchPart {
+                    batch,
+                    offsets,
+                    is_alone: false,
+                })));
+            }
+        }
+        Ok(())
+    };
+    let outcome = read_all();
+    if let [Step::Records(only)] = steps.as_mut_slice() {
+        only.is_alone = true;
+    }
+    steps.extend(skipped.map(Step::Skip));
+    (steps, outcome)
+}
+
+/// Divides steps into groups of about `max_records` and `max_bytes`, because the throttle admits a
+/// group as a whole. Bytes are those of keys and values.
+#[must_use]
+pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
+    if max_records.or(max_bytes).is_none() {
+        return vec![steps];
+    }
+    let (mut groups, mut group, mut records, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+    for (slot, mut step) in steps {
+        // The delivery thread reports a batch that cannot be read.
+        if let Step::Records(BatchPart { batch, offsets, .. }) = &mut step
+            && let Ok(body) = batch.records()
+        {
+            for record in body.iter().flatten() {
+                if record.offset < offsets.start {
+                    continue;
+                }
+                if max_records.is_some_and(|max| records >= max)
+                    || max_bytes.is_some_and(|max| bytes >= max)
+                {
+                    let head = std::mem::replace(&mut offsets.start, record.offset)..record.offset;
+                    if !head.is_empty() {
+                        let part =
+                            BatchPart { batch: batch.clone(), offsets: head, is_alone: false };
+                        group.push((slot, Step::Records(part)));
+                    }
+                    groups.push(std::mem::take(&mut group));
+                    (records, bytes) = (0, 0);
+                }
+                (records, bytes) = (records + 1, bytes + record.size());
+            }
+        }
+        group.push((slot, step));
+    }
+    groups.push(group);
+    groups
+}

@@ -1,0 +1,126 @@
+//! Decides which batches a copy writes with their stored body. It encodes the records of all others again.
+
+use super::batch_read::BatchPart;
+use super::target_limits::{RecordShape, TargetLimits};
+use crate::record_batch::{BatchError, Codec, OutgoingBatch};
+
+/// A batch waits for the followers of a replicated partition, which makes it this much more costly.
+const REPLICATION_COST: usize = 5;
+/// The byte counter measures a partition's first batches up to this stored size, so that it is exact for
+/// small topics.
+const EXACT_BYTES: u64 = 1 << 20;
+/// After those, it decompresses one stored byte in this many.
+const SAMPLE_RATIO: u64 = 32;
+
+/// What decides whether a batch can be passed to a target partition.
+#[derive(Clone, Copy, Debug)]
+pub struct PassRules<'a> {
+    /// The settings of the target topic.
+    pub limits: &'a TargetLimits,
+    /// The codec that the task demands.
+    pub codec: Option<Codec>,
+    /// The task's limit for the key and value of a record.
+    pub record_limit: Option<u64>,
+    /// Whether a rate limit depends on the size of the records.
+    pub needs_exact_size: bool,
+    /// Whether the target topic has more than one replica.
+    pub is_replicated: bool,
+    /// Whether the open transaction already has records for the partition.
+    pub has_sent: bool,
+    /// Unix milliseconds.
+    pub now_ms: i64,
+}
+
+/// A batch that the target is expected to accept as it is.
+#[derive(Debug)]
+pub struct PassedBatch {
+    /// The batch.
+    pub batch: OutgoingBatch,
+    /// The size of its keys and values, measured or estimated.
+    pub bytes: u64,
+}
+
+/// Estimates the size of a partition's keys and values, which the header of a batch does not state.
+#[derive(Clone, Debug, Default)]
+pub struct SizeEstimate {
+    /// The stored size of all passed batches, and of the measured ones.
+    passed: u64,
+    measured: u64,
+    latest: Option<Sample>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    codec: Codec,
+    stored: u64,
+    bytes: u64,
+}
+
+impl SizeEstimate {
+    /// Returns `None` if the batch should be measured. One of another size may compress differently.
+    fn estimate(&self, codec: Codec, stored: u64) -> Option<u64> {
+        let is_similar =
+            |it: &Sample| it.codec == codec && (it.stored / 4..it.stored * 4).contains(&stored);
+        let sample = self.latest.filter(is_similar)?;
+        let is_due =
+            codec == Codec::None || self.measured < EXACT_BYTES + self.passed / SAMPLE_RATIO;
+        (!is_due).then(|| stored * sample.bytes / sample.stored)
+    }
+}
+
+impl PassRules<'_> {
+    /// Returns the batch to send, or `None` if its records must be checked and encoded one by one.
+    ///
+    /// # Errors
+    /// Fails if the records had to be read and are malformed.
+    pub fn pass(
+        &self,
+        part: &BatchPart,
+        sizes: &mut SizeEstimate,
+    ) -> Result<Option<PassedBatch>, BatchError> {
+        let (source, codec, stored) = (&part.batch, part.batch.codec(), part.batch.size() as u64);
+        let is_small = source.size() < self.merge_threshold(codec);
+        let is_passable = part.offsets == source.offsets()
+            && !(is_small && (self.has_sent || !part.is_alone))
+            && self.codec.is_none_or(|demanded| demanded == codec)
+            && stored <= self.limits.max_bytes()
+            && self.accepts(true, source.max_timestamp());
+        let Some(batch) = is_passable.then(|| source.to_outgoing()).flatten() else {
+            return Ok(None);
+        };
+        sizes.passed += stored;
+        let needs_records = is_small
+            || self.needs_exact_size
+            || self.record_limit.is_some()
+            || self.limits.depends_on_each_record();
+        if let Some(bytes) = sizes.estimate(codec, stored).filter(|_| !needs_records) {
+            return Ok(Some(PassedBatch { batch, bytes }));
+        }
+        let mut bytes = 0;
+        for record in source.records()?.iter() {
+            let record = record?;
+            let is_too_large = self.record_limit.is_some_and(|limit| record.size() > limit);
+            if is_too_large || !self.accepts(record.key.is_some(), record.timestamp) {
+                return Ok(None);
+            }
+            bytes += record.size();
+        }
+        sizes.measured = (sizes.measured).min(EXACT_BYTES + sizes.passed / SAMPLE_RATIO) + stored;
+        sizes.latest = Some(Sample { codec, stored, bytes });
+        Ok(Some(PassedBatch { batch, bytes }))
+    }
+
+    fn accepts(&self, has_key: bool, timestamp: i64) -> bool {
+        self.limits.check(RecordShape { bytes: 0, has_key, timestamp }, self.now_ms).is_none()
+    }
+
+    /// Returns the stored size below which compressing a batch's records again costs less than a request.
+    fn merge_threshold(&self, codec: Codec) -> usize {
+        let bytes = match codec {
+            Codec::None | Codec::Lz4 | Codec::Snappy => 24 << 10,
+            Codec::Zstd => 4 << 10,
+            Codec::Gzip => 1 << 10,
+        };
+        if self.is_replicated { bytes * REPLICATION_COST } else { bytes }
+    }
+}

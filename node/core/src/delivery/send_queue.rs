@@ -1,0 +1,261 @@
+//! Orders the batches of a transaction on their way to the brokers, with any number in flight.
+//!
+//! A broker remembers only a producer's last five batches, so a deep window cannot rely on it to discard
+//! repeats. These rules take its place (docs/adr/0038-write-whole-batches.md):
+//!
+//! 1. A request has one batch per partition. Of two, a broker drops the first and reports success.
+//! 2. After a refusal, the partition waits for its other responses, then resends unchanged and in order.
+//! 3. A batch that is accepted after a refused one fails the transaction.
+//! 4. The transaction may commit only when every batch is acknowledged with a rising offset.
+//!
+//! The caller fails the transaction if a request gets no response.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+/// A request takes no further partition once it has this size, because brokers read it into memory.
+const REQUEST_BYTES: usize = 1 << 20;
+
+/// A partition of one of a producer's topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Destination {
+    /// Index of the topic in the producer.
+    pub topic: usize,
+    /// The partition number.
+    pub partition: i32,
+}
+
+/// A batch with its sequence number.
+pub trait SealedBatch: Clone {
+    /// Returns the size in bytes.
+    fn size(&self) -> usize;
+    /// Returns the number of records.
+    fn count(&self) -> u32;
+}
+
+/// A response after which the partition may not hold the transaction's records once and in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OrderError {
+    /// A partition that has no state for the producer accepts any sequence number.
+    #[error("the broker accepted a batch after it had refused an earlier one")]
+    Overtaken,
+    /// The log was truncated or replaced.
+    #[error("the broker stored a batch at an offset that an earlier batch had")]
+    OffsetReused,
+    /// No batch of the partition was in flight.
+    #[error("the broker responded for a batch that was not sent")]
+    NotSent,
+}
+
+/// The next sequence number of each partition, within one producer epoch.
+#[derive(Debug, Default)]
+pub struct Sequences(BTreeMap<Destination, i32>);
+
+impl Sequences {
+    /// Returns the sequence number for a batch of `count` records. The numbers wrap around to 0.
+    pub fn assign(&mut self, to: Destination, count: u32) -> i32 {
+        let next = self.0.entry(to).or_default();
+        std::mem::replace(next, next.wrapping_add_unsigned(count) & i32::MAX)
+    }
+}
+
+/// The unacknowledged batches of one partition.
+#[derive(Clone, Debug, Hash)]
+struct Window<B> {
+    batches: VecDeque<B>,
+    /// How many of the first batches were sent to `leader`, and how many of those it refused.
+    sent: usize,
+    refused: usize,
+    leader: Option<i32>,
+    /// Whether the partition is in its leader's list of ready partitions.
+    is_listed: bool,
+}
+
+/// The unacknowledged batches of a transactional producer.
+#[derive(Clone, Debug, Hash)]
+pub struct SendQueue<B> {
+    /// The partitions of the open transaction.
+    windows: BTreeMap<Destination, Window<B>>,
+    /// Partitions that have batches and need a leader.
+    unrouted: BTreeSet<Destination>,
+    /// For each broker, the partitions that can send a batch. They take turns.
+    ready: BTreeMap<i32, VecDeque<Destination>>,
+    /// The offset after each partition's last acknowledged batch, across transactions.
+    ends: BTreeMap<Destination, i64>,
+    records: u32,
+}
+
+impl<B> Default for SendQueue<B> {
+    fn default() -> Self {
+        let (windows, unrouted, ready, ends) = Default::default();
+        Self { windows, unrouted, ready, ends, records: 0 }
+    }
+}
+
+impl<B: SealedBatch> SendQueue<B> {
+    /// Appends a batch to its partition.
+    pub fn push(&mut self, to: Destination, batch: B) {
+        self.records += batch.count();
+        let empty = || Window {
+            batches: VecDeque::new(),
+            sent: 0,
+            refused: 0,
+            leader: None,
+            is_listed: false,
+        };
+        self.windows.entry(to).or_insert_with(empty).batches.push_back(batch);
+        self.update(to);
+    }
+
+    /// Returns the number of unacknowledged records. The transaction may commit when it is 0.
+    #[must_use]
+    pub fn records(&self) -> u32 {
+        self.records
+    }
+
+    /// Returns the partitions that wait for [`Self::route`]: those that are new to the transaction, and
+    /// those that must resend.
+    #[must_use]
+    pub fn unrouted(&self) -> &BTreeSet<Destination> {
+        &self.unrouted
+    }
+
+    /// Names the leader of an unrouted partition.
+    pub fn route(&mut self, to: Destination, leader: i32) {
+        if let Some(window) = self.windows.get_mut(&to).filter(|_| self.unrouted.remove(&to)) {
+            window.leader = Some(leader);
+            self.update(to);
+        }
+    }
+
+    /// Takes back the partitions of a broker that cannot be reached and has no request in flight.
+    pub fn unroute(&mut self, broker: i32) {
+        for to in self.ready.get(&broker).cloned().unwrap_or_default() {
+            self.rewind(to);
+        }
+    }
+
+    /// Returns whether [`Self::next_request`] has a batch for the broker.
+    #[must_use]
+    pub fn has_request(&self, broker: i32) -> bool {
+        self.ready.get(&broker).is_some_and(|ready| !ready.is_empty())
+    }
+
+    /// Returns the batches of a broker's next request, sorted by partition.
+    pub fn next_request(&mut self, broker: i32) -> Vec<(Destination, B)> {
+        let (mut request, mut bytes) = (Vec::new(), 0);
+        while bytes < REQUEST_BYTES
+            && let Some(to) = self.ready.get_mut(&broker).and_then(VecDeque::pop_front)
+            && let Some(window) = self.windows.get_mut(&to)
+        {
+            let batch = window.batches[window.sent].clone();
+            (window.sent, window.is_listed) = (window.sent + 1, false);
+            bytes += batch.size();
+            request.push((to, batch));
+        }
+        request.iter().for_each(|(to, _)| self.update(*to));
+        request.sort_unstable_by_key(|(to, _)| *to);
+        request
+    }
+
+    /// Handles the acceptance of a partition's oldest unanswered batch, and returns its offsets.
+    ///
+    /// # Errors
+    /// The transaction must not commit after an error.
+    pub fn accept(&mut self, to: Destination, offset: i64) -> Result<Range<i64>, OrderError> {
+        let end = self.ends.get(&to).copied().unwrap_or(0);
+        let window = self.unanswered(to)?;
+        if window.refused > 0 {
+            return Err(OrderError::Overtaken);
+        }
+        if offset < end {
+            return Err(OrderError::OffsetReused);
+        }
+        let count = window.batches.pop_front().ok_or(OrderError::NotSent)?.count();
+        window.sent -= 1;
+        let offsets = offset..offset.saturating_add(count.into());
+        self.records -= count;
+        self.ends.insert(to, offsets.end);
+        self.update(to);
+        Ok(offsets)
+    }
+
+    /// Handles the refusal of a partition's oldest unanswered batch.
+    ///
+    /// # Errors
+    /// The transaction must not commit after an error.
+    pub fn refuse(&mut self, to: Destination) -> Result<(), OrderError> {
+        let window = self.unanswered(to)?;
+        window.refused += 1;
+        if window.refused == window.sent {
+            self.rewind(to)
+        } else {
+            self.unlist(to)
+        }
+        Ok(())
+    }
+
+    /// Whether an earlier batch of the partition was refused, which explains a gap in the sequence.
+    #[must_use]
+    pub fn follows_refusal(&self, to: Destination) -> bool {
+        self.windows.get(&to).is_some_and(|window| window.refused > 0)
+    }
+
+    /// Forgets the partitions of a committed transaction.
+    pub fn end_transaction(&mut self) {
+        self.windows.retain(|_, window| !window.batches.is_empty());
+    }
+
+    fn unanswered(&mut self, to: Destination) -> Result<&mut Window<B>, OrderError> {
+        self.windows.get_mut(&to).filter(|it| it.sent > it.refused).ok_or(OrderError::NotSent)
+    }
+
+    /// Has a partition without unanswered batches begin again with its first.
+    fn rewind(&mut self, to: Destination) {
+        self.unlist(to);
+        if let Some(window) = self.windows.get_mut(&to) {
+            (window.sent, window.refused, window.leader) = (0, 0, None);
+        }
+        self.update(to);
+    }
+
+    fn unlist(&mut self, to: Destination) {
+        if let Some(window) = self.windows.get_mut(&to)
+            && std::mem::take(&mut window.is_listed)
+            && let Some(ready) = window.leader.and_then(|leader| self.ready.get_mut(&leader))
+            && let Some(index) = ready.iter().position(|listed| *listed == to)
+        {
+            ready.remove(index);
+        }
+    }
+
+    /// Lists a partition as unrouted or as ready, if it is either.
+    fn update(&mut self, to: Destination) {
+        let Some(window) = self.windows.get_mut(&to) else { return };
+        // The producer's first batch travels alone, because the broker could not tell if it were overtaken.
+        let may_send = window.refused == 0 && (window.sent == 0 || self.ends.contains_key(&to));
+        if window.is_listed || window.sent == window.batches.len() || !may_send {
+            return;
+        }
+        match window.leader {
+            Some(leader) => {
+                window.is_listed = true;
+                self.ready.entry(leader).or_default().push_back(to);
+            }
+            None => drop(self.unrouted.insert(to)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_numbers_wrap_around_to_zero() {
+        let (mut sequences, to) = (Sequences::default(), Destination { topic: 0, partition: 0 });
+        let assigned =
+            [i32::MAX.cast_unsigned() - 1, 5, 1].map(|count| sequences.assign(to, count));
+        assert_eq!(assigned, [0, i32::MAX - 1, 3]);
+    }
+}

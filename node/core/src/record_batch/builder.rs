@@ -1,0 +1,142 @@
+//! Encodes records into a batch.
+
+use super::{BatchError, Codec, HEADER_BYTES, Header, MAGIC, OutgoingBatch, field, write};
+
+/// The records of one batch, before compression.
+#[derive(Debug)]
+pub struct BatchBuilder {
+    /// Room for the header, then the records.
+    bytes: Vec<u8>,
+    max_bytes: usize,
+    count: i32,
+    base_timestamp: i64,
+    max_timestamp: i64,
+}
+
+impl BatchBuilder {
+    /// Begins a batch that grows to `max_bytes` before compression, or to its first record.
+    #[must_use]
+    pub fn new(max_bytes: usize) -> Self {
+        Self {
+            bytes: vec![0; HEADER_BYTES],
+            max_bytes,
+            count: 0,
+            base_timestamp: 0,
+            max_timestamp: -1,
+        }
+    }
+
+    /// Returns the memory in use, in bytes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Returns the number of records.
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.count.cast_unsigned()
+    }
+
+    /// Appends a record. Returns `false` if it does not fit.
+    #[must_use]
+    pub fn push<'a>(
+        &mut self,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: impl Iterator<Item = Header<'a>> + Clone,
+    ) -> bool {
+        if self.count == 0 {
+            self.base_timestamp = timestamp;
+        }
+        let deltas = [timestamp.wrapping_sub(self.base_timestamp), self.count.into()];
+        let (header_count, header_bytes) =
+            headers.clone().fold((0, 0), |(count, bytes), (name, value)| {
+                (count + 1, bytes + nullable_size(Some(name)) + nullable_size(value))
+            });
+        let size = 1
+            + deltas.map(varint_size).iter().sum::<usize>()
+            + nullable_size(key)
+            + nullable_size(value)
+            + varint_size(header_count)
+            + header_bytes;
+        let out = &mut self.bytes;
+        let end = out.len() + varint_size(size as i64) + size;
+        if self.count > 0 && end > self.max_bytes {
+            return false;
+        }
+        if end > out.capacity() {
+            out.reserve_exact((2 * out.capacity()).min(self.max_bytes).max(end) - out.len());
+        }
+        put_varint(out, size as i64);
+        // Records have no attributes.
+        out.push(0);
+        deltas.into_iter().for_each(|delta| put_varint(out, delta));
+        put_nullable(out, key);
+        put_nullable(out, value);
+        put_varint(out, header_count);
+        for (name, value) in headers {
+            put_nullable(out, Some(name));
+            put_nullable(out, value);
+        }
+        self.count += 1;
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+        true
+    }
+
+    /// Compresses the records, unless that would enlarge them.
+    ///
+    /// # Errors
+    /// Fails if the batch is too large for its length field.
+    pub fn finish(self, codec: Codec) -> Result<OutgoingBatch, BatchError> {
+        let mut compressed = vec![0; HEADER_BYTES];
+        let is_smaller = codec != Codec::None
+            && codec.compress(&self.bytes[HEADER_BYTES..], &mut compressed).is_ok()
+            && compressed.len() < self.bytes.len();
+        let (mut bytes, codec) =
+            if is_smaller { (compressed, codec) } else { (self.bytes, Codec::None) };
+        let length =
+            i32::try_from(bytes.len() - field::LEADER_EPOCH).map_err(|_| BatchError::TooLarge)?;
+        write(&mut bytes, field::LENGTH, length.to_be_bytes());
+        write(&mut bytes, field::MAGIC, [MAGIC]);
+        write(&mut bytes, field::ATTRIBUTES, (codec as u16).to_be_bytes());
+        write(&mut bytes, field::LAST_OFFSET_DELTA, (self.count - 1).to_be_bytes());
+        write(&mut bytes, field::BASE_TIMESTAMP, self.base_timestamp.to_be_bytes());
+        write(&mut bytes, field::MAX_TIMESTAMP, self.max_timestamp.to_be_bytes());
+        write(&mut bytes, field::COUNT, self.count.to_be_bytes());
+        bytes.shrink_to_fit();
+        Ok(OutgoingBatch(bytes))
+    }
+}
+
+#[inline]
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)).cast_unsigned()
+}
+
+#[inline]
+fn varint_size(value: i64) -> usize {
+    (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+#[inline]
+fn nullable_size(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| varint_size(bytes.len() as i64) + bytes.len())
+}
+
+#[inline]
+fn put_varint(out: &mut Vec<u8>, value: i64) {
+    let mut rest = zigzag(value);
+    while rest >= 0x80 {
+        out.push(rest.to_le_bytes()[0] | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest.to_le_bytes()[0]);
+}
+
+#[inline]
+fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    put_varint(out, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    out.extend_from_slice(bytes.unwrap_or_default());
+}

@@ -1,0 +1,118 @@
+//! Compresses and decompresses the body of a batch.
+
+use std::borrow::Cow;
+use std::io::{self, Read, Write as _};
+
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use tidewire_shared::spec::Compression;
+
+use super::BatchError;
+
+/// Bounds decompression. It leaves room for the largest record that a task may write.
+pub(super) const MAX_BODY_BYTES: usize = 272 << 20;
+
+/// The Java client writes Snappy in blocks, after this text and two version numbers. librdkafka writes a
+/// single block without framing.
+const SNAPPY_JAVA_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const SNAPPY_JAVA_HEADER_BYTES: usize = 16;
+
+/// A compression codec, with its number in a batch's attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
+#[repr(u16)]
+pub enum Codec {
+    /// No compression.
+    None = 0,
+    /// gzip.
+    Gzip = 1,
+    /// Snappy.
+    Snappy = 2,
+    /// LZ4.
+    Lz4 = 3,
+    /// Zstandard.
+    Zstd = 4,
+}
+
+impl Codec {
+    /// Returns the codec that a task's setting names, if it names one.
+    #[must_use]
+    pub fn named(compression: Compression) -> Option<Self> {
+        match compression {
+            Compression::None => Some(Self::None),
+            Compression::Gzip => Some(Self::Gzip),
+            Compression::Snappy => Some(Self::Snappy),
+            Compression::Lz4 => Some(Self::Lz4),
+            Compression::Zstd => Some(Self::Zstd),
+            Compression::Keep => None,
+        }
+    }
+
+    /// Appends the compressed `body` to `out`, with the codec's default level.
+    pub(super) fn compress(self, body: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::None => out.write_all(body),
+            Self::Gzip => {
+                let mut encoder =
+                    flate2::write::GzEncoder::new(out, flate2::Compression::default());
+                encoder.write_all(body)?;
+                encoder.try_finish()
+            }
+            Self::Snappy => out.write_all(&snap::raw::Encoder::new().compress_vec(body)?),
+            Self::Lz4 => {
+                // Brokers and consumers allocate one block for each batch that they read.
+                let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+                let mut encoder = FrameEncoder::with_frame_info(frame, out);
+                encoder.write_all(body)?;
+                Ok(encoder.try_finish()?)
+            }
+            Self::Zstd => {
+                out.write_all(&zstd::bulk::compress(body, zstd::DEFAULT_COMPRESSION_LEVEL)?)
+            }
+        }
+    }
+
+    pub(super) fn decompress(self, body: &[u8]) -> Result<Cow<'_, [u8]>, BatchError> {
+        let mut out = Vec::new();
+        match self {
+            Self::None => return Ok(Cow::Borrowed(body)),
+            Self::Gzip => read_bounded(flate2::bufread::MultiGzDecoder::new(body), &mut out)?,
+            Self::Lz4 => read_bounded(FrameDecoder::new(body), &mut out)?,
+            Self::Zstd => {
+                read_bounded(zstd::Decoder::with_buffer(body).map_err(malformed)?, &mut out)?
+            }
+            Self::Snappy if body.starts_with(SNAPPY_JAVA_MAGIC) => {
+                let mut blocks = body.get(SNAPPY_JAVA_HEADER_BYTES..).unwrap_or_default();
+                while let Some((length, rest)) = blocks.split_first_chunk() {
+                    let split = rest.split_at_checked(u32::from_be_bytes(*length) as usize);
+                    let (block, rest) = split.ok_or(BatchError::Malformed)?;
+                    read_snappy_block(block, &mut out)?;
+                    blocks = rest;
+                }
+            }
+            Self::Snappy => read_snappy_block(body, &mut out)?,
+        }
+        Ok(Cow::Owned(out))
+    }
+}
+
+fn read_bounded(decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
+    let size = decoder.take(MAX_BODY_BYTES as u64 + 1).read_to_end(out).map_err(malformed)?;
+    if size > MAX_BODY_BYTES { Err(BatchError::TooLarge) } else { Ok(()) }
+}
+
+fn read_snappy_block(block: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
+    /// An element of three bytes yields at most 64.
+    const MAX_RATIO: usize = 22;
+    let (start, size) = (out.len(), snap::raw::decompress_len(block).map_err(malformed)?);
+    if size > block.len() * MAX_RATIO {
+        return Err(BatchError::Malformed);
+    }
+    if start + size > MAX_BODY_BYTES {
+        return Err(BatchError::TooLarge);
+    }
+    out.resize(start + size, 0);
+    snap::raw::Decoder::new().decompress(block, &mut out[start..]).map(drop).map_err(malformed)
+}
+
+fn malformed(_: impl std::error::Error) -> BatchError {
+    BatchError::Malformed
+}

@@ -1,0 +1,58 @@
+//! Decides which fetched batches a `read_committed` consumer sees.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{BatchError, CONTROL, RecordBatch, TRANSACTIONAL, field};
+
+/// The type in the key of a control record that aborts a transaction. It follows a 16-bit version.
+const ABORT_TYPE: [u8; 2] = [0, 0];
+
+/// An aborted transaction, as a fetch response lists it. It ends at its producer's next abort marker.
+#[derive(Clone, Copy, Debug)]
+pub struct AbortedTransaction {
+    /// The producer ID.
+    pub producer: i64,
+    /// The offset of the transaction's first record.
+    pub first_offset: i64,
+}
+
+/// Filters the batches of one partition in one fetch response.
+#[derive(Debug)]
+pub struct CommittedFilter {
+    /// Transactions that have not begun yet, the earliest last.
+    upcoming: Vec<AbortedTransaction>,
+    aborting_producers: BTreeSet<i64>,
+}
+
+impl CommittedFilter {
+    /// Creates a filter from the response's list, which may have any order.
+    #[must_use]
+    pub fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
+        aborted.sort_by_key(|it| Reverse(it.first_offset));
+        Self { upcoming: aborted, aborting_producers: BTreeSet::new() }
+    }
+
+    /// Returns whether the next batch has committed records.
+    ///
+    /// # Errors
+    /// Fails if a transaction marker is malformed.
+    pub fn is_visible(&mut self, batch: &RecordBatch) -> Result<bool, BatchError> {
+        while let Some(begun) = self.upcoming.pop_if(|it| it.first_offset < batch.offsets().end) {
+            self.aborting_producers.insert(begun.producer);
+        }
+        let producer = batch.long(field::PRODUCER_ID);
+        if batch.count() == 0 {
+            return Ok(false);
+        }
+        if !batch.has(CONTROL) {
+            return Ok(!(batch.has(TRANSACTIONAL) && self.aborting_producers.contains(&producer)));
+        }
+        let records = batch.records()?;
+        let marker = records.iter().next().transpose()?;
+        if marker.and_then(|it| it.key?.get(2..4)).ok_or(BatchError::Malformed)? == ABORT_TYPE {
+            self.aborting_producers.remove(&producer);
+        }
+        Ok(false)
+    }
+}

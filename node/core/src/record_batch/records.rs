@@ -1,0 +1,118 @@
+//! Reads the records in the body of a batch, without copying them.
+
+use std::borrow::Cow;
+
+use super::{BatchError, RecordBatch, field};
+
+/// The name and value of a record header.
+pub type Header<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// The decompressed body of a batch.
+#[derive(Debug)]
+pub struct Records<'a> {
+    pub(super) batch: &'a RecordBatch,
+    pub(super) body: Cow<'a, [u8]>,
+}
+
+/// A record as a consumer sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchRecord<'a> {
+    /// The offset.
+    pub offset: i64,
+    /// Unix milliseconds, or -1.
+    pub timestamp: i64,
+    /// The key. A null key differs from an empty one.
+    pub key: Option<&'a [u8]>,
+    /// `None` is a tombstone.
+    pub value: Option<&'a [u8]>,
+    /// The headers.
+    pub headers: RecordHeaders<'a>,
+}
+
+impl BatchRecord<'_> {
+    /// Returns the combined size of the key and value in bytes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        (self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len)) as u64
+    }
+}
+
+/// The encoded headers of a record, which are known to be valid.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecordHeaders<'a>(&'a [u8]);
+
+impl<'a> RecordHeaders<'a> {
+    /// Iterates over the headers in order.
+    pub fn iter(self) -> impl Iterator<Item = Header<'a>> + Clone {
+        let mut rest = self.0;
+        std::iter::from_fn(move || header(&mut rest))
+    }
+}
+
+impl Records<'_> {
+    /// Iterates over the records. An error is the last item; it also reports a body with more or fewer
+    /// records than the header counts.
+    pub fn iter(&self) -> impl Iterator<Item = Result<BatchRecord<'_>, BatchError>> {
+        let (mut rest, mut remaining) = (&*self.body, self.batch.count());
+        let mut offsets = self.batch.offsets();
+        let (base_offset, base_timestamp) = (offsets.start, self.batch.long(field::BASE_TIMESTAMP));
+        let append_time = self.batch.has_log_append_time().then(|| self.batch.max_timestamp());
+        std::iter::from_fn(move || {
+            if remaining == 0 && rest.is_empty() {
+                return None;
+            }
+            let next = record(&mut rest, base_offset, base_timestamp);
+            let Some(next) = next.filter(|it| remaining > 0 && offsets.contains(&it.offset)) else {
+                (rest, remaining) = (&[], 0);
+                return Some(Err(BatchError::Malformed));
+            };
+            (offsets.start, remaining) = (next.offset + 1, remaining - 1);
+            Some(Ok(BatchRecord { timestamp: append_time.unwrap_or(next.timestamp), ..next }))
+        })
+    }
+
+    /// Returns the combined size of all keys and values in bytes.
+    ///
+    /// # Errors
+    /// Fails if a record is malformed.
+    pub fn size(&self) -> Result<u64, BatchError> {
+        self.iter().map(|record| Ok(record?.size())).sum()
+    }
+}
+
+fn record<'a>(
+    body: &mut &'a [u8],
+    base_offset: i64,
+    base_timestamp: i64,
+) -> Option<BatchRecord<'a>> {
+    let (_attributes, mut rest) = nullable(body)??.split_first()?;
+    let timestamp = base_timestamp.wrapping_add(varint(&mut rest)?);
+    let offset = base_offset.checked_add(varint(&mut rest)?)?;
+    let (key, value) = (nullable(&mut rest)?, nullable(&mut rest)?);
+    let count = usize::try_from(varint(&mut rest)?).ok()?;
+    let headers = RecordHeaders(rest);
+    (0..count).try_for_each(|_| header(&mut rest).map(drop))?;
+    rest.is_empty().then_some(BatchRecord { offset, timestamp, key, value, headers })
+}
+
+fn header<'a>(rest: &mut &'a [u8]) -> Option<Header<'a>> {
+    Some((nullable(rest)??, nullable(rest)?))
+}
+
+/// Reads bytes after their length. A negative length is null.
+fn nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    let Ok(length) = usize::try_from(varint(rest)?) else { return Some(None) };
+    rest.split_off(..length).map(Some)
+}
+
+fn varint(rest: &mut &[u8]) -> Option<i64> {
+    let mut zigzag = 0_u64;
+    for shift in (0..64).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        zigzag |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+        }
+    }
+    None
+}

@@ -1,0 +1,165 @@
+//! Tests the rules that only the clients of the batch path have.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidewire_batch::{Fallback, Fetcher};
+use tidewire_kafka::topics::Topics;
+use tidewire_kafka::{SourcePartition, Transactional};
+use tidewire_node_core::copy::batch_read::Step;
+use tidewire_shared::{Fault, FaultKind};
+use tidewire_testbed::proxy::{EndTxnFault, Ending};
+use tidewire_testbed::servers::Kafka;
+
+use crate::broker::{
+    PRODUCERS, REQUEST_TIMEOUT, batch_producer, broker, fresh_topic, proxied_broker, settings,
+    unique_name, values,
+};
+use crate::source::{POLL_TIMEOUT, fast_limits, from, source};
+use crate::source_faults::topic_with_records;
+
+const PRODUCE: i16 = 0;
+
+pub(crate) fn fetcher_at(kafka: &Kafka, position: SourcePartition) -> Fetcher {
+    let topics = Arc::new(Topics::new(&source(kafka)).expect("topics"));
+    Fetcher::open(&source(kafka), &fast_limits(), &[position], topics, &Fallback::default())
+        .expect("fetcher")
+}
+
+/// Returns the number of records up to the end of the partition.
+pub(crate) fn fetch_to_end(fetcher: &mut Fetcher) -> Result<i64, Fault> {
+    let (mut records, deadline) = (0, Instant::now() + 3 * REQUEST_TIMEOUT);
+    loop {
+        assert!(Instant::now() < deadline, "no end after {records} records");
+        for (_, step) in fetcher.next(POLL_TIMEOUT)? {
+            match step {
+                Step::Records(part) => records += part.offsets.end - part.offsets.start,
+                Step::Skip(_) => {}
+                Step::End(_) => return Ok(records),
+            }
+        }
+    }
+}
+
+/// Begins a transaction, and sends each value in a batch of its own without waiting.
+fn send(producer: &mut dyn Transactional, topic: &str, values: &[impl AsRef<str>]) {
+    let handle = producer.topic(topic);
+    producer.begin().expect("begin");
+    for value in values {
+        producer.send(&handle, 0, None, value.as_ref().as_bytes(), &[]).expect("send");
+        // The commit reports any error.
+        drop(producer.flush(Duration::ZERO));
+    }
+}
+
+fn commit(
+    producer: &mut dyn Transactional,
+    topic: &str,
+    values: &[impl AsRef<str>],
+) -> Result<(), Fault> {
+    send(producer, topic, values);
+    producer.commit(REQUEST_TIMEOUT).outcome
+}
+
+/// The first refusal meets a partition without producer state, and the second a deep window.
+#[test]
+fn refused_batch_is_resent_before_the_later_ones() {
+    let (proxy, kafka) = &*proxied_broker();
+    let topic = format!("{}.refused", unique_name("topic"));
+    kafka.create_topic(&topic, 1, &[]).expect("topic");
+    let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
+    let (unknown, expected) =
+        (topic.to_uppercase(), Vec::from_iter((0..80).map(|it| it.to_string())));
+    proxy.rewrite_responses(PRODUCE, unknown.as_bytes(), topic.as_bytes());
+    for half in expected.chunks(40) {
+        let before = proxy.requests(PRODUCE);
+        proxy.rewrite_next_request(PRODUCE, topic.as_bytes(), unknown.as_bytes());
+        assert_eq!(commit(&mut producer, &topic, half), Ok(()));
+        let resent = proxy.requests(PRODUCE) - before - 40;
+        assert!(resent > if half[0] == "0" { 0 } else { 5 }, "{resent} batches were sent again");
+    }
+    assert_eq!(values(kafka, &topic), expected);
+}
+
+#[test]
+fn one_request_carries_all_partitions_of_a_broker() {
+    let (proxy, kafka) = &*proxied_broker();
+    let topics = [fresh_topic(kafka, 3), fresh_topic(kafka, 3)];
+    let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
+    let before = proxy.requests(PRODUCE);
+    producer.begin().expect("begin");
+    for (topic, partition) in topics.iter().flat_map(|topic| [0, 1, 2].map(|it| (topic, it))) {
+        let handle = producer.topic(topic);
+        producer.send(&handle, partition, None, b"v", &[]).expect("send");
+    }
+    assert!(producer.commit(REQUEST_TIMEOUT).clean);
+    assert_eq!((proxy.requests(PRODUCE) - before, values(kafka, &topics[1]).len()), (1, 3));
+}
+
+#[test]
+fn unanswered_end_txn_is_not_repeated() {
+    let (proxy, kafka) = &*proxied_broker();
+    let (topic, id, earlier) = (fresh_topic(kafka, 1), unique_name("id"), proxy.events().len());
+    let mut first = batch_producer(&settings(kafka), &id);
+    proxy.arm(EndTxnFault::CutAndForwardLate(Duration::from_secs(2)), Ending::Commit);
+    assert!(commit(&mut first, &topic, &["first"]).is_err() && first.is_unusable());
+    let mut second = batch_producer(&settings(kafka), &id);
+    send(&mut second, &topic, &["second"]);
+    second.wait_for_delivery(REQUEST_TIMEOUT).expect("delivered");
+    assert_eq!(
+        proxy.wait_events(earlier + 1, REQUEST_TIMEOUT).expect("forwarded")[earlier].repeated,
+        0
+    );
+    assert!(second.abort(REQUEST_TIMEOUT).clean);
+    assert!(!values(kafka, &topic).contains(&"second".to_owned()));
+}
+
+#[test]
+fn throttle_time_delays_the_next_request() {
+    let (proxy, kafka) = &*proxied_broker();
+    let topic = fresh_topic(kafka, 1);
+    let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
+    // The throttle time, here 2,048 ms, follows a null error message. The broker itself does not pause.
+    proxy.rewrite_responses(PRODUCE, &[0, 255, 255, 0, 0, 0, 0], &[0, 255, 255, 0, 0, 8, 0]);
+    let started = Instant::now();
+    assert_eq!(commit(&mut producer, &topic, &["first", "second"]), Ok(()));
+    proxy.stop_rewriting(PRODUCE);
+    assert!(started.elapsed() > Duration::from_secs(2));
+}
+
+/// librdkafka uses transactions v1 on this broker, and the batch path v2.
+#[test]
+fn producers_of_both_paths_fence_and_continue_each_other() {
+    let kafka = broker();
+    let (topic, id) = (fresh_topic(kafka, 1), unique_name("id"));
+    let mut previous: Option<Box<dyn Transactional>> = None;
+    for create in PRODUCERS.repeat(2) {
+        let mut producer = create(&settings(kafka), &id);
+        assert!(previous.is_none_or(|mut it| it.commit(REQUEST_TIMEOUT).outcome.is_err()));
+        for _ in 0..2 {
+            assert_eq!(commit(&mut *producer, &topic, &["a", "b"]), Ok(()));
+        }
+        send(&mut *producer, &topic, &["aborted"]);
+        producer.wait_for_delivery(REQUEST_TIMEOUT).expect("delivered");
+        previous = Some(producer);
+    }
+    batch_producer(&settings(kafka), &id);
+    assert_eq!(values(kafka, &topic), ["a", "b"].repeat(8));
+}
+
+#[test]
+fn recreated_topic_is_neither_written_nor_read() {
+    let kafka = broker();
+    let topic = topic_with_records(kafka, 1);
+    let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
+    let mut fetcher = fetcher_at(kafka, from(&topic, 0, 0));
+    assert_eq!(fetch_to_end(&mut fetcher), Ok(10));
+    assert_eq!(commit(&mut producer, &topic, &["old"]), Ok(()));
+    kafka.delete_topic(&topic).expect("deleted");
+    kafka.create_topic(&topic, 1, &[]).expect("recreated");
+    let mut other = batch_producer(&settings(kafka), &unique_name("id"));
+    assert_eq!(commit(&mut other, &topic, &["new"; 20]), Ok(()));
+    assert!(commit(&mut producer, &topic, &["lost"]).is_err());
+    assert_eq!(values(kafka, &topic), ["new"; 20]);
+    assert_eq!(fetch_to_end(&mut fetcher).map_err(|it| it.kind), Err(FaultKind::SourceHistory));
+}

@@ -1,0 +1,212 @@
+//! Passes fetched records and batches to the producer, and advances the position past them.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use tidewire_kafka::{
+    Batch, Fetched, Headers, Item, Record, SourceRecord, Timestamp, unreadable_batch,
+};
+use tidewire_node_core::copy::batch_read::{BatchPart, Step, Steps};
+use tidewire_node_core::copy::pass_through::PassedBatch;
+use tidewire_node_core::record_batch::{BatchError, BatchRecord};
+use tidewire_shared::{Fault, PartitionPosition};
+
+use super::{CopyBatchWriter, unknown_slot};
+use crate::copy::admission::Decision;
+use crate::runtime::delivery::{BatchOutcome, Writer};
+use crate::runtime::sink::Outgoing;
+
+/// How far a producer's clock may be ahead of this node's. Later timestamps are ignored when
+/// computing lag.
+const MAX_CLOCK_SKEW_MS: i64 = 60_000;
+/// How long to wait for the brokers to accept or reject a record that may be too large.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl CopyBatchWriter {
+    /// Copies what librdkafka has fetched, up to a record that stops the pipeline.
+    pub(super) fn copy_records(
+        &mut self,
+        fetched: &Fetched,
+        writer: &mut Writer,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Fault> {
+        for item in fetched {
+            match item {
+                _ if self.stopped_by.is_some() => break,
+                Item::Record(record) => self.copy(&record, writer, outcome)?,
+                Item::EndOfPartition { slot, offset } => self.on_partition_end(slot, offset)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::copy_records`], for the batch path.
+    pub(super) fn copy_batches(
+        &mut self,
+        steps: &Steps,
+        writer: &mut Writer,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Fault> {
+        for &(slot, ref step) in steps {
+            match *step {
+                _ if self.stopped_by.is_some() => break,
+                Step::Records(ref part) => self.copy_batch(slot, part, writer, outcome)?,
+                Step::Skip(PartitionPosition { next, leader_epoch }) => {
+                    self.admit(slot, next..next)?;
+                    self.progress.accept(slot, next, leader_epoch)?;
+                }
+                Step::End(offset) => self.on_partition_end(slot, offset)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_batch(
+        &mut self,
+        slot: usize,
+        part: &BatchPart,
+        writer: &mut Writer,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Fault> {
+        self.admit(slot, part.offsets.clone())?;
+        let leader_epoch = part.batch.leader_epoch();
+        let passed = self.checks.admission.pass(&mut self.slots[slot], part, self.batch_ms);
+        if let Some(PassedBatch { batch, bytes }) =
+            passed.map_err(|it| self.unreadable(slot, part, it))?
+        {
+            outcome.rows += u64::from(batch.count());
+            outcome.bytes += bytes;
+            let batch = Batch { partition: self.slots[slot].partition, records: batch, tag: slot };
+            writer.send_batch(self.slots[slot].target, batch, bytes)?;
+            self.on_sent(slot, part.offsets.clone(), bytes, part.batch.max_timestamp());
+        } else {
+            for record in part.batch.records().map_err(|it| self.unreadable(slot, part, it))?.iter()
+            {
+                let BatchRecord { offset, timestamp, key, value, headers } =
+                    record.map_err(|it| self.unreadable(slot, part, it))?;
+                if part.offsets.contains(&offset) {
+                    let (timestamp, headers) = (Timestamp::Create(timestamp), headers.into());
+                    self.copy(
+                        &SourceRecord {
+                            slot,
+                            offset,
+                            leader_epoch,
+                            timestamp,
+                            key,
+                            value,
+                            headers,
+                        },
+                        writer,
+                        outcome,
+                    )?;
+                }
+                if self.stopped_by.is_some() {
+                    return Ok(());
+                }
+            }
+        }
+        self.progress.accept(slot, part.offsets.end, leader_epoch)
+    }
+
+    fn unreadable(&self, slot: usize, part: &BatchPart, error: BatchError) -> Fault {
+        let slot = &self.slots[slot];
+        unreadable_batch(&slot.topic, slot.partition, part.offsets.start, error)
+    }
+
+    /// Checks that these offsets are new, and notes that their partition is not at its end. It precedes
+    /// sending, because without transactions, a sent record cannot be rolled back.
+    fn admit(&mut self, slot: usize, offsets: Range<i64>) -> Result<(), Fault> {
+        self.progress.admit(slot, offsets.start)?;
+        let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
+        if std::mem::replace(&mut slot.at_end, false) {
+            self.behind += 1;
+            self.behind_since.get_or_insert_with(Instant::now);
+        }
+        slot.end = slot.end.max(offsets.end);
+        self.progress_changed = true;
+        Ok(())
+    }
+
+    fn copy(
+        &mut self,
+        record: &SourceRecord<'_>,
+        writer: &mut Writer,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Fault> {
+        let offsets = record.offset..record.offset + 1;
+        self.admit(record.slot, offsets.clone())?;
+        outcome.rows += 1;
+        let slot = &mut self.slots[record.slot];
+        let decision = self.checks.admission.check(slot, record, self.batch_ms)?;
+        if let Decision::Block(fault) = decision {
+            self.stopped_by = Some(fault);
+            return Ok(());
+        }
+        if let Decision::Reject(fault) = decision {
+            if self.checks.bad_records.handle(
+                (slot, record),
+                &fault,
+                writer,
+                &mut self.pending.counters,
+            )? {
+                writer.ensure_open()?;
+                slot.recorder.skip(record.offset);
+                self.progress.accept(record.slot, offsets.end, record.leader_epoch)?;
+            } else {
+                self.stopped_by = Some(fault);
+            }
+            return Ok(());
+        }
+        let stamp = record.timestamp.millis();
+        let outgoing = Outgoing {
+            topic: slot.target,
+            record: Record {
+                partition: slot.partition,
+                key: record.key,
+                value: record.value,
+                headers: Headers::Of(record.headers),
+                timestamp: Some(stamp),
+                tag: Some(record.slot),
+            },
+        };
+        writer.send(&outgoing)?;
+        if matches!(decision, Decision::Probe)
+            && let Err(fault) = writer.sink.flush(PROBE_TIMEOUT)
+        {
+            if writer.sink.queue().oversized() == Some(outgoing.record.size()) {
+                self.checks.admission.on_oversized(slot, record.offset);
+            }
+            return Err(fault);
+        }
+        self.progress.accept(record.slot, offsets.end, record.leader_epoch)?;
+        let bytes = outgoing.record.size() as u64;
+        outcome.bytes += bytes;
+        self.pending.counters.restamped += u64::from(self.checks.admission.restamps(record));
+        self.on_sent(record.slot, offsets, bytes, stamp);
+        Ok(())
+    }
+
+    /// Counts the records at consecutive offsets. `timestamp` is their latest.
+    fn on_sent(&mut self, slot: usize, offsets: Range<i64>, bytes: u64, timestamp: i64) {
+        if timestamp <= self.batch_ms + MAX_CLOCK_SKEW_MS {
+            self.pending.newest_ms = self.pending.newest_ms.max(timestamp);
+        }
+        self.pending.counters.records += offsets.end.abs_diff(offsets.start);
+        self.pending.counters.bytes += bytes;
+        self.slots[slot].recorder.send(offsets, bytes.cast_signed());
+    }
+
+    fn on_partition_end(&mut self, slot: usize, offset: i64) -> Result<(), Fault> {
+        self.progress.accept(slot, offset, None)?;
+        let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
+        self.progress_changed |= offset > slot.end;
+        slot.end = slot.end.max(offset);
+        if !std::mem::replace(&mut slot.at_end, true) {
+            self.behind -= 1;
+        }
+        if self.behind == 0 {
+            self.behind_since = None;
+        }
+        Ok(())
+    }
+}

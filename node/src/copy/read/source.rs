@@ -1,0 +1,87 @@
+//! The source client of either data path, and what it returns.
+
+use std::time::Duration;
+
+use tidewire_batch::Fetcher;
+use tidewire_kafka::{Consumer, Fetched, Unreachable};
+use tidewire_node_core::copy::batch_read::{Step, Steps, divide};
+use tidewire_shared::Fault;
+use tidewire_shared::spec::Limits;
+
+/// The result of one poll.
+pub(crate) enum Polled {
+    Records(Fetched),
+    Batches(Steps),
+}
+
+impl Polled {
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let size = |step: &Step| {
+            size_of::<Step>() + if let Step::Records(part) = step { part.batch.size() } else { 0 }
+        };
+        match self {
+            Self::Records(fetched) => fetched.memory_bytes(),
+            Self::Batches(steps) => steps.iter().map(|(_, step)| size(step) as u64).sum(),
+        }
+    }
+}
+
+pub(crate) enum Source {
+    Librdkafka(Box<Consumer>),
+    Batch {
+        fetcher: Box<Fetcher>,
+        limits: Limits,
+        /// The rest of a response, in groups of one second of the rate limits.
+        pending: std::vec::IntoIter<Steps>,
+    },
+}
+
+impl Source {
+    /// Returns `None` if nothing arrives within `timeout`.
+    pub(super) fn poll(&mut self, timeout: Duration) -> Result<Option<Polled>, Fault> {
+        match self {
+            Self::Librdkafka(consumer) => Ok(consumer.next(timeout)?.map(Polled::Records)),
+            Self::Batch { fetcher, limits, pending } => {
+                if pending.len() == 0 {
+                    let [records, bytes] = [limits.rows_per_second, limits.bytes_per_second.0]
+                        .map(|it| (it > 0).then_some(it));
+                    *pending = divide(fetcher.next(timeout)?, records, bytes).into_iter();
+                }
+                Ok(pending.next().filter(|steps| !steps.is_empty()).map(Polled::Batches))
+            }
+        }
+    }
+
+    /// Returns an ongoing outage. `has_records` is whether the last poll returned any.
+    pub(super) fn outage(&self, has_records: bool) -> Option<Unreachable> {
+        match self {
+            Self::Librdkafka(consumer) if has_records => consumer.unresponsive(),
+            Self::Librdkafka(consumer) => consumer.unreachable(),
+            // The fetcher cannot notice a recovery while it is not polled.
+            Self::Batch { fetcher, pending, .. } => {
+                fetcher.unreachable().filter(|_| pending.len() == 0)
+            }
+        }
+    }
+
+    pub(super) fn is_responsive(&self) -> bool {
+        match self {
+            Self::Librdkafka(consumer) => consumer.is_responsive(),
+            Self::Batch { fetcher, .. } => fetcher.is_responsive(),
+        }
+    }
+
+    pub(super) fn end_offset(&self, slot: usize) -> Option<i64> {
+        match self {
+            Self::Librdkafka(consumer) => consumer.watermarks(slot).map(|(_, end)| end),
+            Self::Batch { fetcher, .. } => fetcher.end_offset(slot),
+        }
+    }
+
+    pub(super) fn metadata_requests(&self) -> u64 {
+        match self {
+            Self::Librdkafka(consumer) => consumer.metadata_requests(),
+            Self::Batch { fetcher, .. } => fetcher.metadata_requests(),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Chooses between the batch path and librdkafka for a shard.
+//!
+//! With `dataPath: auto`, each owner begins on the batch path. If one of its clients meets something that
+//! it does not support, the shard restarts on librdkafka. Both paths write the same position records.
+
+use tidewire_batch::Fallback;
+use tidewire_shared::spec::{DataPath, Delivery};
+use tidewire_shared::{Fault, TaskSpec};
+
+/// The data path of one attempt to run a shard.
+#[derive(Clone, Debug)]
+pub(crate) enum PathChoice {
+    Batch(Fallback),
+    Librdkafka,
+}
+
+impl PathChoice {
+    pub(crate) fn first(spec: &TaskSpec) -> Self {
+        match (spec.delivery(), spec.data_path()) {
+            (Delivery::ExactlyOnce, DataPath::Auto | DataPath::Batch) => {
+                Self::Batch(Fallback::default())
+            }
+            (Delivery::AtLeastOnce, _) | (_, DataPath::Librdkafka) => Self::Librdkafka,
+        }
+    }
+
+    /// Changes to librdkafka if the last attempt has found a reason and the task allows it. Returns that
+    /// reason.
+    pub(crate) fn fall_back(&mut self, spec: &TaskSpec) -> Option<Fault> {
+        let Self::Batch(fallback) = self else { return None };
+        let reason = fallback.reason().filter(|_| spec.data_path() == DataPath::Auto)?.clone();
+        *self = Self::Librdkafka;
+        Some(reason)
+    }
+
+    pub(crate) fn kind(&self) -> DataPath {
+        match self {
+            Self::Batch(_) => DataPath::Batch,
+            Self::Librdkafka => DataPath::Librdkafka,
+        }
+    }
+}
