@@ -44,8 +44,8 @@ pub fn acl_broker() -> &'static Broker {
     &SHARED
 }
 
-/// Brokers whose lease has ended, each with its producer, if it has started one.
-static IDLE: Mutex<Vec<(Kafka, Option<Writer>)>> = Mutex::new(Vec::new());
+/// Brokers whose lease has ended.
+static IDLE: Mutex<Vec<Kafka>> = Mutex::new(Vec::new());
 
 /// A handle to a Kafka cluster.
 #[derive(Clone, Debug)]
@@ -83,13 +83,12 @@ impl Broker {
     #[must_use]
     pub fn lease() -> Self {
         let idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let idle = idle.filter(|(kafka, _)| !has_open_transaction(kafka));
-        let (kafka, writer) =
-            idle.unwrap_or_else(|| (Kafka::start(KafkaOptions::default()).unwrap(), None));
+        let idle = idle.filter(|kafka| !has_open_transaction(kafka));
+        let kafka = idle.unwrap_or_else(|| Kafka::start(KafkaOptions::default()).unwrap());
         for topic in kafka.topics().unwrap() {
             kafka.delete_topic(&topic).unwrap();
         }
-        Self(Arc::new(Handle { writer: writer.into(), kafka: Some(kafka), is_leased: true }))
+        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased: true }))
     }
 
     /// Writes uncompressed records outside a transaction, and returns their offsets.
@@ -149,8 +148,7 @@ impl Drop for Handle {
         let is_reusable = |kafka: &mut Kafka| {
             self.is_leased && !thread::panicking() && kafka.broker_pid(0).is_some()
         };
-        let writer = self.writer.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        let reusable = self.kafka.take_if(is_reusable).map(|kafka| (kafka, writer));
+        let reusable = self.kafka.take_if(is_reusable);
         IDLE.lock().unwrap_or_else(PoisonError::into_inner).extend(reusable);
     }
 }

@@ -59,13 +59,15 @@ public final class Admin {
     }
 
     public static void main(String[] args) throws Exception {
-        Admin self = new Admin(args[0]);
+        Admin self = null;
         PrintStream out = new PrintStream(System.out, true, StandardCharsets.UTF_8);
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             ObjectNode answer = JSON.createObjectNode();
             try {
-                self.run(JSON.readTree(line), answer);
+                JsonNode command = JSON.readTree(line);
+                if (command.path("do").asText().equals("open")) self = new Admin(command.path("arguments").get(0).asText());
+                else self.run(command, answer);
             } catch (ExecutionException failed) {
                 answer.put("error", String.valueOf(failed.getCause()));
             } catch (Exception failed) {
@@ -79,6 +81,7 @@ public final class Admin {
     private void run(JsonNode command, ObjectNode answer) throws Exception {
         String topic = command.path("topic").asText();
         switch (command.path("do").asText()) {
+            case "close" -> admin.close(Duration.ZERO);
             case "await" -> await(command.path("brokers").asInt());
             case "create" -> create(topic, command);
             case "delete" -> delete(topic);

@@ -23,7 +23,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * The independent producer: Kafka's own client, one JSON command per line in, one JSON answer per line out.
  *
- * Arguments: bootstrap, compression, transactional id (may be absent).
+ * Arguments of "open": bootstrap, compression, transactional id (may be absent).
  */
 public final class Writer {
     private static final ObjectMapper JSON = new ObjectMapper();
@@ -40,6 +40,8 @@ public final class Writer {
         properties.put(ProducerConfig.BATCH_SIZE_CONFIG, "65536");
         properties.put(ProducerConfig.MAX_REQUEST_SIZE_CONFIG, String.valueOf(128 << 20));
         properties.put(ProducerConfig.BUFFER_MEMORY_CONFIG, String.valueOf(160 << 20));
+        // A new partition can refuse one batch and accept the next, and would then never accept the first.
+        properties.put(ProducerConfig.MAX_IN_FLIGHT_REQUESTS_PER_CONNECTION, "1");
         // Brokers before 0.11 cannot.
         properties.put(ProducerConfig.ENABLE_IDEMPOTENCE_CONFIG, System.getProperty("idempotence", "true"));
         properties.put("delivery.timeout.ms", String.valueOf(PATIENCE_MS));
@@ -50,13 +52,15 @@ public final class Writer {
     }
 
     public static void main(String[] args) throws Exception {
-        Writer self = new Writer(args);
+        Writer self = null;
         PrintStream out = new PrintStream(System.out, true, StandardCharsets.UTF_8);
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             ObjectNode answer = JSON.createObjectNode();
             try {
-                self.run(JSON.readTree(line), answer);
+                JsonNode command = JSON.readTree(line);
+                if (command.path("do").asText().equals("open")) self = new Writer(JSON.convertValue(command.path("arguments"), String[].class));
+                else self.run(command, answer);
             } catch (ExecutionException failed) {
                 answer.put("error", String.valueOf(failed.getCause()));
             } catch (Exception failed) {
@@ -70,6 +74,7 @@ public final class Writer {
     private void run(JsonNode command, ObjectNode answer) throws Exception {
         switch (command.path("do").asText()) {
             case "send" -> send(command.path("records"), answer);
+            case "close" -> producer.close();
             case "begin" -> producer.beginTransaction();
             case "commit" -> producer.commitTransaction();
             case "abort" -> producer.abortTransaction();

@@ -46,6 +46,7 @@ pub mod workload;
 pub mod writer;
 
 mod guard;
+mod java_client;
 mod json_lines;
 pub mod network;
 pub mod tools;

@@ -1,12 +1,11 @@
 //! An independent producer that writes records with Kafka's Java client.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::json_lines::JsonLines;
+use crate::java_client::JavaClient;
 use crate::servers::Kafka;
 use crate::servers::java::ClassPath;
 
@@ -84,21 +83,15 @@ impl WriterPlan {
     pub fn start(&self) -> Result<Writer> {
         let mut command = self.classes.java();
         command.args(["-Xmx1g", "-XX:TieredStopAtLevel=1", "Writer"]);
-        command.args([&self.bootstrap, &self.compression]).args(&self.transactional_id);
-        JsonLines::spawn(&mut command, None).map(Writer)
+        let arguments =
+            [&self.bootstrap, &self.compression].into_iter().chain(&self.transactional_id);
+        JavaClient::open(command, &Vec::from_iter(arguments.map(String::as_str))).map(Writer)
     }
 }
 
 /// An idempotent producer that retries through broker outages of several minutes.
 #[derive(Debug)]
-pub struct Writer(JsonLines);
-
-#[derive(Deserialize)]
-struct Response {
-    error: Option<String>,
-    #[serde(default)]
-    offsets: Vec<u64>,
-}
+pub struct Writer(JavaClient);
 
 impl Writer {
     /// Starts a producer. See [`WriterPlan::new`] for the arguments.
@@ -115,7 +108,9 @@ impl Writer {
     /// Fails if Kafka rejects a record.
     pub fn send(&mut self, topic: &str, records: &[ProducerRecord]) -> Result<Vec<u64>> {
         let records: Vec<_> = records.iter().map(|record| record.json(topic)).collect();
-        self.request(json!({"do": "send", "records": records}))
+        let response =
+            self.0.request(&json!({"do": "send", "topic": topic, "records": records}))?;
+        Ok(response["offsets"].as_array().into_iter().flatten().filter_map(Value::as_u64).collect())
     }
 
     /// Begins a transaction.
@@ -123,7 +118,9 @@ impl Writer {
     /// # Errors
     /// Fails if the producer is not transactional or a transaction is already open.
     pub fn begin(&mut self) -> Result<()> {
-        self.request(json!({"do": "begin"})).map(drop)
+        // Closing would abort the transaction, and wait for the brokers.
+        self.0.kills_on_drop = true;
+        self.0.request(&json!({"do": "begin"})).map(drop)
     }
 
     /// Commits the open transaction.
@@ -131,7 +128,7 @@ impl Writer {
     /// # Errors
     /// Fails if Kafka rejects the request.
     pub fn commit(&mut self) -> Result<()> {
-        self.request(json!({"do": "commit"})).map(drop)
+        self.end("commit")
     }
 
     /// Aborts the open transaction.
@@ -139,14 +136,12 @@ impl Writer {
     /// # Errors
     /// Fails if Kafka rejects the request.
     pub fn abort(&mut self) -> Result<()> {
-        self.request(json!({"do": "abort"})).map(drop)
+        self.end("abort")
     }
 
-    fn request(&mut self, command: Value) -> Result<Vec<u64>> {
-        let response: Response = self.0.request(&command.to_string())?;
-        match response.error {
-            Some(error) => bail!("Kafka refused: {error}"),
-            None => Ok(response.offsets),
-        }
+    fn end(&mut self, ending: &str) -> Result<()> {
+        self.0.request(&json!({"do": ending}))?;
+        self.0.kills_on_drop = false;
+        Ok(())
     }
 }

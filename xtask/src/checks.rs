@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{kerberos, maven, postgres};
@@ -15,12 +15,20 @@ use crate::{cargo, dependencies, screen, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
+    check_files()?;
+    kerberos::install_libraries()?;
+    lint()
+}
+
+fn check_files() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
     dependencies::check()?;
-    check_web_assets()?;
-    kerberos::install_libraries()?;
+    check_web_assets()
+}
+
+fn lint() -> Result<()> {
     let clippy = [
         "clippy",
         "--quiet",
@@ -64,18 +72,11 @@ pub(crate) enum TestScope {
 
 /// Runs the static checks and the tests. The test runner's summary is printed last.
 pub(crate) fn test(scope: TestScope) -> Result<()> {
-    screen::step("fetch the test servers", fetch_servers)?;
-    // The getting-started page uses psql, which the PostgreSQL archives do not include.
-    maven::install(&[
-        ("psql", "postgresql-client"),
-        ("curl", "curl"),
-        ("shellcheck", "shellcheck"),
-        ("npm", "npm"),
-        ("chromedriver", "chromium-driver"),
-    ])?;
-    tools::unpacked("prometheus", "prometheus")?;
-    kerberos::install_kdc()?;
-    verify()?;
+    install_test_tools()?;
+    // The downloads leave the cores mostly idle.
+    let preparation = thread::spawn(|| check_files().and_then(|()| screen::step("fetch the test servers", fetch_servers)));
+    let lints = lint();
+    preparation.join().map_err(|_| anyhow!("the preparation of the tests panicked"))?.and(lints)?;
     if scope == TestScope::All {
         // Compiling during the cluster tests would cause timeouts.
         previous_release::binary()?;
@@ -105,6 +106,21 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     let binary = binary.to_string_lossy();
     cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])
         .and(crate_result)
+}
+
+fn install_test_tools() -> Result<()> {
+    maven::install_tools()?;
+    // The getting-started page uses psql, which the PostgreSQL archives do not include.
+    maven::install(&[
+        ("psql", "postgresql-client"),
+        ("curl", "curl"),
+        ("shellcheck", "shellcheck"),
+        ("npm", "npm"),
+        ("chromedriver", "chromium-driver"),
+    ])?;
+    tools::unpacked("prometheus", "prometheus")?;
+    kerberos::install_kdc()?;
+    kerberos::install_libraries()
 }
 
 /// Three cluster tests keep one core busy. More only delay each other until their timeouts expire.

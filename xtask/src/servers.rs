@@ -83,8 +83,7 @@ fn running() -> Result<DetachedServers> {
 fn topic(name: &str, partitions: u32) -> Result<()> {
     let servers = running()?;
     let cache = Cache::open()?;
-    let log = cache.root().join("admin.log");
-    let mut admin = KafkaAdmin::start(&ClassPath::kafka(&cache)?, &servers.bootstrap, &log)?;
+    let mut admin = KafkaAdmin::start(&ClassPath::kafka(&cache)?, &servers.bootstrap)?;
     admin.create(name, partitions, &[])?;
     screen::note(&format!("topic {name} created, {partitions} partitions"));
     Ok(())

@@ -132,8 +132,7 @@ impl Kafka {
         let brokers = (0..plan.options.brokers)
             .map(|broker| plan.launch(broker).map(Some))
             .collect::<Result<Vec<_>>>()?;
-        let log = plan.folder.path().join("admin.log");
-        let admin = KafkaAdmin::start(classes, &plan.addresses(|ports| ports.inner), &log)?;
+        let admin = KafkaAdmin::start(classes, &plan.addresses(|ports| ports.inner))?;
         let kafka = Self { admin: Mutex::new(admin), brokers: Mutex::new(brokers), plan };
         kafka.wait_ready()?;
         Ok(kafka)

@@ -1,19 +1,18 @@
 //! Administers a Kafka cluster through a long-lived Java admin client.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::java::ClassPath;
-use crate::json_lines::JsonLines;
+use crate::java_client::JavaClient;
 use crate::wait;
 
 /// The admin client.
 #[derive(Debug)]
-pub struct KafkaAdmin(JsonLines);
+pub struct KafkaAdmin(JavaClient);
 
 /// A topic's end offsets, by partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -27,12 +26,12 @@ pub struct EndOffsets {
 }
 
 impl KafkaAdmin {
-    /// Starts a client for the cluster at `bootstrap`, logging to `log`.
+    /// Starts a client for the cluster at `bootstrap`.
     ///
     /// # Errors
     /// Fails if Java does not start.
-    pub fn start(classes: &ClassPath, bootstrap: &str, log: &Path) -> Result<Self> {
-        JsonLines::spawn(classes.program("Admin").arg(bootstrap), Some(log)).map(Self)
+    pub fn start(classes: &ClassPath, bootstrap: &str) -> Result<Self> {
+        JavaClient::open(classes.program("Admin"), &[bootstrap]).map(Self)
     }
 
     /// Waits until the given number of brokers respond.
@@ -152,10 +151,6 @@ impl KafkaAdmin {
     }
 
     fn request(&mut self, command: Value) -> Result<Value> {
-        let response: Value = self.0.request(&command.to_string())?;
-        if let Some(error) = response.get("error") {
-            bail!("Kafka refused {command}: {error}");
-        }
-        Ok(response)
+        self.0.request(&command)
     }
 }
