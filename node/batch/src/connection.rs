@@ -34,6 +34,10 @@ pub(crate) use socket::Address;
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle connection is replaced before a load balancer would drop it silently.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Leaves time for the first request on a new connection.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A server that only ever closes this many TLS connections may be refusing the handshake without an alert.
+const TLS_ATTEMPTS: u64 = 8;
 /// A larger response gets its memory only as its bytes arrive.
 const PREALLOCATED_BYTES: usize = 8 << 20;
 /// Allowed task properties whose effect only librdkafka has.
@@ -51,6 +55,7 @@ pub(crate) struct Connector {
     client_id: StrBytes,
     /// The quickest response so far.
     round_trip_micros: AtomicU64,
+    closed_connections: AtomicU64,
 }
 
 impl Connector {
@@ -72,6 +77,7 @@ impl Connector {
                 .map_or_else(|| "tidewire".into(), Into::into),
             settings: settings.clone(),
             fallback: fallback.clone(),
+            closed_connections: AtomicU64::new(0),
             round_trip_micros: AtomicU64::new(u64::MAX),
         }))
     }
@@ -174,8 +180,18 @@ impl Peer {
                 .connector
                 .fallback
                 .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
-            io::ErrorKind::UnexpectedEof => {
-                self.fault(Code::BrokerTransportFailure, "closed the connection")
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
+                let (connector, fault) = (
+                    &self.connector,
+                    self.fault(Code::BrokerTransportFailure, "closed the connection"),
+                );
+                let is_repeated =
+                    connector.closed_connections.fetch_add(1, Ordering::Relaxed) >= TLS_ATTEMPTS;
+                if is_repeated && connector.tls.is_some() && connector.round_trip().is_zero() {
+                    connector.fallback.note(fault)
+                } else {
+                    fault
+                }
             }
             kind if error.raw_os_error().is_some() => {
                 self.fault(Code::BrokerTransportFailure, kind)
@@ -274,7 +290,14 @@ pub(crate) struct Requests {
 impl Requests {
     /// Whether a request at this time needs a new connection.
     pub(crate) fn is_expired_at(&self, time: Instant) -> bool {
-        time > self.used_at + IDLE_TIMEOUT || self.expires_at.is_some_and(|end| time > end)
+        let idle_timeout = self
+            .peer
+            .connector
+            .settings
+            .duration("connections.max.idle.ms")
+            .unwrap_or(IDLE_TIMEOUT);
+        time > self.used_at + idle_timeout.max(MIN_IDLE_TIMEOUT)
+            || self.expires_at.is_some_and(|end| time > end)
     }
 
     pub(crate) async fn send<R: Api>(&mut self, request: &R, version: i16) -> Result<(), Fault> {

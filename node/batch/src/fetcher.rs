@@ -29,13 +29,20 @@ use session::{Fetch, FetchLimits, Session};
 
 /// The minimum interval between Metadata requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The default interval between lookups of all leaders, which reveal a deposed one that still responds.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// A response that is this late may hide new records.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A request that has ended.
 enum Completion {
     Metadata(Cluster, Result<Metadata, Fault>),
-    Broker(i32, Result<(Connection, Response), Fault>),
+    /// `late` is how long the response was overdue.
+    Broker {
+        id: i32,
+        outcome: Result<(Connection, Response), Fault>,
+        late: Duration,
+    },
 }
 
 enum Request {
@@ -66,6 +73,9 @@ pub struct Fetcher {
     /// Absent during a Metadata request.
     cluster: Option<Cluster>,
     next_lookup: Instant,
+    /// When the leaders of all partitions were last looked up.
+    refreshed_at: Instant,
+    refresh_interval: Duration,
     metadata_requests: u64,
     partitions: Partitions,
     brokers: BTreeMap<i32, Broker>,
@@ -93,6 +103,10 @@ impl Fetcher {
             cluster: Some(Cluster::new(&connector)?),
             connector,
             next_lookup: Instant::now(),
+            refreshed_at: Instant::now(),
+            refresh_interval: settings
+                .duration("topic.metadata.refresh.interval.ms")
+                .unwrap_or(REFRESH_INTERVAL),
             metadata_requests: 0,
             partitions: Partitions::new(partitions, topics, fallback.clone()),
             brokers: BTreeMap::new(),
@@ -131,19 +145,21 @@ impl Fetcher {
     /// partition without a leader does not count, so that the others continue.
     #[must_use]
     pub fn unreachable(&self) -> Option<Unreachable> {
-        self.partitions
-            .outages()
-            .filter(|it| it.fault.kind == FaultKind::SourceUnreachable)
-            .min_by_key(|it| it.since)
-            .cloned()
+        let outages =
+            self.partitions.outages().filter(|it| it.fault.kind == FaultKind::SourceUnreachable);
+        let longest = outages.max_by_key(|it| it.duration)?;
+        Some(Unreachable { since: Instant::now() - longest.duration, fault: longest.fault.clone() })
     }
 
     /// Returns whether all leaders respond promptly, so that a lack of records means that there are none.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        let is_late =
-            |broker: &Broker| broker.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT);
-        self.partitions.outages().next().is_none() && !self.brokers.values().any(is_late)
+        let is_late = |broker: &Broker| {
+            broker.session.is_withheld
+                || broker.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
+        };
+        self.partitions.outages().next().is_none()
+            && !self.partitions.leaders().iter().filter_map(|id| self.brokers.get(id)).any(is_late)
     }
 
     /// Returns the high watermark of a slot's partition, from the latest response.
@@ -159,7 +175,12 @@ impl Fetcher {
     }
 
     fn send_requests(&mut self) {
-        let topics = self.partitions.topics_without_leader();
+        let is_refresh_due =
+            self.cluster.is_some() && self.refreshed_at.elapsed() > self.refresh_interval;
+        if is_refresh_due {
+            self.refreshed_at = Instant::now();
+        }
+        let topics = self.partitions.topics(is_refresh_due);
         if let Some(mut cluster) = self.cluster.take_if(|_| !topics.is_empty()) {
             let start = self.next_lookup.into();
             let lookup = async move {
@@ -178,7 +199,7 @@ impl Fetcher {
             };
             let (connector, cached, wait) =
                 (Arc::clone(&self.connector), broker.connection.take(), self.limits.wait);
-            broker.due = Some(Instant::now() + wait);
+            let due = *broker.due.insert(Instant::now() + wait);
             let request = match self.partitions.validation_request(id) {
                 Some(request) => Request::Epochs(request),
                 None => Request::Fetch(
@@ -201,7 +222,7 @@ impl Fetcher {
                 Ok((connection, response))
             };
             self.requests
-                .spawn_on(async move { Completion::Broker(id, exchange.await) }, &self.io.handle);
+                .spawn_on(async move { Completion::Broker { id, outcome: exchange.await, late: due.elapsed() } }, &self.io.handle);
         }
     }
 
@@ -212,11 +233,13 @@ impl Fetcher {
                 self.metadata_requests += 1;
                 match metadata {
                     Ok(metadata) => self.partitions.find_leaders(metadata),
-                    Err(fault) => self.interrupt(None, fault),
+                    Err(fault) => self.interrupt(None, fault, Duration::ZERO),
                 }
             }
-            Completion::Broker(id, Err(fault)) => self.interrupt(Some(id), fault),
-            Completion::Broker(id, Ok((connection, response))) => {
+            Completion::Broker { id, outcome: Err(fault), late } => {
+                self.interrupt(Some(id), fault, late)
+            }
+            Completion::Broker { id, outcome: Ok((connection, response)), late } => {
                 let broker = self.brokers.entry(id).or_default();
                 (broker.connection, broker.due) = (Some(connection), None);
                 match response {
@@ -230,7 +253,7 @@ impl Fetcher {
                                 format!("source broker {id}"),
                                 error.text,
                             );
-                            self.interrupt(Some(id), fault)
+                            self.interrupt(Some(id), fault, late)
                         }
                     },
                 }
@@ -239,14 +262,14 @@ impl Fetcher {
     }
 
     /// Handles a failed request to a leader, or for the partitions that have none.
-    fn interrupt(&mut self, leader: Option<i32>, fault: Fault) -> Result<(), Fault> {
-        if !is_transient(&fault) {
-            return Err(fault);
-        }
-        let due = leader.and_then(|id| self.brokers.remove(&id)?.due);
-        // The caller may have been away, so the wait for the response counts only in part.
-        let late = due.map_or(Duration::ZERO, |due| due.elapsed().min(RESPONSE_TIMEOUT / 2));
-        self.partitions.interrupt(leader, &Unreachable { since: Instant::now() - late, fault });
-        Ok(())
+    fn interrupt(
+        &mut self,
+        leader: Option<i32>,
+        fault: Fault,
+        late: Duration,
+    ) -> Result<(), Fault> {
+        self.brokers.retain(|id, _| Some(*id) != leader);
+        self.partitions.interrupt(leader, &fault, late);
+        if is_transient(&fault) { Ok(()) } else { Err(fault) }
     }
 }

@@ -120,6 +120,11 @@ impl RecordBatch {
         Ok(Some(Self { bytes, codec: codec.ok_or(BatchError::UnknownFormat)? }))
     }
 
+    /// Stops sharing memory with the rest of the fetched data.
+    pub fn detach(&mut self) {
+        self.bytes = Bytes::copy_from_slice(&self.bytes);
+    }
+
     /// Returns the stored size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -182,6 +182,12 @@ impl Settings {
         self.properties.get(key)?.parse().ok()
     }
 
+    /// Returns a property in milliseconds, if the task sets it to a positive value.
+    #[must_use]
+    pub fn duration(&self, key: &str) -> Option<Duration> {
+        self.property(key).filter(|millis| *millis > 0).map(Duration::from_millis)
+    }
+
     /// Returns the codec for topics that have none of their own.
     #[must_use]
     pub fn compression(&self) -> Compression {

@@ -25,8 +25,8 @@ fn wait_for_path(task: &impl Task, path: &str) {
 
 #[test]
 fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
-    let (name, target) = ("whole", acl_broker());
-    let topics = ["whole", "whole-merged", "whole-split"];
+    let (name, target) = ("passed", acl_broker());
+    let topics = ["passed", "passed-merged", "passed-split"];
     let mut writer = Writer::start(kafka(), "snappy", None).unwrap();
     for (topic, bytes) in topics.into_iter().zip([26_000, 10, 26_000]) {
         kafka().create_topic(topic, 1, &[]).unwrap();
@@ -34,9 +34,9 @@ fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
             writer.send(topic, &[noise(bytes + round), noise(bytes + round + 10)]).unwrap();
         }
     }
-    target.create_topic("whole-split", 1, &[("max.message.bytes", "30000")]).unwrap();
+    target.create_topic("passed-split", 1, &[("max.message.bytes", "30000")]).unwrap();
     let document = shared_document(name, target)
-        .with("topics: [{match: ['whole*']}]\nsyncConfigs.enabled: false");
+        .with("topics: [{match: ['passed*']}]\nsyncConfigs.enabled: false");
     cluster().apply(document, "--override message_size --start --wait");
     let task = (cluster(), name);
     task.catch_up();
@@ -45,9 +45,9 @@ fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
     for topic in topics {
         assert_identical(&kafka().records(topic), &target.records(topic), 20);
     }
-    assert!(bodies(target, "whole") == bodies(kafka(), "whole"));
+    assert!(bodies(target, "passed") == bodies(kafka(), "passed"));
     assert_eq!(
-        [bodies(target, "whole-merged").len(), bodies(target, "whole-split").len()],
+        [bodies(target, "passed-merged").len(), bodies(target, "passed-split").len()],
         [1, 20]
     );
     task.run("delete");

@@ -55,7 +55,7 @@ fn copies_every_codec_unchanged_and_skips_aborted_records() {
 
     let status = task.wait_for(|status| status["caughtUp"] == true && status["delayMs"] == 0);
     assert_eq!(status["kind"], "kafka_to_kafka");
-    assert_eq!(status["counters"]["restamped"], 0);
+    assert_eq!(status["counters"]["restamped"], Value::Null);
     assert!(task.target.records("dr.lz4").iter().any(|it| it.timestamp == 0));
 
     task.start(

@@ -60,7 +60,7 @@ pub(super) async fn connect(Peer { connector, address }: &Peer) -> io::Result<Bo
         let name = name.map_err(|_| io::Error::other(rustls::Error::UnsupportedNameType))?;
         Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
     };
-    let limit = settings.property("socket.connection.setup.timeout.ms").map(Duration::from_millis);
+    let limit = settings.duration("socket.connection.setup.timeout.ms");
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out");
     timeout(limit.unwrap_or(RESPONSE_TIMEOUT), set_up).await.map_err(timed_out)?
 }

@@ -16,8 +16,8 @@ use kafka_protocol::messages::{
     FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
 };
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Code, KafkaError, SourcePartition, Unreachable, unreadable_batch};
-use tidewire_node_core::copy::batch_read::{Step, Steps, read_steps};
+use tidewire_kafka::{Code, KafkaError, SourcePartition, unreadable_batch};
+use tidewire_node_core::copy::batch_read::{Step, Steps, read_steps, release_response};
 use tidewire_node_core::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use uuid::Uuid;
@@ -29,7 +29,8 @@ use crate::connection::{Address, is_transient};
 
 /// The replica ID of a consumer.
 const CONSUMER: i32 = -1;
-const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(30);
+const FENCED_LEADER: i16 = Code::FencedLeaderEpoch as i16;
+const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -40,6 +41,15 @@ enum Phase {
     Fetching,
 }
 
+/// Failed attempts to read a partition, without a success between them.
+#[derive(Debug)]
+pub(super) struct Outage {
+    since: Instant,
+    /// The time up to the latest one. The caller may not have let the fetcher try again since.
+    pub(super) duration: Duration,
+    pub(super) fault: Fault,
+}
+
 #[derive(Debug)]
 struct Partition {
     topic: TopicName,
@@ -47,14 +57,17 @@ struct Partition {
     number: i32,
     position: PartitionPosition,
     leader: Option<i32>,
-    /// The newest epoch that any metadata has named.
+    /// The epoch of that leader, or the least that the next one should have.
     leader_epoch: i32,
     phase: Phase,
     high_watermark: Option<i64>,
     last_stable_offset: Option<i64>,
     /// Whether [`Step::End`] was returned for the position.
     is_at_end: bool,
-    outage: Option<Unreachable>,
+    /// The epoch of a later leader. A leader that is cut off from its cluster does not know of it.
+    later_epoch: Option<i32>,
+    stale_since: Option<Instant>,
+    outage: Option<Outage>,
 }
 
 impl Partition {
@@ -66,23 +79,27 @@ impl Partition {
         self.leader == Some(broker) && self.phase == phase
     }
 
-    /// Whether metadata names a former leader, whose shorter log would look like a truncation. Without
-    /// topic IDs, the epoch of a recreated topic also falls, so this has a time limit.
-    fn is_stale(&self, epoch: i32) -> bool {
-        (0..self.leader_epoch).contains(&epoch)
-            && self.outage.as_ref().is_some_and(|it| it.since.elapsed() < STALE_METADATA_TIMEOUT)
+    /// Whether metadata names a former leader, whose shorter log would look like a truncation. The epoch
+    /// also falls if the log was restored or recreated, so this has a time limit.
+    fn is_stale(&mut self, epoch: i32) -> bool {
+        let is_older = (0..self.leader_epoch).contains(&epoch);
+        self.stale_since = is_older.then(|| self.stale_since.unwrap_or_else(Instant::now));
+        self.stale_since.is_some_and(|since| since.elapsed() < STALE_METADATA_TIMEOUT)
     }
 
-    fn interrupt(&mut self, mut outage: Unreachable) {
-        outage.since = self.outage.as_ref().map_or(outage.since, |earlier| earlier.since);
-        (self.leader, self.outage) = (None, Some(outage));
+    /// Notes an attempt that has just failed, after its response was overdue for `late`.
+    fn interrupt(&mut self, fault: Fault, late: Duration) {
+        let since =
+            self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
+        (self.leader, self.outage) =
+            (None, Some(Outage { since, duration: since.elapsed(), fault }));
     }
 
     fn retry(&mut self, error: &KafkaError) {
         let fault = Fault::new(FaultKind::SourceBusy, self.object(), &error.text).remedy(
             "check that the source brokers are running and that the partition has a leader",
         );
-        self.interrupt(Unreachable { since: Instant::now(), fault });
+        self.interrupt(fault, Duration::ZERO);
     }
 
     fn diagnose(&self, topics: &Topics, error: &KafkaError) -> Fault {
@@ -125,11 +142,13 @@ impl Partitions {
             number: start.partition.cast_signed(),
             position: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
             leader: None,
-            leader_epoch: -1,
+            leader_epoch: start.leader_epoch.unwrap_or(-1),
             phase: Phase::Unvalidated,
             high_watermark: None,
             last_stable_offset: None,
             is_at_end: false,
+            later_epoch: None,
+            stale_since: None,
             outage: None,
         }));
         let slots = all.iter().map(|it| (it.topic.clone(), it.number)).zip(0..).collect();
@@ -140,7 +159,7 @@ impl Partitions {
         self.all.get(slot)?.high_watermark
     }
 
-    pub(super) fn outages(&self) -> impl Iterator<Item = &Unreachable> {
+    pub(super) fn outages(&self) -> impl Iterator<Item = &Outage> {
         self.all.iter().filter_map(|it| it.outage.as_ref())
     }
 
@@ -152,27 +171,35 @@ impl Partitions {
         self.metadata.brokers.get(&broker)
     }
 
-    pub(super) fn topics_without_leader(&self) -> Vec<TopicName> {
-        let topics = self.all.iter().filter(|it| it.leader.is_none()).map(|it| &it.topic);
+    /// Returns the topics that have a partition without a leader, or else all topics.
+    pub(super) fn topics(&self, wants_all: bool) -> Vec<TopicName> {
+        let topics =
+            self.all.iter().filter(|it| wants_all || it.leader.is_none()).map(|it| &it.topic);
         BTreeSet::from_iter(topics).into_iter().cloned().collect()
     }
 
     /// Takes the partitions away from a leader, or notes why those without one still have none.
-    pub(super) fn interrupt(&mut self, leader: Option<i32>, outage: &Unreachable) {
+    pub(super) fn interrupt(&mut self, leader: Option<i32>, fault: &Fault, late: Duration) {
         self.all
             .iter_mut()
             .filter(|it| it.leader == leader)
-            .for_each(|it| it.interrupt(outage.clone()));
+            .for_each(|it| it.interrupt(fault.clone(), late));
     }
 
-    /// Gives the partitions without a leader the one in the metadata.
+    /// Gives the partitions without a leader the one in the metadata, and notes which others have a new one.
     pub(super) fn find_leaders(&mut self, newer: Metadata) -> Result<(), Fault> {
         self.metadata.update(newer);
         // A diagnosis takes further requests, and a starting broker may know none of the topics.
         let mut has_diagnosed = false;
-        for partition in self.all.iter_mut().filter(|it| it.leader.is_none()) {
+        for partition in &mut self.all {
             match self.metadata.leader(&partition.topic, partition.number) {
-                Ok(Leader { epoch, .. }) if partition.is_stale(epoch) => {}
+                named if partition.leader.is_some() => {
+                    partition.later_epoch =
+                        partition.later_epoch.max(named.ok().map(|it| it.epoch));
+                }
+                Ok(Leader { epoch, .. }) if partition.is_stale(epoch) => {
+                    partition.retry(&KafkaError::from_code(FENCED_LEADER))
+                }
                 Ok(Leader { broker, epoch }) => {
                     let has_history =
                         partition.position.leader_epoch.is_some() && partition.position.next > 0;
@@ -276,6 +303,9 @@ impl Partitions {
         response: FetchResponse,
         steps: &mut Steps,
     ) -> Result<(), Fault> {
+        let all_data =
+            response.responses.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.records);
+        let response_bytes = all_data.map(|it| it.len()).sum();
         for topic in response.responses {
             let by_id = self.names.get(&topic.topic_id).filter(|_| !topic.topic_id.is_nil());
             let name = by_id.cloned().unwrap_or(topic.topic);
@@ -286,10 +316,18 @@ impl Partitions {
                 }
             }
         }
+        release_response(steps, response_bytes);
         let advanced = BTreeSet::from_iter(steps.iter().map(|(slot, _)| *slot));
         for (slot, partition) in
             self.all.iter_mut().enumerate().filter(|(_, it)| it.is(Phase::Fetching, broker))
         {
+            if let Some(epoch) =
+                partition.later_epoch.take().filter(|it| *it > partition.leader_epoch)
+            {
+                partition.leader_epoch = epoch;
+                partition.retry(&KafkaError::from_code(FENCED_LEADER));
+                continue;
+            }
             let next = partition.position.next;
             let is_at_end = !advanced.contains(&slot)
                 && partition.last_stable_offset.is_some_and(|end| next >= end);

@@ -59,6 +59,8 @@ pub(super) struct Session {
     /// The offset and leader epoch that the broker knows for each slot.
     known: BTreeMap<usize, (i64, i32)>,
     full_requests: usize,
+    /// Whether a quota has emptied the latest response.
+    pub(super) is_withheld: bool,
 }
 
 impl Session {
@@ -113,6 +115,7 @@ impl Session {
         KafkaError::check(response.error_code)?;
         self.id = response.session_id;
         self.epoch = if self.id == 0 { 0 } else { self.epoch.checked_add(1).unwrap_or(1) };
-        Ok(response.throttle_time_ms <= 0 || !response.responses.is_empty())
+        self.is_withheld = response.throttle_time_ms > 0 && response.responses.is_empty();
+        Ok(!self.is_withheld)
     }
 }

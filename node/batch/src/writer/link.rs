@@ -119,7 +119,9 @@ impl<'a> Link<'a> {
                 pause_until(throttled_until).await;
                 continue;
             }
-            if requests.is_expired_at(Instant::now()) {
+            let has_moved =
+                self.shared.lock().metadata.brokers.get(&self.broker) != Some(&self.address);
+            if has_moved || requests.is_expired_at(Instant::now()) {
                 break;
             }
             let (request, batches) =

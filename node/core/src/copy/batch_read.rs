@@ -7,6 +7,9 @@ use tidewire_shared::PartitionPosition;
 
 use crate::record_batch::{BatchError, CommittedFilter, RecordBatch};
 
+/// A group of steps ends at this stored size, so that a slow target can commit it in time.
+const GROUP_BYTES: usize = 256 << 10;
+
 /// Committed records of one batch that have yet to be copied.
 #[derive(Clone, Debug)]
 pub struct BatchPart {
@@ -27,6 +30,14 @@ pub enum Step {
     Skip(PartitionPosition),
     /// The partition has been read to its end, which is at this offset.
     End(i64),
+}
+
+impl Step {
+    /// Returns the stored size of its batch, if it has one.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        if let Self::Records(part) = self { part.batch.size() } else { 0 }
+    }
 }
 
 /// Steps in order, each with the index of its partition in the shard.
@@ -65,17 +76,33 @@ pub fn read_steps(
     (steps, outcome)
 }
 
-/// Divides steps into groups of about `max_records` and `max_bytes`, because the throttle admits a
-/// group as a whole. Bytes are those of keys and values.
+/// Copies the batches out of a response that consists mostly of other data, such as aborted records. They
+/// would keep all of it in memory.
+pub fn release_response(steps: &mut Steps, response_bytes: usize) {
+    if steps.iter().map(|(_, step)| step.size()).sum::<usize>() < response_bytes / 2 {
+        for (_, step) in steps {
+            if let Step::Records(part) = step {
+                part.batch.detach();
+            }
+        }
+    }
+}
+
+/// Divides steps into groups, because a task can commit or be throttled only between them. The limits are
+/// for one second of a task's rates, and count the bytes of keys and values.
 #[must_use]
 pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
-    if max_records.or(max_bytes).is_none() {
-        return vec![steps];
-    }
-    let (mut groups, mut group, mut records, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+    let (mut groups, mut group, mut stored, mut records, mut bytes) =
+        (Vec::new(), Vec::new(), 0, 0, 0);
     for (slot, mut step) in steps {
+        if stored >= GROUP_BYTES {
+            groups.push(std::mem::take(&mut group));
+            (stored, records, bytes) = (0, 0, 0);
+        }
+        stored += step.size();
         // The delivery thread reports a batch that cannot be read.
-        if let Step::Records(BatchPart { batch, offsets, .. }) = &mut step
+        if max_records.or(max_bytes).is_some()
+            && let Step::Records(BatchPart { batch, offsets, .. }) = &mut step
             && let Ok(body) = batch.records()
         {
             for record in body.iter().flatten() {

@@ -250,6 +250,12 @@ fn rate_limits_divide_batches() {
 }
 
 #[test]
+fn large_response_is_divided_between_batches() {
+    let groups = divide(vec![(0, Step::Records(Stored::large().part())); 14], None, None);
+    assert_eq!(groups.len(), 3);
+}
+
+#[test]
 fn decompression_is_bounded() {
     let frame = zstd::bulk::compress(&vec![0; 8 << 20], 1).unwrap();
     assert_eq!(Codec::Zstd.decompress(&frame.repeat(1_000)).err(), Some(BatchError::TooLarge));

@@ -163,3 +163,17 @@ fn recreated_topic_is_neither_written_nor_read() {
     assert_eq!(values(kafka, &topic), ["new"; 20]);
     assert_eq!(fetch_to_end(&mut fetcher).map_err(|it| it.kind), Err(FaultKind::SourceHistory));
 }
+
+/// The broker's epoch is 0, so it looks like a deposed leader that does not know the position's epoch.
+#[test]
+fn leader_with_an_older_epoch_is_not_asked_about_truncation() {
+    let kafka = broker();
+    let position =
+        SourcePartition { leader_epoch: Some(3), ..from(&topic_with_records(kafka, 1), 0, 5) };
+    let mut fetcher = fetcher_at(kafka, position);
+    crate::wait_until("several lookups", || {
+        assert!(fetcher.next(POLL_TIMEOUT).expect("no verdict").is_empty());
+        fetcher.metadata_requests() > 3
+    });
+    assert!(!fetcher.is_responsive());
+}

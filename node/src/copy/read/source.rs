@@ -16,12 +16,11 @@ pub(crate) enum Polled {
 
 impl Polled {
     pub(super) fn memory_bytes(&self) -> u64 {
-        let size = |step: &Step| {
-            size_of::<Step>() + if let Step::Records(part) = step { part.batch.size() } else { 0 }
-        };
         match self {
             Self::Records(fetched) => fetched.memory_bytes(),
-            Self::Batches(steps) => steps.iter().map(|(_, step)| size(step) as u64).sum(),
+            Self::Batches(steps) => {
+                steps.iter().map(|(_, step)| (size_of::<Step>() + step.size()) as u64).sum()
+            }
         }
     }
 }
@@ -31,7 +30,7 @@ pub(crate) enum Source {
     Batch {
         fetcher: Box<Fetcher>,
         limits: Limits,
-        /// The rest of a response, in groups of one second of the rate limits.
+        /// The rest of a response.
         pending: std::vec::IntoIter<Steps>,
     },
 }
@@ -57,10 +56,7 @@ impl Source {
         match self {
             Self::Librdkafka(consumer) if has_records => consumer.unresponsive(),
             Self::Librdkafka(consumer) => consumer.unreachable(),
-            // The fetcher cannot notice a recovery while it is not polled.
-            Self::Batch { fetcher, pending, .. } => {
-                fetcher.unreachable().filter(|_| pending.len() == 0)
-            }
+            Self::Batch { fetcher, .. } => fetcher.unreachable(),
         }
     }
 
