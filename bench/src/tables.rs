@@ -19,7 +19,7 @@ const WRITERS: u32 = 4;
 const PARTITIONS: u32 = 3;
 /// A consumer of thousands of partitions would overload the broker itself.
 const OBSERVED_TOPICS: usize = 50;
-/// Long enough for the JIT compilers of the broker and of Debezium.
+/// Long enough for the JIT compiler of Debezium.
 const WARM_UP: Duration = Duration::from_secs(60);
 const MEASURED: Duration = Duration::from_secs(20);
 /// The topic prefix, and the name of Debezium's slot and publication.
@@ -40,7 +40,10 @@ pub(crate) fn measure(servers: &Servers, count: u32, peers: bool) -> Result<Resu
         "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]\nsnapshot.mode: never"
     );
     cluster.apply_and_start(task::document(servers, &task).with(&objects))?;
-    let mut rows = vec![round(servers, &tables, &task.title(), cluster.member("node-1")?.pid)?];
+    let node = cluster.member("node-1")?.pid;
+    // The first tool would otherwise pay for the JIT compiler of the broker.
+    round(servers, &tables, "the warm-up", node)?;
+    let mut rows = vec![round(servers, &tables, &task.title(), node)?];
     task::pause(&cluster, &task)?;
     drop(cluster);
     if peers {

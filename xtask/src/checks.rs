@@ -74,7 +74,9 @@ pub(crate) enum TestScope {
 pub(crate) fn test(scope: TestScope) -> Result<()> {
     install_test_tools()?;
     // The downloads leave the cores mostly idle.
-    let preparation = thread::spawn(|| check_files().and_then(|()| screen::step("fetch the test servers", fetch_servers)));
+    let preparation = thread::spawn(|| {
+        check_files().and_then(|()| screen::step("fetch the test servers", fetch_servers))
+    });
     let lints = lint();
     preparation.join().map_err(|_| anyhow!("the preparation of the tests panicked"))?.and(lints)?;
     if scope == TestScope::All {
