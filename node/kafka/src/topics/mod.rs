@@ -172,11 +172,10 @@ impl Topics {
 
     /// Describes the link to the brokers if they are far away.
     pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
-        /// A busy broker nearby answers at least one of this many requests quickly.
-        const SAMPLES: usize = 20;
+        // A busy broker nearby answers at least one of many requests quickly.
         let (started, mut broker) = (Instant::now(), None);
-        for _ in (0..SAMPLES).take_while(|_| started.elapsed() < timeout) {
-            broker = self.client.any_broker(timeout).or(broker);
+        while started.elapsed() < timeout {
+            broker = Some(self.client.any_broker(timeout)?);
             if self.round_trip() < FAR_ROUND_TRIP {
                 return None;
             }
