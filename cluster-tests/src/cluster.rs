@@ -52,13 +52,10 @@ impl TestCluster {
             .unwrap()
     }
 
-    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace the default ones.
+    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace `short_intervals`.
     pub fn with(mut options: ClusterOptions) -> Result<Self> {
         let points = FaultPoints::new()?;
-        options.env.splice(
-            ..0,
-            [points.variable(), FaultPoints::flags("short_intervals,flush_before_abort")],
-        );
+        options.env.splice(..0, [points.variable(), FaultPoints::flags("short_intervals")]);
         Ok(Self { cluster: Cluster::start(options)?.into(), points: points.into() })
     }
 

@@ -15,9 +15,6 @@ use tidewire_testbed::wait::{self, TIMEOUT};
 use crate::chaos::SourceStop;
 use crate::task::{FaultTarget, Task};
 
-/// Generous, because a caught-up task has an open transaction only part of the time.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(240);
-
 /// Kills the node that owns the first shard, waits for failover, and restarts the node.
 pub fn kill_owner(task: &mut impl FaultTarget) -> Result<()> {
     let owner = task.settled_owner()?;
@@ -138,7 +135,8 @@ pub fn freeze(
     task.cluster().wait_for_members().map(drop)
 }
 
-/// Injects `fault` into the next EndTxn request of the kind `ending`.
+/// Injects `fault` into the next EndTxn request of the kind `ending`. An abort needs nodes with the flag
+/// `always_abort`.
 pub fn disrupt_end_txn(
     task: &impl FaultTarget,
     proxy: &KafkaProxy,
@@ -148,28 +146,15 @@ pub fn disrupt_end_txn(
     let done = proxy.events().len();
     proxy.arm(fault, ending);
     if ending == Ending::Abort {
-        trigger_abort(task, || proxy.events().len() > done)?;
+        // A shard that is restarting has no producer to abort with.
+        wait::until("a pause aborts a transaction", || -> Result<bool> {
+            task.cluster().cli_ok(&["task", "pause", task.name(), "--wait"])?;
+            task.cluster().cli_ok(&["task", "resume", task.name()])?;
+            task.wait_settled(None)?;
+            Ok(proxy.events().len() > done)
+        })?;
     }
     Ok(proxy.wait_events(done + 1, TIMEOUT)?.swap_remove(done))
-}
-
-/// Pauses and resumes the task, with varying timing, until a pause aborts an open transaction.
-fn trigger_abort(task: &impl FaultTarget, happened: impl Fn() -> bool) -> Result<()> {
-    let end = Instant::now() + ABORT_TIMEOUT;
-    for attempt in 0_u64.. {
-        let before = task.stable_records()?;
-        task.cluster().cli_ok(&["task", "pause", task.name(), "--wait"])?;
-        task.cluster().cli_ok(&["task", "resume", task.name()])?;
-        task.wait_settled(None)?;
-        if happened() || Instant::now() > end {
-            break;
-        }
-        // Decoding of a large source transaction restarts after each pause. Wait for it, or no
-        // Kafka transaction would be open at the next pause.
-        task.wait_for_delivery(before)?;
-        thread::sleep(Duration::from_millis(100 + 37 * (attempt % 30)));
-    }
-    Ok(())
 }
 
 /// Drains the owning node, waits until the task's shards have moved, and returns it to service.

@@ -97,7 +97,7 @@ impl KafkaRounds {
     fn start_cluster(&self, seed: u64) -> Result<TestCluster> {
         let mut processes = round::cluster_options(&self.binary);
         if seed % 8 == 4 {
-            processes.env.push(FaultPoints::flags("short_intervals,read_apart"));
+            processes.env.push(FaultPoints::flags("short_intervals,always_abort,read_apart"));
         }
         TestCluster::with(processes)
     }

@@ -9,6 +9,7 @@ use anyhow::{Result, bail};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tidewire_testbed::cluster::ClusterOptions;
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::servers::KafkaOptions;
 
@@ -120,7 +121,8 @@ impl Round {
 
 /// Returns the Tidewire cluster options for a round.
 pub(super) fn cluster_options(binary: &Path) -> ClusterOptions {
-    ClusterOptions { binary: Some(binary.to_path_buf()), ..ClusterOptions::of(3, 3) }
+    let env = vec![FaultPoints::flags("short_intervals,always_abort")];
+    ClusterOptions { env, binary: Some(binary.to_path_buf()), ..ClusterOptions::of(3, 3) }
 }
 
 /// Injects `faults` in order at random intervals, calling `on_fault` after each.

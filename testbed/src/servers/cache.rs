@@ -1,8 +1,10 @@
 //! Caches downloaded servers so that later runs need no network.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow};
 
@@ -46,6 +48,12 @@ impl Cache {
     /// Fails if `fill` or a file system operation fails.
     pub fn entry(&self, name: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
         let entry = self.root.join(name);
+        // Tests that need the same entry at once wait for one download.
+        static LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+        let lock = Arc::clone(
+            LOCKS.lock().unwrap_or_else(PoisonError::into_inner).entry(entry.clone()).or_default(),
+        );
+        let _filling = lock.lock().unwrap_or_else(PoisonError::into_inner);
         if entry.is_dir() {
             return Ok(entry);
         }

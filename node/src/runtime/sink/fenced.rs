@@ -54,11 +54,19 @@ impl FencedSink {
         Ok(self.positions.committed_hint(&*self.producer, entry.serial))
     }
 
+    /// Gives a fault test its abort request. The batch path keeps a small transaction in memory until the
+    /// commit, so a stopping shard rarely has anything to abort.
+    fn write_record_to_abort(&mut self) -> Result<(), Fault> {
+        // A transaction may be open already.
+        drop(self.producer.begin());
+        self.producer.send(&self.topic(0)?, 0, Some(b"aborted"), b"aborted", &[])?;
+        self.producer.flush(ABORT_TIMEOUT)
+    }
+
     pub(super) fn abandon(&mut self) {
         if !self.producer.is_unusable() {
-            // The batch path keeps a small transaction in memory, and then has nothing to abort.
-            if fault_point::is_enabled("flush_before_abort") {
-                drop(self.producer.flush(ABORT_TIMEOUT / 4));
+            if fault_point::is_enabled("always_abort") {
+                drop(self.write_record_to_abort());
             }
             fault_point::reach("before_abort");
             let end = self.producer.abort(ABORT_TIMEOUT);

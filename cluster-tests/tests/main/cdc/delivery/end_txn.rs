@@ -2,6 +2,7 @@
 //! is closed.
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::proxy::{EndTxnFault, Ending};
 use tidewire_testbed::servers::KafkaOptions;
 
@@ -9,6 +10,9 @@ fn survives(name: &str, data_path: &str, injected: &[EndTxnFault]) {
     let (proxy, kafka) = Broker::behind_proxy(KafkaOptions::default()).unwrap();
     let task =
         CdcTask::named(name).workload().kafka(&kafka).with(&format!("dataPath: {data_path}"));
+    let env = vec![FaultPoints::flags("short_intervals,always_abort")];
+    let task = task
+        .cluster(TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap());
     let disrupt = |task: &mut CdcTask| {
         for &fault in injected {
             for ending in [Ending::Commit, Ending::Abort] {
