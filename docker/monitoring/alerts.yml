@@ -1,4 +1,4 @@
-# Prometheus alert rules for Tidewire. Test them with `promtool test rules alerts.test.yml`.
+# Prometheus alert rules for Tidewire. Test them with `promtool test rules *.test.yml`.
 #
 # The rules expect the jobs `tidewire-coordinator` and `tidewire-node`. If one Prometheus scrapes several clusters, give
 # their targets a `cluster` label. Rules on the leader's metrics drop `instance`, which changes with the leader.

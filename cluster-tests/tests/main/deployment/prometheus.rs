@@ -127,7 +127,7 @@ fn every_dashboard_query_selects_the_cluster() {
 #[test]
 fn promtool_accepts_the_configuration_and_the_rule_tests() {
     process::run(&mut promtool(&["check", "config", "--lint-fatal", "prometheus.yml"])).unwrap();
-    process::run(&mut promtool(&["test", "rules", "alerts.test.yml"])).unwrap();
+    process::run(&mut promtool(&["test", "rules", "alerts.test.yml", "backups.test.yml"])).unwrap();
 }
 
 #[test]
