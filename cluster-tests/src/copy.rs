@@ -103,10 +103,13 @@ impl CopyTask {
         self.wait_for_more_records()?;
         faults(self)?;
         self.wait_for_more_records()?;
-        let written = streams.into_iter().map(Stream::finish).sum::<Result<u64>>()?;
+        let mut written = 0..=0;
+        for stream in streams {
+            let bounds = stream.finish_with_bounds()?;
+            written = written.start() + bounds.start()..=written.end() + bounds.end();
+        }
         let copied = self.prove(&["plain", "whole"]);
-        // A write that failed during a broker fault is not counted, but may be in the source.
-        ensure!(copied >= written, "copied {copied} records, but {written} were written");
+        ensure!(written.contains(&copied), "copied {copied} records, but {written:?} were written");
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! A background producer that writes generated records to a topic until stopped. It tolerates
 //! broker failures.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
@@ -41,7 +42,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Stream {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<Result<u64>>>,
+    thread: Option<JoinHandle<Result<RangeInclusive<u64>>>>,
 }
 
 impl Stream {
@@ -65,6 +66,7 @@ impl Stream {
             shared: Arc::clone(&shared),
             writer: None,
             failing_since: None,
+            in_doubt: 0,
         };
         let thread = Some(thread::spawn(move || producer.run()));
         Self { shared, thread }
@@ -80,7 +82,12 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the producer could not recover from an error.
-    pub fn finish(mut self) -> Result<u64> {
+    pub fn finish(self) -> Result<u64> {
+        Ok(*self.finish_with_bounds()?.start())
+    }
+
+    /// Like [`Self::finish`]. The upper bound also counts failed writes, which the topic may hold.
+    pub(crate) fn finish_with_bounds(mut self) -> Result<RangeInclusive<u64>> {
         self.shared.stop.store(true, Ordering::Release);
         let thread = self.thread.take().context("the stream has already finished")?;
         thread.join().map_err(|_| anyhow!("the stream panicked"))?
@@ -102,10 +109,12 @@ struct Producer {
     /// `None` before the first record and after an error.
     writer: Option<Writer>,
     failing_since: Option<Instant>,
+    /// Records that were sent, and neither acknowledged nor aborted.
+    in_doubt: u64,
 }
 
 impl Producer {
-    fn run(mut self) -> Result<u64> {
+    fn run(mut self) -> Result<RangeInclusive<u64>> {
         let mut written = 0;
         // A round can end before the first commit. Write at least one record, or the proof would be
         // vacuous.
@@ -118,7 +127,7 @@ impl Producer {
         while self.shape == Shape::Transactions && self.writer.is_none() {
             self.attempt(|_, writer| writer.begin().and_then(|()| writer.abort()))?;
         }
-        Ok(written)
+        Ok(written..=written + self.in_doubt)
     }
 
     /// Runs `work`. On error, discards the producer and returns `None`. The records may have been
@@ -131,10 +140,12 @@ impl Producer {
             Some(writer) => writer,
             None => self.plan.start()?,
         };
+        let in_doubt = self.in_doubt;
         match work(self, &mut writer) {
             Ok(done) => {
                 self.writer = Some(writer);
                 self.failing_since = None;
+                self.in_doubt = in_doubt;
                 Ok(Some(done))
             }
             Err(error) => {
@@ -155,6 +166,7 @@ impl Producer {
 
     fn send(&mut self, writer: &mut Writer) -> Result<u64> {
         let batch = self.generator.batch(self.shared.partitions.load(Ordering::Acquire));
+        self.in_doubt += u64::try_from(batch.len())?;
         Ok(u64::try_from(writer.send(&self.topic, &batch)?.len())?)
     }
 
