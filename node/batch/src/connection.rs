@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
 use futures::FutureExt as _;
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Encodable as _, StrBytes};
 use tidewire_kafka::{Code, KafkaError, Settings};
@@ -154,6 +155,16 @@ impl Connector {
 pub(crate) fn is_transient(fault: &Fault) -> bool {
     use FaultKind::{SourceBusy, SourceUnreachable, TargetBusy, TargetUnreachable};
     matches!(fault.kind, SourceBusy | SourceUnreachable | TargetBusy | TargetUnreachable)
+}
+
+/// Whether a request that a broker has answered with this error may be sent again.
+pub(crate) fn is_retriable(error_code: i16) -> bool {
+    ResponseError::try_from_code(error_code).is_some_and(|error| match error {
+        ResponseError::ConcurrentTransactions => true,
+        // The same bytes would be refused again.
+        ResponseError::CorruptMessage => false,
+        _ => error.is_retriable(),
+    })
 }
 
 /// The broker at the other end of a connection.

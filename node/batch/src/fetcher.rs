@@ -221,8 +221,10 @@ impl Fetcher {
                 };
                 Ok((connection, response))
             };
-            self.requests
-                .spawn_on(async move { Completion::Broker { id, outcome: exchange.await, late: due.elapsed() } }, &self.io.handle);
+            let completion = async move {
+                Completion::Broker { id, outcome: exchange.await, late: due.elapsed() }
+            };
+            self.requests.spawn_on(completion, &self.io.handle);
         }
     }
 

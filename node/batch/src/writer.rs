@@ -16,15 +16,15 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::producer::check_record_size;
+use tidewire_kafka::producer::{Lifecycle, Phase, check_record_size};
 use tidewire_kafka::{
     Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
 };
 use tidewire_node_core::delivery::send_queue::{Destination, Sequences};
 use tidewire_node_core::delivery::transaction::EndKind;
 use tidewire_node_core::record_batch::{Codec, OutgoingBatch};
+use tidewire_shared::Fault;
 use tidewire_shared::spec::Compression;
-use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Mutex;
 
 use crate::Fallback;
@@ -43,21 +43,13 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a wait for the coordinator checks whether it is still wanted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    Created,
-    Ready,
-    InTransaction,
-    Unusable,
-}
-
 /// A producer with a `transactional.id` that accepts whole batches as well as records.
 #[derive(Debug)]
 pub struct BatchProducer {
     io: IoThread,
     shared: Arc<Shared>,
     coordinator: Arc<Mutex<Coordinator>>,
-    phase: Phase,
+    lifecycle: Lifecycle,
     session: Session,
     sequences: Sequences,
     /// The name and codec of each topic.
@@ -86,7 +78,7 @@ impl BatchProducer {
             io,
             shared,
             coordinator,
-            phase: Phase::Created,
+            lifecycle: Lifecycle::new(transactional_id),
             session: Session::default(),
             sequences: Sequences::default(),
             topics: Vec::new(),
@@ -96,33 +88,21 @@ impl BatchProducer {
         })
     }
 
-    fn expect(&self, phase: Phase) -> Result<(), Fault> {
-        if self.phase == phase {
-            return Ok(());
-        }
-        Err(self.misuse(format_args!("is in the state {:?} instead of {phase:?}", self.phase)))
-    }
-
-    fn misuse(&self, message: impl std::fmt::Display) -> Fault {
-        Fault::new(FaultKind::Internal, self.shared.object(), message)
-    }
-
     /// Checks that the open transaction can be written to, and returns where.
     fn destination(&self, topic: TopicHandle, partition: u32) -> Result<Destination, Fault> {
-        self.expect(Phase::InTransaction)?;
+        let topic = self.lifecycle.writable_topic(topic)?;
         self.shared.check()?;
-        let partition = i32::try_from(partition).ok().filter(|_| topic.0 < self.topics.len());
-        Ok(Destination {
-            topic: topic.0,
-            partition: partition.ok_or_else(|| self.misuse("has no such partition"))?,
-        })
+        let partition =
+            i32::try_from(partition).map_err(|_| self.lifecycle.misuse("has no such partition"))?;
+        Ok(Destination { topic, partition })
     }
 
     fn close(&mut self, batches: impl IntoIterator<Item = OpenBatch>) -> Result<(), Fault> {
         for OpenBatch { to, builder, label, largest_record } in batches {
             let batch = builder.finish(self.topics[to.topic].1);
-            let batch =
-                batch.map_err(|error| self.misuse(format_args!("built a batch that {error}")))?;
+            let batch = batch.map_err(|error| {
+                self.lifecycle.misuse(format_args!("built a batch that {error}"))
+            })?;
             self.push(to, batch, label, largest_record);
         }
         Ok(())
@@ -145,11 +125,11 @@ impl BatchProducer {
         }
     }
 
-    /// Sends what is queued, and returns whether `is_done` held within `timeout`.
-    fn wait(&mut self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> Result<bool, Fault> {
+    /// Sends what is queued, and waits until `is_done` holds or `timeout` expires.
+    fn wait(&mut self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> Result<(), Fault> {
         self.wake();
-        let is_done = self.shared.wait(timeout, |state| self.shared.has_failed() || is_done(state));
-        self.shared.check().map(|()| is_done)
+        self.shared.wait(timeout, |state| self.shared.has_failed() || is_done(state));
+        self.shared.check()
     }
 
     /// Runs a call on the I/O thread, and continues with the session that it returns. Cancels the call
@@ -160,7 +140,7 @@ impl BatchProducer {
         timeout: Duration,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), Fault> {
-        self.phase = Phase::Unusable;
+        self.lifecycle.phase = Phase::Unusable;
         let (deadline, (sender, receiver)) = (Instant::now() + timeout, sync_channel(1));
         let task = self.io.handle.spawn(async move { drop(sender.send(call.await)) });
         let session = loop {
@@ -180,13 +160,13 @@ impl BatchProducer {
         }
         self.shared.lock().reset(session);
         self.partitions.clear();
-        (self.session, self.phase) = (session, Phase::Ready);
+        (self.session, self.lifecycle.phase) = (session, Phase::Ready);
         Ok(())
     }
 
     fn end(&mut self, kind: EndKind, timeout: Duration) -> EndReport {
         if self.partitions.is_empty() {
-            self.phase = Phase::Ready;
+            self.lifecycle.phase = Phase::Ready;
             return EndReport { clean: true, outcome: Ok(()), end_requests: 0 };
         }
         let (coordinator, session) = (Arc::clone(&self.coordinator), self.session);
@@ -202,7 +182,7 @@ fn not_ended(fault: Fault) -> EndReport {
 
 impl Transactional for BatchProducer {
     fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
-        self.expect(Phase::Created)?;
+        self.lifecycle.expect(Phase::Created)?;
         let coordinator = Arc::clone(&self.coordinator);
         self.renew_session(
             async move { coordinator.lock().await.init_producer().await },
@@ -212,18 +192,19 @@ impl Transactional for BatchProducer {
     }
 
     fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
-        TopicHandle(self.topics.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
+        let index = self.topics.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
             let compression =
                 compression.unwrap_or_else(|| self.shared.connector.settings.compression());
             self.topics.push((name.to_owned(), Codec::named(compression).unwrap_or(Codec::Lz4)));
             self.shared.lock().add_topic(name);
             self.topics.len() - 1
-        }))
+        });
+        self.lifecycle.handle(index)
     }
 
     fn begin(&mut self) -> Result<(), Fault> {
-        self.expect(Phase::Ready)?;
-        self.phase = Phase::InTransaction;
+        self.lifecycle.expect(Phase::Ready)?;
+        self.lifecycle.phase = Phase::InTransaction;
         Ok(())
     }
 
@@ -275,7 +256,7 @@ impl Transactional for BatchProducer {
     fn flush(&mut self, timeout: Duration) -> Result<(), Fault> {
         let all = self.accumulator.take_all();
         self.close(all)?;
-        self.wait(timeout, |state| state.queue.records() == 0).map(drop)
+        self.wait(timeout, |state| state.queue.records() == 0)
     }
 
     fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
@@ -294,8 +275,10 @@ impl Transactional for BatchProducer {
 
     fn commit(&mut self, timeout: Duration) -> EndReport {
         let started = Instant::now();
-        if let Err(fault) =
-            self.expect(Phase::InTransaction).and_then(|()| self.wait_for_delivery(timeout))
+        if let Err(fault) = self
+            .lifecycle
+            .expect(Phase::InTransaction)
+            .and_then(|()| self.wait_for_delivery(timeout))
         {
             let aborted = self.abort(ABORT_TIMEOUT);
             tracing::debug!(?aborted, "the transaction cannot commit");
@@ -306,25 +289,25 @@ impl Transactional for BatchProducer {
 
     fn abort(&mut self, timeout: Duration) -> EndReport {
         let started = Instant::now();
-        self.shared.fail(self.misuse("was aborted"));
+        self.shared.fail(self.lifecycle.misuse("was aborted"));
         // Under transactions v1, a batch that arrives after the abort marker would block the partition's
         // consumers indefinitely. The next InitProducerId or the transaction's timeout fences it instead.
         let is_safe = |state: &State| {
             state.session.is_v2 || state.unanswered.values().all(|count| *count == 0)
         };
-        let report = match self.expect(Phase::InTransaction) {
+        let report = match self.lifecycle.expect(Phase::InTransaction) {
             Ok(()) if self.shared.wait(timeout, is_safe) => {
                 self.end(EndKind::Abort, timeout.saturating_sub(started.elapsed()))
             }
             Ok(()) => not_ended(self.shared.timed_out("batches are still in flight".to_owned())),
             Err(fault) => not_ended(fault),
         };
-        self.phase = Phase::Unusable;
+        self.lifecycle.phase = Phase::Unusable;
         report
     }
 
     fn is_unusable(&self) -> bool {
-        self.phase == Phase::Unusable
+        self.lifecycle.phase == Phase::Unusable
     }
 }
 

@@ -19,3 +19,4 @@ pub mod facts;
 pub mod precheck;
 pub mod record_batch;
 pub mod record_merge;
+mod varint;

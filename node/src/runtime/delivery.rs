@@ -186,7 +186,11 @@ impl Writer {
     /// Enqueues a record, blocking while the producer's queue is full or over its share of memory.
     pub(crate) fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Fault> {
         self.count(1, outgoing.record.size() as u64)?;
-        self.with_capacity(|sink| sink.send(outgoing))
+        let mut stalled = Duration::ZERO;
+        while self.is_over_budget() || self.sink.send(outgoing)? == Sent::Full {
+            stalled = self.wait_for_capacity(stalled)?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::send`], for a whole batch whose keys and values have `bytes`.
@@ -197,7 +201,10 @@ impl Writer {
         bytes: u64,
     ) -> Result<(), Fault> {
         self.count(batch.records.count().into(), bytes)?;
-        self.with_capacity(|_| Ok(Sent::Queued))?;
+        let mut stalled = Duration::ZERO;
+        while self.is_over_budget() {
+            stalled = self.wait_for_capacity(stalled)?;
+        }
         self.sink.send_batch(topic, batch)
     }
 
@@ -208,34 +215,21 @@ impl Writer {
         Ok(())
     }
 
-    /// Calls `send` whenever the queue is within its share of memory, until it succeeds.
-    fn with_capacity(
-        &mut self,
-        send: impl Fn(&mut Sink) -> Result<Sent, Fault>,
-    ) -> Result<(), Fault> {
-        let mut stalled = Duration::ZERO;
-        loop {
-            self.memory.resize(self.sink.queue().bytes());
-            let sent = if self.memory.is_full() { Sent::Full } else { send(&mut self.sink)? };
-            match sent {
-                Sent::Queued => return Ok(()),
-                Sent::Full if stalled >= STALL_TIMEOUT || self.kill.is_tripped() => {
-                    return Err(Fault::new(
-                        FaultKind::TargetBusy,
-                        "producer queue",
-                        format!("is full and has made no progress for {} s", stalled.as_secs()),
-                    )
-                    .remedy(
-                        "check that the target brokers are running and their replicas are in sync",
-                    ));
-                }
-                Sent::Full => {
-                    let step = Duration::from_secs(1);
-                    let progressed = self.sink.wait_for_capacity(step)?;
-                    stalled = if progressed { Duration::ZERO } else { stalled + step };
-                }
-            }
+    fn is_over_budget(&mut self) -> bool {
+        self.memory.resize(self.sink.queue().bytes());
+        self.memory.is_full()
+    }
+
+    /// Waits for a full queue that has made no progress for `stalled`, and returns the new such time.
+    fn wait_for_capacity(&mut self, stalled: Duration) -> Result<Duration, Fault> {
+        if stalled >= STALL_TIMEOUT || self.kill.is_tripped() {
+            let message = format!("is full and has made no progress for {} s", stalled.as_secs());
+            return Err(Fault::new(FaultKind::TargetBusy, "producer queue", message).remedy(
+                "check that the target brokers are running and their replicas are in sync",
+            ));
         }
+        let step = Duration::from_secs(1);
+        Ok(if self.sink.wait_for_capacity(step)? { Duration::ZERO } else { stalled + step })
     }
 
     fn commit(

@@ -144,7 +144,8 @@ catalog! {
         SNAPSHOT_REMAINING: GAUGE "tidewire_task_snapshot_remaining_seconds" [task, table];
         /// Records committed to the target.
         TASK_RECORDS: COUNTER "tidewire_task_records_total" [task];
-        /// Bytes of keys and values committed to the target, before compression.
+        /// Bytes of keys and values committed to the target, before compression. Estimated for
+        /// large batches that a copy passes on whole.
         TASK_BYTES: COUNTER "tidewire_task_bytes_total" [task];
         /// Changes delivered from PostgreSQL: `insert`, `update`, `delete` or `truncate`.
         TASK_CHANGES: COUNTER "tidewire_task_changes_total" [task, operation];

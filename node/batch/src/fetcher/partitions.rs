@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -25,7 +24,7 @@ use uuid::Uuid;
 use super::session::Wanted;
 use crate::Fallback;
 use crate::cluster::{Leader, Metadata, topic_name};
-use crate::connection::{Address, is_transient};
+use crate::connection::{Address, is_retriable, is_transient};
 
 /// The replica ID of a consumer.
 const CONSUMER: i32 = -1;
@@ -109,12 +108,10 @@ impl Partition {
     /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is gone.
     fn refuse(&mut self, topics: &Topics, error_code: i16) -> Result<(), Fault> {
         let error = KafkaError::from_code(error_code);
-        match ResponseError::try_from_code(error_code) {
-            Some(known) if known.is_retriable() && known != ResponseError::CorruptMessage => {
-                self.retry(&error)
-            }
-            _ => return Err(self.diagnose(topics, &error)),
+        if !is_retriable(error_code) {
+            return Err(self.diagnose(topics, &error));
         }
+        self.retry(&error);
         Ok(())
     }
 }

@@ -15,9 +15,9 @@ use tidewire_node_core::delivery::transaction::EndKind;
 use tidewire_node_core::record_batch::ProducerEpoch;
 use tidewire_shared::Fault;
 
-use super::state::{Shared, is_retriable};
+use super::state::Shared;
 use crate::cluster::Cluster;
-use crate::connection::{Address, Connection, is_transient};
+use crate::connection::{Address, Connection, is_retriable, is_transient};
 
 /// The key type of FindCoordinator for a transactional ID.
 const TRANSACTION_KEY: i8 = 1;

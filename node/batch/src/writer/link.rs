@@ -201,12 +201,11 @@ impl<'a> Link<'a> {
                 answers.insert((topic.topic_id, topic.name.clone(), it.index), answer);
             }
         }
+        let state = &mut *self.shared.lock();
         for (to, batch) in batches {
-            let name = self.shared.lock().topics[to.topic].clone();
+            let name = state.topics[to.topic].clone();
             let key = match self.version >= TOPIC_ID_VERSION {
-                true => {
-                    (self.shared.lock().metadata.topic_id(&name), Default::default(), to.partition)
-                }
+                true => (state.metadata.topic_id(&name), Default::default(), to.partition),
                 false => (Default::default(), name, to.partition),
             };
             let omitted = || {
@@ -216,7 +215,7 @@ impl<'a> Link<'a> {
                     "omitted a partition from its response",
                 )
             };
-            self.shared.answer(*to, batch, answers.remove(&key).ok_or_else(omitted)?)?;
+            self.shared.answer(state, *to, batch, answers.remove(&key).ok_or_else(omitted)?)?;
         }
         Ok(())
     }

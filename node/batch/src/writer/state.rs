@@ -7,7 +7,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{TopicName, TransactionalId};
 use tidewire_kafka::producer::rejected_record;
 use tidewire_kafka::{Code, KafkaError, Side};
@@ -18,7 +17,7 @@ use tokio::sync::Notify;
 use super::accumulator::Label;
 use super::coordinator::Session;
 use crate::cluster::{Metadata, topic_name};
-use crate::connection::Connector;
+use crate::connection::{Connector, is_retriable};
 
 /// The first retry is quick, because the previous transaction's markers are the usual obstacle.
 const MIN_BACKOFF: Duration = Duration::from_millis(1);
@@ -105,16 +104,6 @@ impl State {
     }
 }
 
-/// Whether a request that a broker has answered with this error may be sent again.
-pub(super) fn is_retriable(error_code: i16) -> bool {
-    ResponseError::try_from_code(error_code).is_some_and(|error| match error {
-        ResponseError::ConcurrentTransactions => true,
-        // The same bytes would be refused again.
-        ResponseError::CorruptMessage => false,
-        _ => error.is_retriable(),
-    })
-}
-
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) connector: Arc<Connector>,
@@ -156,11 +145,11 @@ impl Shared {
     /// Applies a broker's answer for one batch: its first offset, or an error code.
     pub(super) fn answer(
         &self,
+        state: &mut State,
         to: Destination,
         batch: &QueuedBatch,
         answer: Result<i64, i16>,
     ) -> Result<(), Fault> {
-        let state = &mut *self.lock();
         let error_code = match answer {
             Ok(offset) => {
                 let offsets =

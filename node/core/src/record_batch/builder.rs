@@ -1,6 +1,7 @@
 //! Encodes records into a batch.
 
 use super::{BatchError, Codec, HEADER_BYTES, Header, MAGIC, OutgoingBatch, field, write};
+use crate::varint;
 
 /// The records of one batch, before compression.
 #[derive(Debug)]
@@ -56,26 +57,26 @@ impl BatchBuilder {
                 (count + 1, bytes + nullable_size(Some(name)) + nullable_size(value))
             });
         let size = 1
-            + deltas.map(varint_size).iter().sum::<usize>()
+            + deltas.map(varint::size).iter().sum::<usize>()
             + nullable_size(key)
             + nullable_size(value)
-            + varint_size(header_count)
+            + varint::size(header_count)
             + header_bytes;
         let out = &mut self.bytes;
-        let end = out.len() + varint_size(size as i64) + size;
+        let end = out.len() + varint::size(size as i64) + size;
         if self.count > 0 && end > self.max_bytes {
             return false;
         }
         if end > out.capacity() {
             out.reserve_exact((2 * out.capacity()).min(self.max_bytes).max(end) - out.len());
         }
-        put_varint(out, size as i64);
+        varint::write(out, size as i64);
         // Records have no attributes.
         out.push(0);
-        deltas.into_iter().for_each(|delta| put_varint(out, delta));
+        deltas.into_iter().for_each(|delta| varint::write(out, delta));
         put_nullable(out, key);
         put_nullable(out, value);
-        put_varint(out, header_count);
+        varint::write(out, header_count);
         for (name, value) in headers {
             put_nullable(out, Some(name));
             put_nullable(out, value);
@@ -111,32 +112,12 @@ impl BatchBuilder {
 }
 
 #[inline]
-fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)).cast_unsigned()
-}
-
-#[inline]
-fn varint_size(value: i64) -> usize {
-    (zigzag(value) | 1).ilog2() as usize / 7 + 1
-}
-
-#[inline]
 fn nullable_size(bytes: Option<&[u8]>) -> usize {
-    bytes.map_or(1, |bytes| varint_size(bytes.len() as i64) + bytes.len())
-}
-
-#[inline]
-fn put_varint(out: &mut Vec<u8>, value: i64) {
-    let mut rest = zigzag(value);
-    while rest >= 0x80 {
-        out.push(rest.to_le_bytes()[0] | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest.to_le_bytes()[0]);
+    bytes.map_or(1, |bytes| varint::size(bytes.len() as i64) + bytes.len())
 }
 
 #[inline]
 fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    put_varint(out, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    varint::write(out, bytes.map_or(-1, |bytes| bytes.len() as i64));
     out.extend_from_slice(bytes.unwrap_or_default());
 }

@@ -8,6 +8,7 @@ use tidewire_node_core::record_batch::OutgoingBatch;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
+use super::TopicHandle;
 use crate::ffi::{Headers, Record};
 
 /// Whether a record was queued.
@@ -31,10 +32,6 @@ pub struct EndReport {
     /// EndTxn requests sent since the transaction began. The batch path does not count refused ones.
     pub end_requests: u32,
 }
-
-/// The index of a topic in the producer that has registered it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct TopicHandle(pub usize);
 
 /// A whole batch to produce.
 #[derive(Debug)]

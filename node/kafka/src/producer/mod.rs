@@ -6,11 +6,13 @@
 mod destination;
 mod drain;
 mod interface;
+mod lifecycle;
 mod plain;
 mod queue;
 mod transactional;
 
-pub use interface::{Batch, EndReport, QueueStatus, Sent, TopicHandle, Transactional};
+pub use interface::{Batch, EndReport, QueueStatus, Sent, Transactional};
+pub use lifecycle::{Lifecycle, Phase, TopicHandle};
 pub use plain::PlainProducer;
 pub use queue::{check_record_size, rejected_record};
 pub use transactional::TransactionalProducer;

@@ -12,7 +12,7 @@ use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::queue::{Queue, SendError, rejected_record};
-use super::{Batch, EndReport, QueueStatus, Sent, TopicHandle, Transactional};
+use super::{Batch, EndReport, Lifecycle, Phase, QueueStatus, Sent, TopicHandle, Transactional};
 use crate::config::Settings;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
 use crate::ffi::{CallError, Client, Kind, Record};
@@ -30,32 +30,9 @@ pub struct TransactionalProducer {
     queue: Queue,
     /// For each topic of the queue, whether the open transaction wrote to it.
     touched: Vec<bool>,
-    transactional_id: String,
-    phase: Phase,
+    lifecycle: Lifecycle,
     /// Records sent since the transaction began.
     sent: u64,
-}
-
-/// The producer state, which determines the valid calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    Created,
-    Ready,
-    InTransaction,
-    Unusable,
-}
-
-impl Phase {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "is not initialised",
-            Self::Ready => "has no open transaction",
-            Self::InTransaction => "already has an open transaction",
-            Self::Unusable => {
-                "cannot be reused: its last transaction was aborted or did not end cleanly"
-            }
-        }
-    }
 }
 
 impl TransactionalProducer {
@@ -69,8 +46,7 @@ impl TransactionalProducer {
         Ok(Self {
             queue: Queue::new(settings, client),
             touched: Vec::new(),
-            transactional_id: transactional_id.to_owned(),
-            phase: Phase::Created,
+            lifecycle: Lifecycle::new(transactional_id),
             sent: 0,
         })
     }
@@ -79,7 +55,7 @@ impl TransactionalProducer {
         let end_requests = self.queue.client.take_end_requests();
         let counted = end_requests == 1 || (end_requests == 0 && self.sent == 0);
         let clean = may_be_clean && outcome.is_ok() && counted;
-        self.phase = if clean { Phase::Ready } else { Phase::Unusable };
+        self.lifecycle.phase = if clean { Phase::Ready } else { Phase::Unusable };
         EndReport { clean, outcome, end_requests }
     }
 
@@ -100,7 +76,7 @@ impl TransactionalProducer {
     /// The producer is unusable either way.
     fn try_abort(&self) {
         if let Err(call) = self.queue.client.abort_transaction(ABORT_TIMEOUT) {
-            tracing::debug!(id = self.transactional_id, error = call.error.text, "abort failed");
+            tracing::debug!(producer = self.object(), error = call.error.text, "abort failed");
         }
     }
 
@@ -176,19 +152,8 @@ impl TransactionalProducer {
         }
     }
 
-    fn expect(&self, phase: Phase) -> Result<(), Fault> {
-        if self.phase == phase {
-            return Ok(());
-        }
-        Err(self.misuse(self.phase.as_str()))
-    }
-
-    fn misuse(&self, what: &str) -> Fault {
-        Fault::new(FaultKind::Internal, self.object(), what)
-    }
-
     fn object(&self) -> String {
-        format!("producer {}", self.transactional_id)
+        self.lifecycle.object.clone()
     }
 
     /// Names the topics of the open transaction, for errors that do not identify one.
@@ -208,7 +173,7 @@ impl TransactionalProducer {
 
 impl Transactional for TransactionalProducer {
     fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
-        self.expect(Phase::Created)?;
+        self.lifecycle.expect(Phase::Created)?;
         let deadline = Instant::now() + timeout;
         let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
             Ok(()) => {
@@ -221,7 +186,7 @@ impl Transactional for TransactionalProducer {
             }
             Err(auth_error) => Err(auth_error.fault(self.object())),
         };
-        self.phase = if outcome.is_ok() { Phase::Ready } else { Phase::Unusable };
+        self.lifecycle.phase = if outcome.is_ok() { Phase::Ready } else { Phase::Unusable };
         outcome
     }
 
@@ -231,16 +196,16 @@ impl Transactional for TransactionalProducer {
             self.touched.push(false);
             self.queue.add_topic(name, compression)
         });
-        TopicHandle(index)
+        self.lifecycle.handle(index)
     }
 
     fn begin(&mut self) -> Result<(), Fault> {
-        self.expect(Phase::Ready)?;
+        self.lifecycle.expect(Phase::Ready)?;
         self.queue.client.take_end_requests();
         self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
         self.sent = 0;
         self.touched.fill(false);
-        self.phase = Phase::InTransaction;
+        self.lifecycle.phase = Phase::InTransaction;
         Ok(())
     }
 
@@ -254,14 +219,14 @@ impl Transactional for TransactionalProducer {
         record: &Record<'_>,
         marked: bool,
     ) -> Result<Sent, Fault> {
-        self.expect(Phase::InTransaction)?;
+        let topic = self.lifecycle.writable_topic(*handle)?;
         if self.queue.poll_if_due() {
             self.check_deliveries()?;
         }
-        match self.queue.send(handle.0, record, marked) {
+        match self.queue.send(topic, record, marked) {
             Ok(Sent::Queued) => {
                 self.sent += 1;
-                self.touched[handle.0] = true;
+                self.touched[topic] = true;
                 Ok(Sent::Queued)
             }
             Ok(Sent::Full) => Ok(Sent::Full),
@@ -276,7 +241,7 @@ impl Transactional for TransactionalProducer {
     }
 
     fn send_batch(&mut self, _topic: &TopicHandle, _batch: Batch) -> Result<(), Fault> {
-        Err(self.misuse("accepts only single records"))
+        Err(self.lifecycle.misuse("accepts only single records"))
     }
 
     fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
@@ -301,7 +266,7 @@ impl Transactional for TransactionalProducer {
     }
 
     fn commit(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.expect(Phase::InTransaction) {
+        if let Err(fault) = self.lifecycle.expect(Phase::InTransaction) {
             return self.end(Err(fault), false);
         }
         let deadline = Instant::now() + timeout;
@@ -326,17 +291,17 @@ impl Transactional for TransactionalProducer {
     }
 
     fn abort(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.expect(Phase::InTransaction) {
+        if let Err(fault) = self.lifecycle.expect(Phase::InTransaction) {
             return self.end(Err(fault), false);
         }
         let outcome =
             self.retry_call(timeout, Client::abort_transaction).map_err(|error| self.fault(&error));
         let end = self.end(outcome, true);
-        self.phase = Phase::Unusable;
+        self.lifecycle.phase = Phase::Unusable;
         end
     }
 
     fn is_unusable(&self) -> bool {
-        self.phase == Phase::Unusable
+        self.lifecycle.phase == Phase::Unusable
     }
 }

@@ -79,6 +79,9 @@ fn an_abort_is_invisible_and_ends_the_producer() {
         );
         let own = second.topic(&topic);
         second.begin().expect("begin");
+        let foreign =
+            second.send(&handle, 0, None, b"x", &[]).expect_err("another producer's handle");
+        assert_eq!(foreign.kind, FaultKind::Internal);
         second.send(&own, 0, None, b"seen", &[]).expect("send");
         assert!(second.commit(REQUEST_TIMEOUT).clean);
         assert_eq!(values(kafka, &topic), ["seen"]);

@@ -4,7 +4,7 @@
 //! If a transaction does not end cleanly, the producer and the pipeline are discarded, and the
 //! shard restarts from the position committed in the target.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_kafka::{EndReport, TopicHandle, Transactional};
 use tidewire_node_core::delivery::takeover::PositionEntry;
@@ -46,9 +46,11 @@ impl FencedSink {
         &mut self,
         entry: &PositionEntry<P>,
     ) -> Result<Option<PositionHint>, Fault> {
+        let started = Instant::now();
         self.wait_for_delivery()?;
+        let remaining = COMMIT_TIMEOUT.saturating_sub(started.elapsed());
         fault_point::reach("before_end_txn");
-        let end = self.producer.commit(COMMIT_TIMEOUT);
+        let end = self.producer.commit(remaining);
         fault_point::reach("after_end_txn");
         check_clean_end(&end)?;
         Ok(self.positions.committed_hint(&*self.producer, entry.serial))

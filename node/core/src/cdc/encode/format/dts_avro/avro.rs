@@ -2,19 +2,7 @@
 //!
 //! Source: Apache Avro specification, "Binary Encoding".
 
-/// Writes an `int` or `long` as a zigzag varint: seven bits per byte, least significant first.
-#[inline]
-pub(crate) fn long(out: &mut Vec<u8>, value: i64) {
-    let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
-    loop {
-        let [low, ..] = rest.to_le_bytes();
-        rest >>= 7;
-        if rest == 0 {
-            return out.push(low);
-        }
-        out.push(low | 0x80);
-    }
-}
+pub(crate) use crate::varint::write as long;
 
 /// Writes a length as a non-negative `long`.
 #[inline]

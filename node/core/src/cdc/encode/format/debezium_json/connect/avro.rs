@@ -2,6 +2,7 @@
 
 use super::scanner::{self, Scanner, Token};
 use super::{Schema, Type};
+use crate::varint::write as long;
 
 /// Appends the next value of `json`. Returns `None` if it does not fit `schema`.
 pub(super) fn write(out: &mut Vec<u8>, schema: &Schema, json: &mut Scanner<'_>) -> Option<()> {
@@ -48,16 +49,6 @@ pub(super) fn write(out: &mut Vec<u8>, schema: &Schema, json: &mut Scanner<'_>) 
         _ => return None,
     }
     Some(())
-}
-
-#[inline]
-fn long(out: &mut Vec<u8>, value: i64) {
-    let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
-    while rest > 0x7F {
-        out.push(rest.to_le_bytes()[0] | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest.to_le_bytes()[0]);
 }
 
 /// Replaces the byte that was reserved at `start` with a count, which may be longer.

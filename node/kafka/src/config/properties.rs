@@ -1,0 +1,217 @@
+//! The librdkafka properties of each kind of client.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, Settings, TRANSACTION_TIMEOUT_MS};
+use crate::limits::SourceLimits;
+
+/// Minimum size of the producer queue, in KiB.
+const MIN_QUEUE_KIB: u64 = 32 * 1024;
+
+/// Response timeout for source brokers, in addition to the fetch wait. When it expires, the
+/// consumer disconnects from the unresponsive broker and fetches from the new partition leaders. It
+/// is much shorter than the producer's timeout because repeating a fetch is harmless.
+const READ_TIMEOUT_MS: u64 = 10_000;
+
+/// Maximum reconnect backoff of consumers and admin clients.
+const RECONNECT_MS: u64 = 2_000;
+
+/// The librdkafka properties of one client. Setting a key again replaces its value. Contains
+/// secrets and must not be logged.
+#[derive(Clone, Default)]
+pub(crate) struct Properties(BTreeMap<String, String>);
+
+impl Properties {
+    pub(crate) fn set(&mut self, key: &str, value: impl Into<String>) {
+        self.0.insert(key.to_owned(), value.into());
+    }
+
+    fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+}
+
+impl Settings {
+    /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
+    fn max_reconnect_backoff_ms(&self) -> String {
+        let initial = self.property("reconnect.backoff.ms");
+        RECONNECT_MS.max(initial.unwrap_or_default()).to_string()
+    }
+
+    /// Returns the properties common to all clients.
+    pub(crate) fn base(&self) -> Properties {
+        let mut properties = Properties::default();
+        properties.set("client.id", "tidewire");
+        for (key, value) in &self.properties {
+            if !PRODUCER_ONLY.contains(&key.as_str()) && !CONSUMER_ONLY.contains(&key.as_str()) {
+                properties.set(key, value.as_str());
+            }
+        }
+        properties.set("bootstrap.servers", self.brokers.as_str());
+        properties.set("allow.auto.create.topics", "false");
+        properties.set("socket.max.fails", "1");
+        for (key, value) in &self.security {
+            properties.set(key, value.expose());
+        }
+        properties
+    }
+
+    /// Returns the properties of a transactional producer. `linger.ms` only delays batches within a
+    /// transaction, because a commit flushes immediately.
+    pub(crate) fn producer(&self, transactional_id: &str) -> Properties {
+        let mut properties = self.producer_base();
+        properties.set("transactional.id", transactional_id);
+        properties.set("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS.to_string());
+        properties
+    }
+
+    /// Returns the properties of a non-transactional producer. Records never time out: the caller
+    /// decides when to give up. A gap in the delivered sequence is fatal.
+    pub(crate) fn plain_producer(&self, idempotence: Idempotence) -> Properties {
+        let mut properties = self.producer_base();
+        match idempotence {
+            Idempotence::On => {
+                properties.set("enable.idempotence", "true");
+                properties.set("enable.gapless.guarantee", "true");
+            }
+            Idempotence::Off => {
+                properties.set("max.in.flight.requests.per.connection", "1");
+                properties.set("message.send.max.retries", i32::MAX.to_string());
+            }
+        }
+        properties.set("request.required.acks", "all");
+        properties.set("message.timeout.ms", "0");
+        properties
+    }
+
+    /// Returns the properties common to all producers.
+    fn producer_base(&self) -> Properties {
+        let queue_kib = MIN_QUEUE_KIB.max(self.record_bytes.saturating_mul(2).div_ceil(1024));
+        let mut properties = Properties::default();
+        // A long linger adds no latency: full batches are sent immediately and commits flush the
+        // rest. librdkafka busy-polls if a batch's linger expires while an earlier batch is in
+        // flight.
+        properties.set("linger.ms", "2000");
+        properties.set("batch.size", self.batch_bytes().to_string());
+        properties.set("batch.num.messages", "50000");
+        properties.extend(self.base());
+        self.copy_properties(PRODUCER_ONLY, &mut properties);
+        if self.batch_bytes() == self.max_batch_bytes {
+            properties.set("batch.size", self.max_batch_bytes.to_string());
+        }
+        properties.set("queue.buffering.max.kbytes", queue_kib.min(2_097_151).to_string());
+        properties.set("queue.buffering.max.messages", "1000000");
+        properties.set("message.max.bytes", self.message_bytes().to_string());
+        properties.set("compression.codec", self.compression.as_str());
+        properties
+    }
+
+    /// Returns the properties of a short-lived consumer without a consumer group.
+    pub(crate) fn reader(&self, isolation: Isolation) -> Properties {
+        let mut properties = self.base();
+        properties.set("isolation.level", isolation.as_str());
+        properties.set("enable.partition.eof", "true");
+        properties.set("auto.offset.reset", "error");
+        // An empty fetch response signals the end of a partition, so keep the wait short.
+        properties.set("fetch.wait.max.ms", "10");
+        properties.set("fetch.error.backoff.ms", "100");
+        properties.set("queued.max.messages.kbytes", "16384");
+        properties.set("fetch.queue.backoff.ms", "10");
+        properties
+    }
+
+    /// Returns the properties of a copy task's consumer. It uses librdkafka's simple consumer API,
+    /// which needs no consumer group or group ACL.
+    pub(crate) fn source_reader(&self, limits: &SourceLimits) -> Properties {
+        let mut properties = Properties::default();
+        properties.set("fetch.min.bytes", "1");
+        properties.set("fetch.wait.max.ms", limits.fetch_wait.as_millis().to_string());
+        properties.set("fetch.message.max.bytes", limits.partition_bytes.to_string());
+        properties.set("fetch.max.bytes", limits.fetch_bytes.to_string());
+        properties.set("queued.max.messages.kbytes", limits.queue_bytes.div_ceil(1024).to_string());
+        properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
+        properties.extend(self.base());
+        self.copy_properties(CONSUMER_ONLY, &mut properties);
+        properties.set("isolation.level", Isolation::Committed.as_str());
+        properties.set("enable.partition.eof", "true");
+        properties.set("auto.offset.reset", "error");
+        properties.set("enable.auto.commit", "false");
+        properties.set("enable.auto.offset.store", "false");
+        properties.set("check.crcs", "true");
+        properties.set("queued.min.messages", limits.queue_records.to_string());
+        // The queue is small, so the default backoff of one second would stall the consumer.
+        properties.set("fetch.queue.backoff.ms", "5");
+        properties.set("fetch.error.backoff.ms", "100");
+        properties.set("socket.timeout.ms", READ_TIMEOUT_MS.to_string());
+        // Report the deletion of a recently created topic sooner than the default 30 seconds. A
+        // separate request confirms the deletion.
+        properties.set("topic.metadata.propagation.max.ms", "5000");
+        properties.set("receive.message.max.bytes", self.max_response_bytes().to_string());
+        properties.set("message.max.bytes", MIN_MESSAGE_BYTES.to_string());
+        properties
+    }
+
+    /// Returns the properties of a consumer that logs the codec of each fetched batch.
+    pub(crate) fn codec_reader(&self) -> Properties {
+        let limits = SourceLimits {
+            partition_bytes: 64 * 1024,
+            fetch_wait: Duration::from_millis(100),
+            ..SourceLimits::default()
+        };
+        let mut properties = self.source_reader(&limits);
+        properties.set("debug", "msg");
+        properties.set("log_level", "7");
+        properties
+    }
+
+    /// Returns the properties of an admin client. It stays connected to all brokers: with sparse
+    /// connections, librdkafka reconnects to a failed broker without backoff while a request is
+    /// pending, which saturates two cores.
+    pub(crate) fn admin(&self) -> Properties {
+        let mut properties = Properties::default();
+        properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
+        properties.extend(self.base());
+        properties.set("enable.sparse.connections", "false");
+        // The broker version is inferred from these debug log lines.
+        properties.set("debug", "feature");
+        properties.set("log_level", "7");
+        properties
+    }
+
+    /// Returns the properties of an admin client with a `group.id`. It never joins the group.
+    pub(crate) fn group_admin(&self) -> Properties {
+        let mut properties = self.admin();
+        properties.set("group.id", "tidewire-admin");
+        properties.set("enable.auto.commit", "false");
+        properties
+    }
+
+    /// Copies those of `keys` that the task sets.
+    fn copy_properties(&self, keys: &[&str], to: &mut Properties) {
+        for (key, value) in keys.iter().filter_map(|key| self.properties.get_key_value(*key)) {
+            to.set(key, value.as_str());
+        }
+    }
+}
+
+/// Allowed properties that apply only to producers.
+const PRODUCER_ONLY: &[&str] =
+    &["batch.num.messages", "batch.size", "compression.level", "linger.ms", "retry.backoff.max.ms"];
+
+/// Allowed properties that apply only to consumers.
+const CONSUMER_ONLY: &[&str] = &[
+    "fetch.max.bytes",
+    "fetch.message.max.bytes",
+    "fetch.min.bytes",
+    "fetch.wait.max.ms",
+    "queued.max.messages.kbytes",
+];
