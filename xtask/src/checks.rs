@@ -104,6 +104,8 @@ pub(crate) fn test(scope: TestScope) -> Result<()> {
     let mut clusters = vec!["test", "--workspace", "--features", FEATURES, "--config", runner];
     clusters.extend(["--test", CLUSTER_TARGET, "--", cluster_threads()]);
     clusters.extend(["-Zunstable-options", "--report-time"]);
+    // The message of a failure then appears at once, beside the name of its test.
+    clusters.push("--no-capture");
     clusters.extend(long);
     let binary = binary.to_string_lossy();
     cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])

@@ -195,10 +195,20 @@ impl Client {
                 millis(timeout),
             )
         };
-        match code {
-            sys::RawCode::NO_ERROR => Ok((low, high)),
-            code => Err(super::code_error(code)),
+        if code == sys::RawCode::NO_ERROR {
+            return Ok((low, high));
         }
+        let error = super::code_error(code);
+        if error.code != Code::UnknownPartition {
+            return Err(error);
+        }
+        // librdkafka 2.12 reports a partition without a leader as unknown, and repeats that from its cache
+        // until the metadata is refreshed. A request for only the cached topics could create them.
+        drop(self.topic_metadata(MetadataScope::All, timeout));
+        Err(KafkaError {
+            code: Code::LeaderNotAvailable,
+            text: "no leader is available".to_owned(),
+        })
     }
 }
 

@@ -12,14 +12,15 @@ use tidewire_shared::{Fault, FaultKind, PositionHint};
 
 use super::TOPIC;
 use crate::config::{Isolation, Settings};
-use crate::fault::KafkaError;
+use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{Client, Kind, PartitionReader};
+use crate::side::Side;
 
 /// Timeout of one poll. Authentication errors and the deadline are checked between polls.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Interval between offset requests while the partition has no leader.
-const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A shard's latest position record and its location.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,14 +100,7 @@ pub(super) fn watermarks(
 }
 
 fn awaits_leader(code: Code) -> bool {
-    matches!(
-        code,
-        Code::NotLeaderForPartition
-            | Code::LeaderNotAvailable
-            | Code::UnknownTopicOrPartition
-            | Code::UnknownTopic
-            | Code::UnknownPartition
-    )
+    is_unknown(code) || matches!(code, Code::NotLeaderForPartition | Code::LeaderNotAvailable)
 }
 
 /// Checks that the hint matches this topic and partition, and returns the offset to read from.
@@ -249,12 +243,14 @@ fn partition_error(error: &KafkaError, partition: u32) -> Fault {
         Code::TopicAuthorizationFailed => fault.remedy(format!(
             "grant the task's user Describe, DescribeConfigs, Read and Write on topic {TOPIC}"
         )),
+        // The topic has just been described. If it was deleted since, the next startup reports that.
+        code if is_unknown(code) => metadata_not_propagated(Side::Target, object(partition)),
         _ => fault,
     }
 }
 
 /// Converts a request error, replacing a timeout with the connection error if there is one.
-pub(super) fn request_error(client: &Client, error: &KafkaError, partition: u32) -> Fault {
+fn request_error(client: &Client, error: &KafkaError, partition: u32) -> Fault {
     client.poll(Duration::ZERO);
     let timed_out = matches!(error.code, Code::OperationTimedOut | Code::RequestTimedOut);
     match client.last_error() {
@@ -303,6 +299,21 @@ mod tests {
         latest.update(3, Some(&record(2)), 0).expect("decodes");
         let fault = latest.update(4, Some(&record(2)), 0).expect_err("same serial");
         assert_eq!(fault.kind, FaultKind::TargetHistory);
+    }
+
+    #[test]
+    fn partition_without_a_leader_is_retried_and_read_once_it_has_one() {
+        let cluster = rdkafka::mocking::MockCluster::new(1).expect("a mock cluster");
+        cluster.create_topic(TOPIC, 1, 1).expect("a topic");
+        cluster.partition_leader(TOPIC, 0, None).expect("no leader");
+        let settings =
+            Settings::for_inspection(&[cluster.bootstrap_servers()], &Default::default());
+        let reader = client(&settings.expect("settings"), Isolation::Committed).expect("a client");
+        let read =
+            |seconds| watermarks(&reader, 0, 0, Instant::now() + Duration::from_secs(seconds));
+        let without_leader = read(3).map_err(|fault| fault.kind);
+        cluster.partition_leader(TOPIC, 0, Some(1)).expect("a leader");
+        assert_eq!((without_leader, read(20)), (Err(FaultKind::TargetBusy), Ok((0, 0))));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use prost::Message;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::read::{Log, client, request_error};
+use super::read::{Log, client, watermarks};
 use super::{TOPIC, topic};
 use crate::config::{Isolation, Settings};
 use crate::topics::Topics;
@@ -45,10 +45,7 @@ pub fn show(
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
     for partition in 0..facts.partitions {
         let native = i32::try_from(partition).unwrap_or(i32::MAX);
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let (low, end) = committed
-            .watermarks(TOPIC, native, remaining)
-            .map_err(|error| request_error(&committed, &error, partition))?;
+        let (low, end) = watermarks(&committed, native, partition, deadline)?;
         if low >= end {
             continue;
         }

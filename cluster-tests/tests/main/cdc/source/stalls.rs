@@ -10,6 +10,17 @@ use crate::cdc::support::{V15, V17, deliver, has_row, restarts};
 /// The task's receive timeout is twice this setting, and at least 25 s.
 const SHORT_TIMEOUT: (&str, &str) = ("wal_sender_timeout", "10s");
 
+/// A busy walsender may hold locks, and its task does not time out.
+fn freeze_idle_walsender(task: &mut CdcTask) -> Frozen {
+    let pid = task.walsender();
+    let idle =
+        format!("SELECT FROM pg_stat_activity WHERE pid = {pid} AND wait_event_type = 'Client'");
+    until("the walsender is frozen while it waits", || {
+        let frozen = Frozen::new(pid).unwrap();
+        has_row(&mut task.client, &idle).then_some(frozen)
+    })
+}
+
 /// The three tasks share the wait for the stall threshold.
 #[test]
 fn silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_not() {
@@ -24,13 +35,7 @@ fn silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_n
     patient.sql("BEGIN");
     patient.insert(1..=5_000);
     assert_eq!(stalled.verify_inserts(), 0);
-    let pid = stalled.walsender();
-    let idle =
-        format!("SELECT FROM pg_stat_activity WHERE pid = {pid} AND wait_event_type = 'Client'");
-    let frozen = until("the walsender is frozen while it waits", || {
-        let frozen = Frozen::new(pid).unwrap();
-        has_row(&mut stalled.client, &idle).then_some(frozen)
-    });
+    let frozen = freeze_idle_walsender(&mut stalled);
     let mut rows = 0;
     until("the stall is reported", || {
         // For the patient task, this is WAL of another database.
@@ -60,7 +65,7 @@ fn frozen_walsender_and_broker_time_out_without_loss_or_duplicates() {
     deliver(&mut unsent, 1..=5);
     deliver(&mut unwritten, 1..=5);
     let frozen =
-        [unsent.walsender(), broker.broker_pid(0).unwrap()].map(|it| Frozen::new(it).unwrap());
+        [freeze_idle_walsender(&mut unsent), Frozen::new(broker.broker_pid(0).unwrap()).unwrap()];
     unsent.insert(6..=9);
     unwritten.insert(6..=9);
     unwritten.wait_for_error("Synchronizing", &["TargetUnreachable", "target.brokers"]);
