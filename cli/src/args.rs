@@ -9,6 +9,7 @@ pub(crate) mod drill;
 pub(crate) mod goal;
 pub(crate) mod import;
 pub(crate) mod membership;
+pub(crate) mod parse;
 pub(crate) mod profile;
 #[cfg(test)]
 mod reference;
@@ -108,6 +109,10 @@ pub(crate) enum Command {
   tidewire apply -f examples/shop --dry-run
   tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
     Apply(apply::ApplyArgs),
+    /// Delete the tasks, channels and connections that documents define; on a terminal, prompts first.
+    #[command(after_help = "Example:
+  tidewire delete -f examples/shop")]
+    Delete(apply::DeleteArgs),
     /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and records.
     ///
     /// Exits with 2 if a property cannot be reproduced. Connects to nothing unless a flag asks for it.
@@ -124,33 +129,33 @@ pub(crate) enum Command {
         kind: Option<String>,
     },
     /// Create, run and monitor tasks.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "tasks")]
     Task(task::TaskCommand),
     /// Register, test and browse named connections to PostgreSQL and Kafka.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "connections")]
     Connection(connection::ConnectionCommand),
     /// Register and test alert channels, and show sent alerts.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "alerts")]
     Alert(alert::AlertCommand),
     /// Manage stored secrets, which documents reference by name.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "secrets")]
     Secret(secret::SecretCommand),
     /// Manage the tokens that grant access to a secure cluster.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
     /// List and drain nodes.
     #[command(subcommand)]
     Nodes(NodesCommand),
     /// Inspect the cluster and finalize upgrades.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "clusters")]
     Cluster(ClusterCommand),
     /// Show a live view of the delay and throughput of tasks and nodes.
     Top(top::TopArgs),
     /// Store the endpoints and credentials of several clusters.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "profiles")]
     Profile(profile::ProfileCommand),
     /// Run failover drills and show their reports.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "drills")]
     Drill(drill::DrillCommand),
     /// Show the audit log: changes, uses of secrets, reads of rows, rejected requests and task failures.
     #[command(after_help = "Examples:
@@ -159,8 +164,17 @@ pub(crate) enum Command {
   tidewire audit task --last 20 -o json")]
     Audit(AuditArgs),
     /// Read task positions directly from the target Kafka cluster, even without coordinators.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "position")]
     Positions(PositionsCommand),
+    /// Show the release of this program, and of every coordinator and node.
+    #[command(after_help = "Examples:
+  tidewire version
+  tidewire version --client")]
+    Version {
+        /// Do not contact the cluster.
+        #[arg(long)]
+        client: bool,
+    },
     /// Write a man page for every command.
     #[command(after_help = "Example:
   tidewire man ~/.local/share/man/man1")]
@@ -217,22 +231,25 @@ pub(crate) enum NodesCommand {
     #[command(after_help = "Example:
   tidewire nodes drain node-1")]
     Drain {
-        /// Node name.
-        name: NodeName,
+        /// Node names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<NodeName>,
     },
     /// Remove a node that is gone and has no shards.
     #[command(after_help = "Example:
   tidewire nodes remove node-1")]
     Remove {
-        /// Node name.
-        name: NodeName,
+        /// Node names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<NodeName>,
     },
     /// Allow a drained node to run shards again.
     #[command(after_help = "Example:
   tidewire nodes resume node-1")]
     Resume {
-        /// Node name.
-        name: NodeName,
+        /// Node names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<NodeName>,
     },
 }
 

@@ -24,12 +24,11 @@ mod target;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 /// Parses the process arguments and runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
-    let args = args::Args::parse();
+    let args = args::parse::parse(&Vec::from_iter(std::env::args_os()))
+        .unwrap_or_else(|error| error.exit());
     let format = args.format();
     logs::start(args.log_format, args.command.is_server());
     match command::run(args.command, &args.common) {

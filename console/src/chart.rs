@@ -1,5 +1,6 @@
 //! Draws a time series as SVG. The style sheet replaces the colours and fonts.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 
@@ -8,9 +9,13 @@ use plotters::prelude::{
     AreaSeries, BLACK, BLUE, ChartBuilder, Circle, Color, IntoDrawingArea, SVGBackend,
 };
 
+use crate::format::Quantity;
+
 const SIZE: (u32, u32) = (400, 200);
 /// Points that are further apart are not connected.
 const GAP_MINUTES: f64 = 1.5;
+/// The width in pixels within which only the highest point shows its value on hover.
+const HOVER_STEP: i32 = 4;
 
 /// The suffixes of an axis with their scales, in ascending order.
 pub(crate) type Units = &'static [(&'static str, f64)];
@@ -27,6 +32,13 @@ pub(crate) struct Chart {
     pub(crate) units: Units,
 }
 
+/// A point in pixels, with its value.
+struct Hover {
+    x: i32,
+    y: i32,
+    label: String,
+}
+
 impl Chart {
     /// Splits the visible points at unknown values and at gaps, so that neither is drawn as data.
     fn segments(&self) -> Vec<Vec<(f64, f64)>> {
@@ -38,11 +50,22 @@ impl Chart {
         runs.filter_map(known).collect()
     }
 
-    fn draw(&self, svg: &mut String) -> Result<(), Box<dyn Error>> {
+    fn unit(&self, value: f64) -> (&'static str, f64) {
+        self.units.iter().rfind(|(_, scale)| value >= 2.0 * scale).copied().unwrap_or(self.units[0])
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    fn label(&self, minutes: f64, value: f64) -> String {
+        let (suffix, scale) = self.unit(value);
+        let age = ((-minutes * 6e4) as u64).duration();
+        format!("{}{suffix} · {age} ago", (value / scale * 10.0).round() / 10.0)
+    }
+
+    /// Returns the points that show their value on hover, from left to right.
+    fn draw(&self, svg: &mut String) -> Result<Vec<Hover>, Box<dyn Error>> {
         let segments = self.segments();
         let max = segments.iter().flatten().fold(4.0, |max, (_, y)| y.max(max));
-        let unit = self.units.iter().rfind(|(_, scale)| max >= 2.0 * scale);
-        let (suffix, scale) = unit.copied().unwrap_or(("", 1.0));
+        let (suffix, scale) = self.unit(max);
         let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = ChartBuilder::on(&area)
             .margin_top(8)
@@ -61,6 +84,12 @@ impl Chart {
             .x_label_formatter(&|x| if *x < -0.01 { format!("{x:.0}m") } else { "now".to_owned() })
             .y_label_formatter(&|y| format!("{}{suffix}", (y * 10.0).round() / 10.0))
             .draw()?;
+        let mut points = segments.concat();
+        points.sort_by(|a, b| a.1.total_cmp(&b.1));
+        let hovers = BTreeMap::from_iter(points.into_iter().map(|(minutes, value)| {
+            let (x, y) = chart.backend_coord(&(minutes, value / scale));
+            (x / HOVER_STEP, Hover { x, y, label: self.label(minutes, value) })
+        }));
         for segment in segments {
             let points = segment.iter().map(|(x, y)| (*x, y / scale));
             let area = AreaSeries::new(points.clone(), 0.0, BLUE.mix(0.12));
@@ -69,15 +98,32 @@ impl Chart {
                 points.rev().take(1).map(|last| Circle::new(last, 3, BLUE.filled())),
             )?;
         }
-        Ok(area.present()?)
+        area.present()?;
+        Ok(hovers.into_values().collect())
     }
 }
 
 impl fmt::Display for Chart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut svg = String::new();
-        self.draw(&mut svg).map_err(|_| fmt::Error)?;
-        f.write_str(&svg)
+        let hovers = self.draw(&mut svg).map_err(|_| fmt::Error)?;
+        f.write_str(svg.trim_end().trim_end_matches("</svg>"))?;
+        let (mut previous, (width, height)) = (0, SIZE);
+        for Hover { x, y, label } in hovers {
+            // Each area covers the end of the one before, from halfway between their points.
+            let left = std::mem::replace(&mut previous, x).midpoint(x).max(x - 30);
+            write!(
+                f,
+                r#"<g class="hover"><rect x="{left}" width="{}" height="{height}"/>"#,
+                x + 30 - left
+            )?;
+            write!(
+                f,
+                r#"<circle cx="{x}" cy="{y}" r="4"/><text x="{}" y="12">{label}</text></g>"#,
+                width - 16
+            )?;
+        }
+        f.write_str("</svg>")
     }
 }
 
@@ -95,6 +141,8 @@ mod tests {
         let chart = Chart { points: x.into_iter().zip(y).collect(), minutes: 5.0, units: COUNT };
         let expected = [vec![(-4.9, 2.0), (-4.0, 3.0)], vec![(-3.8, 4.0)], vec![(-1.0, 5.0)]];
         assert_eq!(chart.segments(), expected);
-        assert_eq!(chart.to_string().matches("<circle").count(), 3);
+        let svg = chart.to_string();
+        assert_eq!((svg.matches("<polygon").count(), svg.matches("hover").count()), (3, 4));
+        assert!(svg.contains(">5 · 1m ago<"), "{svg}");
     }
 }

@@ -1,7 +1,7 @@
 //! What a handler receives, and how it renders a page or an error.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -10,6 +10,7 @@ use tidewire_client::{Client, Exit, Failure};
 use tidewire_proto::caller::v1::Caller;
 
 use crate::format::Text;
+use crate::lru::Lru;
 use crate::params::Params;
 use crate::samples::Samples;
 use crate::session::{Session, Sessions};
@@ -38,6 +39,8 @@ pub(crate) type Page = Result<Response, Failure>;
 pub(crate) struct App {
     pub(crate) sessions: Sessions,
     pub(crate) samples: Samples,
+    /// Recent results of `Status::is_cut_over`, with their times.
+    pub(crate) cutovers: Lru<(Instant, bool), 100>,
 }
 
 /// One request, with its user.

@@ -6,16 +6,18 @@ use bytesize::ByteSize;
 use heck::ToSnakeCase;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::remedy::{self, Part};
+
 /// Shown in place of a value that is unknown or does not apply.
 const ABSENT: &str = "—";
 
 /// The style of a status word. All other words are neutral.
 #[rustfmt::skip]
 const TONES: [(&str, &[&str]); 4] = [
-    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over"]),
-    ("busy", &["Prechecking", "Initializing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready"]),
+    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over", "INSERT"]),
+    ("busy", &["Prechecking", "Initializing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready", "UPDATE"]),
     ("warn", &["Retrying", "degraded", "waiting", "silent", "warn", "warning", "pending", "inconclusive", "incomplete", "expired", "repeated", "stale", "outdated", "untranslatable", "not_synchronized", "cutting_over"]),
-    ("bad", &["Failed", "PrecheckFailed", "failed", "gone", "unreachable", "firing", "fired", "differs", "refused", "error", "missing"]),
+    ("bad", &["Failed", "PrecheckFailed", "failed", "gone", "unreachable", "firing", "fired", "differs", "refused", "error", "missing", "DELETE"]),
 ];
 
 /// Keywords whose label does not follow from their spelling.
@@ -158,6 +160,10 @@ pub(crate) trait Text: AsRef<str> {
         Badge { tone: self.tone(), label: self.label() }
     }
 
+    fn remedy(&self) -> Remedy<'_> {
+        Remedy { parts: remedy::parts(self.as_ref()) }
+    }
+
     fn prose(&self) -> Prose<'_> {
         let text = self.as_ref();
         let is_paired = text.matches('`').count().is_multiple_of(2);
@@ -185,9 +191,17 @@ pub(crate) struct Prose<'a> {
     parts: Vec<&'a str>,
 }
 
+/// A remedy whose commands can be copied.
+#[derive(Template)]
+#[template(path = "remedy.html")]
+pub(crate) struct Remedy<'a> {
+    parts: Vec<Part<'a>>,
+}
+
 // These templates have escaped their own contents.
 impl HtmlSafe for Time {}
 impl HtmlSafe for Badge {}
+impl HtmlSafe for Remedy<'_> {}
 impl HtmlSafe for Prose<'_> {}
 
 #[cfg(test)]

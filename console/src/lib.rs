@@ -18,6 +18,7 @@ mod lru;
 mod pages;
 mod paging;
 mod params;
+mod remedy;
 mod routes;
 mod samples;
 mod server;

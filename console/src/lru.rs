@@ -31,6 +31,13 @@ impl<V: Clone, const MAX: usize> Lru<V, MAX> {
         }
     }
 
+    /// Returns all keys and values, the most recently used first.
+    pub(crate) fn list(&self) -> Vec<(String, V)> {
+        let mut entries = Vec::from_iter(self.entries().clone());
+        entries.sort_by_key(|(_, (_, used))| std::cmp::Reverse(*used));
+        entries.into_iter().map(|(key, (value, _))| (key, value)).collect()
+    }
+
     pub(crate) fn remove(&self, key: &str) {
         self.entries().remove(key);
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidewire_proto::admin::v1::Indicators;
+use tidewire_shared::Phase;
 
 use crate::lru::Lru;
 
@@ -26,14 +27,16 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) fn of_minute(minute: &Indicators, is_copy: bool) -> Self {
-        let runs = matches!(&*minute.phase, "Synchronizing" | "Retrying" | "Modifying");
+        // The cluster records 0 for a value that it has not measured.
+        let known =
+            |value| (value > 0 || minute.phase == Phase::Synchronizing.as_str()).then_some(value);
         Self {
             at_ms: minute.at_ms,
-            delay_ms: runs.then_some(minute.delay_ms),
-            records_per_second: Some(minute.records_per_second),
+            delay_ms: known(minute.delay_ms),
+            records_per_second: known(minute.records_per_second),
             backlog: match is_copy {
-                true => runs.then_some(minute.lag),
-                false => Some(minute.wal_retained_bytes).filter(|bytes| runs || *bytes > 0),
+                true => (minute.phase == Phase::Synchronizing.as_str()).then_some(minute.lag),
+                false => Some(minute.wal_retained_bytes).filter(|bytes| *bytes > 0),
             },
         }
     }
@@ -60,9 +63,13 @@ impl Samples {
         if samples.len() > SAMPLES_MAX {
             samples.pop_front();
         }
-        minutes.retain(|minute| {
-            let first = samples.partition_point(|it| it.at_ms < minute.at_ms - MINUTE_MS / 10);
-            samples.get(first).is_none_or(|it| it.at_ms > minute.at_ms)
+        // A minute has its largest delay. Drawn after samples of a recovery, that would be a second peak.
+        minutes.retain_mut(|minute| {
+            let start_ms = minute.at_ms - MINUTE_MS;
+            if let Some(first) = samples.get(samples.partition_point(|it| it.at_ms < start_ms)) {
+                minute.at_ms = minute.at_ms.min(first.at_ms - SAMPLE_INTERVAL_MS);
+            }
+            minute.at_ms - start_ms > MINUTE_MS / 10
         });
         minutes.extend(samples.iter());
         minutes.sort_by_key(|sample| sample.at_ms);
@@ -81,6 +88,20 @@ mod tests {
         samples.record("t", at(119_000), Vec::new());
         samples.record("t", at(119_100), Vec::new());
         let all = samples.record("t", at(121_000), vec![at(60_000), at(120_000)]);
-        assert_eq!(all, [at(60_000), at(119_000), at(121_000)]);
+        assert_eq!(all, [at(60_000), at(117_500), at(119_000), at(121_000)]);
+    }
+
+    #[test]
+    fn one_outage_is_one_peak() {
+        let at = |seconds: i64, delay| Sample {
+            at_ms: seconds * 1_000,
+            delay_ms: Some(delay),
+            ..Sample::default()
+        };
+        let samples = Samples::default();
+        samples.record("t", at(122, 122), Vec::new());
+        samples.record("t", at(140, 0), Vec::new());
+        let all = samples.record("t", at(200, 0), vec![at(60, 60), at(120, 120), at(180, 130)]);
+        assert_eq!(Vec::from_iter(all.iter().filter_map(|it| it.delay_ms)), [60, 120, 122, 0, 0]);
     }
 }

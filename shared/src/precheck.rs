@@ -40,9 +40,24 @@ pub struct CheckItem {
     /// The user's waiver, if it affects this item.
     #[serde(default)]
     pub waiver: Option<Waiver>,
+    /// A change to the document that resolves the finding. It is not stored.
+    #[serde(skip)]
+    pub setting: Option<Setting>,
+}
+
+/// A value for one key of a task document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// The key's path, such as `target.createTopics.enabled`.
+    pub key: String,
+    /// The value, as a YAML scalar.
+    pub value: String,
 }
 
 impl CheckItem {
+    /// The name of the only item of a precheck that could not run.
+    pub const NOT_RUN: &str = "precheck";
+
     /// Whether the item prevents the task from starting.
     #[must_use]
     pub fn blocks(&self) -> bool {

@@ -130,6 +130,8 @@ syntaxes! {
     Property,
     /// The URLs of a schema registry.
     RegistryUrl,
+    /// A replication factor, or `auto`.
+    Replicas,
     /// A secret reference or a token source.
     RolePassword,
     /// The `slot` section.

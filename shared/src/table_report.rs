@@ -53,6 +53,33 @@ pub struct TableReport {
     pub repair: Option<Repair>,
     /// What the running repair is doing, for display.
     pub repair_activity: String,
+    /// The target topic, with `{route}` for an outbox table. Empty until the table is published.
+    pub topic: String,
+    /// `None` if the node runs a release before 0.3.0.
+    pub activity: Option<TableActivity>,
+}
+
+/// The delivered changes of one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableActivity {
+    /// Inserted rows and the rows of snapshots.
+    pub inserts: u64,
+    /// Updated rows.
+    pub updates: u64,
+    /// Deleted rows.
+    pub deletes: u64,
+    /// Source commit time of the last streamed change in Unix milliseconds, or 0.
+    pub last_change_ms: i64,
+}
+
+impl std::ops::AddAssign for TableActivity {
+    #[inline]
+    fn add_assign(&mut self, other: Self) {
+        self.inserts += other.inserts;
+        self.updates += other.updates;
+        self.deletes += other.deletes;
+        self.last_change_ms = self.last_change_ms.max(other.last_change_ms);
+    }
 }
 
 impl TableReport {
@@ -71,6 +98,8 @@ impl TableReport {
             repairable: false,
             repair: None,
             repair_activity: String::new(),
+            topic: String::new(),
+            activity: None,
         }
     }
 

@@ -16,6 +16,8 @@ use crate::spec::{
 pub const OLDEST: u32 = 1;
 /// The newest version that this build supports.
 pub const NEWEST: u32 = 3;
+/// The release of this build.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The gRPC metadata key under which a member reports [`NEWEST`] when it registers or joins.
 pub const METADATA_KEY: &str = "tidewire-supported-version";
 
@@ -86,6 +88,8 @@ impl Feature {
         Self { version: 3, name: "OAuth, AWS IAM, Kerberos or a Java key store" };
     /// The key of that name in a task.
     pub const DATA_PATH: Self = Self { version: 3, name: "`dataPath`" };
+    /// Until then, the leader stores 3 in its place.
+    pub const AUTO_REPLICAS: Self = Self { version: 3, name: "`replicationFactor: auto`" };
 }
 
 impl fmt::Display for Feature {

@@ -22,16 +22,19 @@ pub(crate) enum AlertCommand {
     /// Show a channel, with secrets redacted.
     #[command(after_help = "Example:
   tidewire alert get ops -o yaml")]
+    #[command(visible_alias = "describe")]
     Get {
-        /// Channel name.
-        name: ChannelName,
+        /// Channel names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<ChannelName>,
     },
     /// Delete a channel that no alert uses.
     #[command(after_help = "Example:
   tidewire alert delete ops")]
     Delete {
-        /// Channel name.
-        name: ChannelName,
+        /// Channel names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<ChannelName>,
     },
     /// Show sent alerts and their delivery status.
     #[command(after_help = "Examples:

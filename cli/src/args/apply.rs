@@ -20,6 +20,16 @@ pub(crate) struct ApplyArgs {
 }
 
 #[derive(Debug, ClapArgs)]
+pub(crate) struct DeleteArgs {
+    /// File with one or more documents, directory of .yaml, .yml and .json files, or `-` for stdin.
+    #[arg(short, long = "file", value_name = "PATH", required = true, num_args = 1..)]
+    pub(crate) files: Vec<PathBuf>,
+    /// Skip the confirmation prompt.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, ClapArgs)]
 pub(crate) struct TaskOptions {
     /// Also start or resume each applied task.
     #[arg(long)]

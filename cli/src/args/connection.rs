@@ -37,16 +37,19 @@ pub(crate) enum ConnectionCommand {
     /// Show a connection, with secrets redacted.
     #[command(after_help = "Example:
   tidewire connection get shop-db -o yaml")]
+    #[command(visible_alias = "describe")]
     Get {
-        /// Connection name.
-        name: ConnectionName,
+        /// Connection names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<ConnectionName>,
     },
     /// Delete a connection that no task uses.
     #[command(after_help = "Example:
   tidewire connection delete shop-db")]
     Delete {
-        /// Connection name.
-        name: ConnectionName,
+        /// Connection names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<ConnectionName>,
     },
 }
 

@@ -19,6 +19,7 @@ pub(crate) enum DrillCommand {
     /// Show a drill's progress or report.
     #[command(after_help = "Example:
   tidewire drill get 3 -o json")]
+    #[command(visible_alias = "describe")]
     Get {
         /// Drill ID; defaults to the latest drill.
         id: Option<String>,

@@ -38,8 +38,9 @@ Documents reference it with `password: {secret: shop}`"
     #[command(after_help = "Example:
   tidewire secret delete shop")]
     Delete {
-        /// Secret name.
-        name: SecretName,
+        /// Secret names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<SecretName>,
     },
 }
 

@@ -44,26 +44,23 @@ pub(crate) enum TaskCommand {
   tidewire task resume orders --wait=Synchronizing
   tidewire task resume mirror --topic clicks")]
     Resume(PauseArgs),
-    /// Stop a task permanently, keeping its replication slot.
+    /// Stop a task permanently, keeping its replication slot; on a terminal, prompts first.
     #[command(after_help = "Example:
   tidewire task terminate orders")]
-    Terminate(TaskActionArgs),
+    Terminate {
+        #[command(flatten)]
+        change: TaskActionArgs,
+        /// Skip the confirmation prompt.
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Delete a task with its slot, publication and positions; on a terminal, prompts if the task
     /// is running.
     #[command(after_help = "Examples:
   tidewire task delete orders
-  tidewire task delete orders --yes
+  tidewire task delete -f orders.yaml --yes
   tidewire task delete --forget orders")]
-    Delete {
-        /// Task name.
-        name: TaskName,
-        /// Stop trying to clean up the leftovers of a task that was already deleted.
-        #[arg(long)]
-        forget: bool,
-        /// Skip the confirmation prompt.
-        #[arg(long)]
-        yes: bool,
-    },
+    Delete(DeleteArgs),
     /// Move a paused or failed task, or paused or blocked topics, to another position that the source
     /// still retains.
     #[command(
@@ -133,12 +130,21 @@ pub(crate) enum TaskCommand {
   tidewire task cutover mirror --topic orders
   tidewire task cutover mirror --force")]
     Cutover(CutoverArgs),
-    /// Show one task.
+    /// Show the state of tasks.
     #[command(after_help = "Example:
   tidewire task get orders -o json")]
     Get {
-        /// Task name.
-        name: TaskName,
+        /// Task names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<TaskName>,
+    },
+    /// Show the state of tasks with all their tables, their history and their document.
+    #[command(after_help = "Example:
+  tidewire task describe orders")]
+    Describe {
+        /// Task names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<TaskName>,
     },
     /// List all tasks.
     #[command(after_help = "Example:
@@ -153,8 +159,9 @@ pub(crate) enum TaskCommand {
     #[command(after_help = "Example:
   tidewire task wait orders --for caught-up --timeout 5m")]
     Wait {
-        /// Task name.
-        name: TaskName,
+        /// Task names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<TaskName>,
         /// Phase to wait for, such as Synchronizing, or caught-up.
         #[arg(long = "for", value_name = "PHASE|caught-up")]
         goal: Goal,
@@ -225,9 +232,26 @@ pub(crate) struct PrecheckSubject {
 }
 
 #[derive(Debug, ClapArgs)]
+pub(crate) struct DeleteArgs {
+    /// Task names.
+    #[arg(required_unless_present = "file", value_name = "NAME")]
+    pub(crate) names: Vec<TaskName>,
+    /// Document of the task; `-` reads stdin.
+    #[arg(short, long, value_name = "FILE", conflicts_with = "names")]
+    pub(crate) file: Option<PathBuf>,
+    /// Stop trying to clean up the leftovers of a task that was already deleted.
+    #[arg(long)]
+    pub(crate) forget: bool,
+    /// Skip the confirmation prompt.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, ClapArgs)]
 pub(crate) struct TaskActionArgs {
-    /// Task name.
-    pub(crate) name: TaskName,
+    /// Task names.
+    #[arg(required = true, value_name = "NAME")]
+    pub(crate) names: Vec<TaskName>,
     /// Wait until the task reaches a phase; defaults to the phase that this command leads to.
     #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
     pub(crate) wait: Option<Goal>,
@@ -274,7 +298,7 @@ pub(crate) struct RewindArgs {
     pub(crate) to: tidewire_shared::RewindTarget,
     /// Skip confirmation. Moving back delivers records twice; moving forward skips records
     /// permanently.
-    #[arg(long)]
+    #[arg(short, long)]
     pub(crate) yes: bool,
 }
 

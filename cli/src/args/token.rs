@@ -27,8 +27,9 @@ pub(crate) enum TokenCommand {
     #[command(after_help = "Example:
   tidewire token revoke alice")]
     Revoke {
-        /// Token name.
-        name: TokenName,
+        /// Token names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<TokenName>,
     },
     /// Generate an admin token offline, with the hash to set as the coordinators' adminTokenHash.
     #[command(after_help = "Example: get a first admin token, or replace a lost one

@@ -21,7 +21,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long, conflicts_with_all = ["topics", "show_keys"])]
     pub(crate) repair: bool,
     /// Repair without asking for confirmation.
-    #[arg(long, requires = "repair")]
+    #[arg(short, long, requires = "repair")]
     pub(crate) yes: bool,
 }
 

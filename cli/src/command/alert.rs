@@ -6,6 +6,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_channel_request::Subject;
 use tidewire_shared::{Channel, ChannelName, TaskName};
 
+use super::for_each;
 use crate::args::alert::{AlertCommand, ChannelTestArgs};
 use crate::input;
 use crate::output::alert::{
@@ -27,8 +28,12 @@ pub(super) async fn run(
             show(response.channel.unwrap_or_default().try_into()?, format)
         }
         AlertCommand::List => list(client, format).await,
-        AlertCommand::Get { name } => get(client, &name, format).await,
-        AlertCommand::Delete { name } => delete(client, &name, format).await,
+        AlertCommand::Get { names } => {
+            for_each(&names, format, async |name| get(client, name, format).await).await
+        }
+        AlertCommand::Delete { names } => {
+            for_each(&names, format, async |name| delete(client, name, format).await).await
+        }
         AlertCommand::History { task, last } => history(client, task.as_ref(), last, format).await,
         AlertCommand::Test(subject) => test(client, subject, format).await,
     }
@@ -64,7 +69,11 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     print(format, &view, |wide| alerts_table(&view, wide))
 }
 
-async fn delete(client: &Client, name: &ChannelName, format: Format) -> Result<(), Failure> {
+pub(super) async fn delete(
+    client: &Client,
+    name: &ChannelName,
+    format: Format,
+) -> Result<(), Failure> {
     let request = pb::ChannelRequest { request_id: request_id(), name: name.to_string() };
     client.call(&object_name(name), request, Admin::delete_channel).await?;
     print(format, &json!({"name": name}), |_| format!("channel {name} deleted"))

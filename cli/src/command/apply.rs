@@ -1,7 +1,7 @@
-//! Implements `tidewire apply`.
+//! Implements `tidewire apply` and `tidewire delete`.
 //!
 //! All documents and references are checked before the first change. The cluster has no
-//! transaction across objects, so the command stops at the first refusal and reports how far it got.
+//! transaction across objects, so `apply` stops at the first refusal and reports how far it got.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use tidewire_document::{Resource, parse_all};
 use tidewire_proto::admin::v1 as pb;
 
 use super::task::change;
-use super::{alert, connection, wait};
-use crate::args::apply::{ApplyArgs, TaskOptions, WaiveArgs};
+use super::{alert, confirm, connection, for_each, task};
+use crate::args::apply::{ApplyArgs, DeleteArgs, TaskOptions, WaiveArgs};
 use crate::input;
 use crate::output::apply::{AppliedView, applied_table};
-use crate::output::{Format, print, progress, warn};
+use crate::output::{Format, print, warn};
 
 /// A document and its row in the report.
 struct Entry {
@@ -37,11 +37,39 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
     };
     let view = |entry: Entry| AppliedView { phase: entry.task.map(|it| it.phase), ..entry.view };
     let views: Vec<_> = entries.into_iter().map(view).collect();
-    print(format, &views, |_| applied_table(&views))?;
-    if result.is_err() {
-        progress(format, "nothing was rolled back; fix the error and run the command again");
+    // `created` would contradict the failed precheck of a single document.
+    if !change::is_rejected(&result)
+        || views.len() > 1
+        || matches!(format, Format::Json | Format::Yaml)
+    {
+        print(format, &views, |_| applied_table(&views))?;
     }
     result
+}
+
+/// Deletes each object before those that it uses.
+pub(super) async fn delete(
+    client: &Client,
+    args: DeleteArgs,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut entries = load(&args.files, format)?;
+    entries.reverse();
+    if !args.yes && confirm::is_interactive() {
+        let objects =
+            Vec::from_iter(entries.iter().map(|it| format!("{} {}", it.view.r#type, it.view.name)));
+        confirm::required(
+            &objects.join(", "),
+            "a deleted task loses its slot and its position",
+            "Delete",
+        )?;
+    }
+    for_each(&entries, format, async |entry| match &entry.resource {
+        Resource::Task(it) => task::delete(client, it.name(), true, format).await,
+        Resource::Channel(it) => alert::delete(client, &it.name, format).await,
+        Resource::Connection(it) => connection::delete(client, &it.name, format).await,
+    })
+    .await
 }
 
 /// Returns the documents in dependency order, or the problems of all files.
@@ -180,18 +208,10 @@ async fn apply(
         Resource::Connection(it) => connection::apply(client, it.clone()).await?.outcome,
         Resource::Channel(it) => alert::apply(client, it.clone()).await?.outcome,
         Resource::Task(spec) => {
-            // The response of ApplyTask does not say whether the task changed.
-            let before = match wait::get(client, spec.name()).await {
-                Err(failure) if failure.exit == Exit::NotFound => None,
-                found => Some(found?.revision),
-            };
-            let task = change::apply(client, spec.clone(), waive.clone(), format).await?;
-            let after = entry.task.insert(task).revision;
-            match before {
-                None => "created".into(),
-                Some(revision) if revision == after => "unchanged".into(),
-                Some(_) => "changed".into(),
-            }
+            let (task, outcome) =
+                change::apply(client, spec.clone(), waive.clone(), format).await?;
+            entry.task = Some(task);
+            outcome.into()
         }
     };
     Ok(())

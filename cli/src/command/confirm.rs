@@ -12,7 +12,7 @@ use super::wait;
 /// # Errors
 /// If the user declines or the task cannot be fetched.
 pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    if !is_interactive() {
         return Ok(());
     }
     let task = wait::get(client, name).await?;
@@ -31,6 +31,26 @@ pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Fai
         .remedy("answer y or add --yes to confirm"))
 }
 
+/// On a terminal, asks for confirmation before terminating a task.
+///
+/// # Errors
+/// If the user declines or the task cannot be fetched.
+pub(super) async fn termination(client: &Client, name: &TaskName) -> Result<(), Failure> {
+    if !is_interactive() {
+        return Ok(());
+    }
+    let phase = wait::get(client, name).await?.phase;
+    required(
+        &format!("task {name}"),
+        &format!("is {phase}, and can never run again once it is terminated"),
+        "Terminate",
+    )
+}
+
+pub(super) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
 /// Shows the effects of a rewind and asks for confirmation. Scripts must pass `--yes`.
 ///
 /// # Errors
@@ -44,7 +64,7 @@ pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), Failure>
 /// # Errors
 /// If the user declines or there is no terminal.
 pub(super) fn required(object: &str, effects: &str, action: &str) -> Result<(), Failure> {
-    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+    if is_interactive() {
         let question = format!("{object}: {effects}. {action}? [y/N] ");
         if confirm(&question, &mut std::io::stdin().lock(), &mut std::io::stderr().lock()) {
             return Ok(());

@@ -10,6 +10,7 @@ use tidewire_proto::convert::required;
 use tidewire_shared::connection::{ConnectionTest, Discovery};
 use tidewire_shared::{Connection, ConnectionName};
 
+use super::for_each;
 use crate::args::connection::{ConnectionCommand, TestArgs};
 use crate::input;
 use crate::output::connection::{
@@ -40,8 +41,12 @@ pub(super) async fn run(
             discover(&client.with_default_timeout(PROBE_TIMEOUT), &name, database, format).await
         }
         ConnectionCommand::List => list(client, format).await,
-        ConnectionCommand::Get { name } => show(get(client, &name).await?, format),
-        ConnectionCommand::Delete { name } => delete(client, &name, format).await,
+        ConnectionCommand::Get { names } => {
+            for_each(&names, format, async |name| show(get(client, name).await?, format)).await
+        }
+        ConnectionCommand::Delete { names } => {
+            for_each(&names, format, async |name| delete(client, name, format).await).await
+        }
     }
 }
 
@@ -75,7 +80,11 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     print(format, &views, |wide| connection_list(&views, wide))
 }
 
-async fn delete(client: &Client, name: &ConnectionName, format: Format) -> Result<(), Failure> {
+pub(super) async fn delete(
+    client: &Client,
+    name: &ConnectionName,
+    format: Format,
+) -> Result<(), Failure> {
     let request = pb::ConnectionRequest { request_id: request_id(), name: name.to_string() };
     client.call(&object_name(name), request, Admin::delete_connection).await?;
     print(format, &json!({"name": name}), |_| format!("connection {name} deleted"))

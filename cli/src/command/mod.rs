@@ -23,6 +23,7 @@ mod tail;
 mod task;
 mod token;
 mod top;
+mod version;
 mod wait;
 
 use clap::CommandFactory;
@@ -45,6 +46,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Console(args) => console::run(args, common),
         Command::Dev(args) => block_on(dev::run(args)),
         Command::Apply(args) => with_client(apply::run, args, common),
+        Command::Delete(args) => with_client(apply::delete, args, common),
         Command::Import(args) => block_on(import::run(args, common)),
         Command::Schema { kind } => schema(kind.as_deref(), format),
         // Works offline, so it must not fail on an invalid endpoint.
@@ -62,6 +64,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Drill(args) => with_client(drill::run, args, common),
         Command::Audit(args) => with_client(audit::run, args, common),
         Command::Positions(PositionsCommand::Show(args)) => block_on(positions::run(args, common)),
+        Command::Version { client } => block_on(version::run(client, common)),
         Command::Man { dir } => man::run(&dir, common.output),
         Command::Completion { shell } => completion(shell),
     }
@@ -73,6 +76,23 @@ fn with_client<A>(
     common: &Common,
 ) -> Result<(), Failure> {
     block_on(async { command(&connect::client(common)?, args, common.output).await })
+}
+
+/// Runs `command` for each object. A failure does not stop the others, and the first decides the exit code.
+async fn for_each<T>(
+    objects: &[T],
+    format: Format,
+    command: impl AsyncFn(&T) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut failures = Vec::new();
+    for object in objects {
+        if format == Format::Yaml && objects.len() > 1 {
+            output::write("---")?;
+        }
+        failures.extend(Box::pin(command(object)).await.err());
+    }
+    let failure = if objects.len() == 1 { failures.pop() } else { Failure::all(failures) };
+    failure.map_or(Ok(()), Err)
 }
 
 /// Runs `command` to completion on a single-threaded runtime.

@@ -5,6 +5,7 @@ use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::NodeName;
 
+use super::for_each;
 use crate::args::NodesCommand;
 use crate::output::cluster::{NodeView, node_table};
 use crate::output::{Format, print};
@@ -19,15 +20,24 @@ pub(super) async fn run(
         |name: &NodeName| pb::NodeRequest { request_id: request_id(), name: name.to_string() };
     match command {
         NodesCommand::List => list(client, format).await,
-        NodesCommand::Drain { name } => {
-            show(client.call(&object(&name), request(&name), Admin::drain_node).await?, format)
+        NodesCommand::Drain { names } => {
+            for_each(&names, format, async |name| {
+                show(client.call(&object(name), request(name), Admin::drain_node).await?, format)
+            })
+            .await
         }
-        NodesCommand::Resume { name } => {
-            show(client.call(&object(&name), request(&name), Admin::resume_node).await?, format)
+        NodesCommand::Resume { names } => {
+            for_each(&names, format, async |name| {
+                show(client.call(&object(name), request(name), Admin::resume_node).await?, format)
+            })
+            .await
         }
-        NodesCommand::Remove { name } => {
-            client.call(&object(&name), request(&name), Admin::remove_node).await?;
-            print(format, &json!({"name": name}), |_| format!("node {name} removed"))
+        NodesCommand::Remove { names } => {
+            for_each(&names, format, async |name| {
+                client.call(&object(name), request(name), Admin::remove_node).await?;
+                print(format, &json!({"name": name}), |_| format!("node {name} removed"))
+            })
+            .await
         }
     }
 }

@@ -10,6 +10,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::recovery::v1::ResealSecretsRequest;
 use tidewire_shared::SecretName;
 
+use super::for_each;
 use crate::args::secret::SecretCommand;
 use crate::input::read_text;
 use crate::output::secret::{SecretView, secret_list};
@@ -24,7 +25,9 @@ pub(super) async fn run(
         SecretCommand::Set { name, file } => set(client, &name, file.as_deref(), format).await,
         SecretCommand::List => list(client, format).await,
         SecretCommand::Reseal => reseal(client, format).await,
-        SecretCommand::Delete { name } => delete(client, &name, format).await,
+        SecretCommand::Delete { names } => {
+            for_each(&names, format, async |name| delete(client, name, format).await).await
+        }
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Resu
         name: args.name.to_string(),
         topic: args.topic.clone().unwrap_or_default(),
         limit: args.records,
-        cursor: None,
+        ..TailTaskRequest::default()
     };
     let mut page = client.call(&object, request.clone(), Admin::tail_task).await?;
     if page.records.is_empty() && args.records > 0 && format != Format::Json {

@@ -1,5 +1,6 @@
 //! Implements `tidewire task`.
 
+mod action;
 pub(super) mod change;
 mod cutover;
 mod logs;
@@ -15,23 +16,22 @@ use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_document::Explained;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
-use tidewire_proto::convert::{ConvertError, required};
+use tidewire_proto::convert::required;
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{Managed, PostgresSource};
-use tidewire_shared::{Desired, Phase, ShardId, TaskName, TaskSpec};
-use tonic::{Request, Response};
+use tidewire_shared::{Phase, TaskName, TaskSpec};
 
-use super::{confirm, tail, wait};
+use self::action::Action;
+use super::{confirm, for_each, tail, wait};
 use crate::args::apply::TaskOptions;
 use crate::args::task::{
-    PauseArgs, PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskActionArgs, TaskCommand,
+    DeleteArgs, PauseArgs, PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskCommand,
 };
 use crate::input;
 use crate::output::history::{HistoryView, history_table};
 use crate::output::indicators::{IndicatorsView, indicators_table};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
-use crate::output::task::{TaskView, state_table, task_list, task_table};
+use crate::output::task::{TaskView, state_table, tables, task_list, task_table};
 use crate::output::{Format, print, print_json, progress, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
@@ -49,30 +49,19 @@ pub(super) async fn run(
         TaskCommand::Precheck(args) => {
             precheck(&client.with_default_timeout(WORK_TIMEOUT), args, format).await
         }
-        TaskCommand::Start(StartArgs { change: args, waive }) => {
-            let task = change::start(client, &args.name, waive, format).await?;
-            finish(client, task, args, Phase::Synchronizing, format).await
+        TaskCommand::Start(StartArgs { change, waive }) => {
+            action::run(client, change, Action::Start(waive), format).await
         }
-        TaskCommand::Pause(PauseArgs { change: args, topics }) if topics.is_empty() => {
-            let task = change::request(client, &args.name, Admin::pause_task).await?.task;
-            finish(client, task.unwrap_or_default(), args, Phase::Paused, format).await
+        TaskCommand::Pause(PauseArgs { change, topics }) => {
+            action::run(client, change, Action::Pause { topics }, format).await
         }
-        TaskCommand::Resume(PauseArgs { change: args, topics }) if topics.is_empty() => {
-            let task = change::request(client, &args.name, Admin::resume_task).await?.task;
-            finish(client, task.unwrap_or_default(), args, Phase::Synchronizing, format).await
+        TaskCommand::Resume(PauseArgs { change, topics }) => {
+            action::run(client, change, Action::Resume { topics }, format).await
         }
-        TaskCommand::Pause(args) => hold_topics(client, args, Admin::pause_topics, format).await,
-        TaskCommand::Resume(args) => hold_topics(client, args, Admin::resume_topics, format).await,
-        TaskCommand::Terminate(args) => {
-            let task = change::request(client, &args.name, Admin::terminate_task).await?.task;
-            let task = task.unwrap_or_default();
-            progress(format, &describe_leftovers(&task)?);
-            finish(client, task, args, Phase::Terminated, format).await
+        TaskCommand::Terminate { change, yes } => {
+            action::run(client, change, Action::Terminate { yes }, format).await
         }
-        TaskCommand::Delete { name, forget: false, yes } => {
-            delete(client, &name, yes, format).await
-        }
-        TaskCommand::Delete { name, forget: true, .. } => forget(client, &name, format).await,
+        TaskCommand::Delete(args) => delete_all(client, args, format).await,
         TaskCommand::Rewind(args) => {
             let client = client.with_default_timeout(wait::WAIT_TIMEOUT);
             show_without_error(rewind::run(&client, args).await?, format)
@@ -92,9 +81,7 @@ pub(super) async fn run(
             print(format, &view, |_| indicators_table(&view))
         }
         TaskCommand::History { name } => {
-            let request = pb::GetTaskRequest { name: name.to_string() };
-            let response = client.call(&object_name(&name), request, Admin::task_history).await?;
-            let view = HistoryView::new(name.as_str(), response);
+            let view = history(client, &name).await?;
             print(format, &view, |_| history_table(&view))
         }
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
@@ -102,10 +89,18 @@ pub(super) async fn run(
         TaskCommand::Verify(args) if args.repair => repair::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
-        TaskCommand::Get { name } => show(wait::get(client, &name).await?, format),
+        TaskCommand::Get { names } => {
+            for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await
+        }
+        TaskCommand::Describe { names } => {
+            for_each(&names, format, async |it| describe(client, it, format).await).await
+        }
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
-        TaskCommand::Wait { name, goal } => {
-            show(wait::until(client, &name, goal.or(Phase::Synchronizing), format).await?, format)
+        TaskCommand::Wait { names, goal } => {
+            let goal = goal.or(Phase::Synchronizing);
+            let wait =
+                async |name: &_| show(wait::until(client, name, goal, format).await?, format);
+            for_each(&names, format, wait).await
         }
         TaskCommand::Explain { file } => explain(&file, format),
     }
@@ -119,9 +114,12 @@ async fn apply(
 ) -> Result<(), Failure> {
     let spec = input::task(file, format)?;
     let name = spec.name().clone();
-    let task = change::apply(client, spec, options.waive.clone(), format).await?;
-    let task = Box::pin(change::start_if_requested(client, &name, task, &options, format)).await?;
-    let task = change::wait_if_requested(client, &name, task, &options, format).await?;
+    let (task, outcome) = change::apply(client, spec, options.waive.clone(), format).await?;
+    let started = Box::pin(change::start_if_requested(client, &name, task, &options, format)).await;
+    if !change::is_rejected(&started) {
+        progress(format, &format!("task {name} {outcome}"));
+    }
+    let task = change::wait_if_requested(client, &name, started?, &options, format).await?;
     if !options.start && options.wait.is_none() && change::needs_resume(&task) {
         return show_without_error(task, format);
     }
@@ -147,34 +145,11 @@ async fn precheck(client: &Client, args: PrecheckArgs, format: Format) -> Result
         return Ok(());
     }
     // Omit the details: the printed report already lists every item.
-    Err(Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) })
-}
-
-/// Pauses or resumes single topics. `--wait` waits until the shards have restarted.
-async fn hold_topics(
-    client: &Client,
-    PauseArgs { change, topics }: PauseArgs,
-    send: impl AsyncFn(
-        &mut Admin,
-        Request<pb::TopicsRequest>,
-    ) -> tonic::Result<Response<pb::TaskResponse>>,
-    format: Format,
-) -> Result<(), Failure> {
-    let request =
-        pb::TopicsRequest { request_id: request_id(), name: change.name.to_string(), topics };
-    let task =
-        client.call(&object_name(&change.name), request, send).await?.task.unwrap_or_default();
-    let phase = match task.desired == Desired::Running.as_str() {
-        true => Phase::Synchronizing,
-        false => {
-            progress(
-                format,
-                &format!("the task is {}, so it copies no topic until it runs again", task.phase),
-            );
-            task.phase.parse().unwrap_or(Phase::Paused)
-        }
-    };
-    finish(client, task, change, phase, format).await
+    let failure = Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) };
+    Err(match format {
+        Format::Json => failure,
+        _ => failure.remedy("apply the fixes above, then run the precheck again"),
+    })
 }
 
 async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failure> {
@@ -189,43 +164,38 @@ async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failu
     Ok(response.task.unwrap_or_default())
 }
 
-/// Describes what a terminated task leaves behind and how to reuse or remove it.
-fn describe_leftovers(task: &pb::Task) -> Result<String, Failure> {
-    let name = &task.name;
-    let spec: TaskSpec = required("spec", task.spec.clone())?;
-    let Some(PostgresSource { slot, publication, .. }) = spec.as_postgres().map(|it| &it.source)
-    else {
-        return Ok(format!(
-            "the task's positions are kept; `tidewire task delete {name}` drops them"
-        ));
-    };
-    let id = task.id.parse().map_err(|error| ConvertError::new("id", error))?;
-    let managed_name = ShardId { task: id, index: 0 }.slot_name();
-    let delete = match slot {
-        Managed::Managed => format!("; `tidewire task delete {name}` drops the slot"),
-        Managed::Existing(_) => String::new(),
-    };
-    let (slot, publication) = (slot.name(&managed_name), publication.name(&managed_name));
-    Ok(format!(
-        "slot {slot} is kept and retains the undelivered changes: another task can resume from \
-         it with source: {{slot: {{mode: existing, name: {slot}}}, publication: {{mode: \
-         existing, name: {publication}}}}}{delete}"
-    ))
+async fn history(client: &Client, name: &TaskName) -> Result<HistoryView, Failure> {
+    let request = pb::GetTaskRequest { name: name.to_string() };
+    let response = client.call(&object_name(name), request, Admin::task_history).await?;
+    Ok(HistoryView::new(name.as_str(), response))
 }
 
-/// Waits if `--wait` was given, then prints the task.
-async fn finish(
-    client: &Client,
-    task: pb::Task,
-    change: TaskActionArgs,
-    default_phase: Phase,
-    format: Format,
-) -> Result<(), Failure> {
-    let task = match change.wait {
-        None => task,
-        Some(goal) => wait::until(client, &change.name, goal.or(default_phase), format).await?,
-    };
-    show_state(task, format)
+async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+    let task = wait::get(client, name).await?;
+    let spec: TaskSpec = required("spec", task.spec.clone())?;
+    let document = Explained::new(&spec).yaml();
+    let document = document.map_err(|error| Failure::failed(object_name(name), error))?;
+    let (view, history) = (TaskView::try_from(task)?, history(client, name).await?);
+    print(format, &view, |wide| {
+        let parts = [
+            Some(task_table(&view, wide)),
+            tables::activity_table(&view),
+            Some(history_table(&history)),
+            Some(document),
+        ];
+        Vec::from_iter(parts.into_iter().flatten()).join("\n\n")
+    })
+}
+
+async fn delete_all(client: &Client, mut args: DeleteArgs, format: Format) -> Result<(), Failure> {
+    if let Some(file) = &args.file {
+        args.names.push(input::task_for_display(file, format)?.name().clone());
+    }
+    for_each(&args.names, format, async |name| match args.forget {
+        true => forget(client, name, format).await,
+        false => delete(client, name, args.yes, format).await,
+    })
+    .await
 }
 
 async fn forget(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
@@ -240,7 +210,7 @@ async fn forget(client: &Client, name: &TaskName, format: Format) -> Result<(), 
     })
 }
 
-async fn delete(
+pub(super) async fn delete(
     client: &Client,
     name: &TaskName,
     yes: bool,

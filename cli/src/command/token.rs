@@ -6,6 +6,7 @@ use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_proto::token::v1 as pb;
 use tidewire_shared::TokenName;
 
+use super::for_each;
 use crate::args::token::TokenCommand;
 use crate::output::token::{NewTokenView, TokenView, token_list};
 use crate::output::{Format, print, progress, warn};
@@ -20,7 +21,9 @@ pub(super) async fn run(
             create(client, pb::CreateTokenRequest { name: name.into(), role, ttl }, format).await
         }
         TokenCommand::List => list(client, format).await,
-        TokenCommand::Revoke { name } => revoke(client, &name, format).await,
+        TokenCommand::Revoke { names } => {
+            for_each(&names, format, async |name| revoke(client, name, format).await).await
+        }
         TokenCommand::Generate => generate(format),
     }
 }

@@ -7,7 +7,7 @@ mod progress;
 use std::time::{Duration, Instant};
 
 use tidewire_client::task::{reports, tables};
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, Cause, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
@@ -259,20 +259,24 @@ fn failed(object: &str, fault: Option<Fault>) -> Failure {
 /// Returns an error that lists every blocking precheck item.
 pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure {
     let failed: Vec<_> = report.items.iter().filter(|item| item.blocks()).collect();
-    let details = failed.iter().map(|item| {
+    let failure = |reason| Failure::new(Exit::PrecheckFailed, "precheck_failed", object, reason);
+    if let Some(item) = failed.iter().find(|item| item.name == CheckItem::NOT_RUN) {
+        return failure(format!("{}: {}", item.found, item.message)).remedy(&item.remedy);
+    }
+    let causes = failed.iter().map(|item| {
         let (name, message, found) = (&item.name, &item.message, &item.found);
         let or = if item.overridable { format!(", or --override {name}") } else { String::new() };
         let what = match found.contains('\n') {
             false => format!(", found {found}: {message}"),
-            true => format!(": {message}\n  {}", found.replace('\n', "\n  ")),
+            true => format!(": {message}\n{found}"),
         };
-        format!("{name} failed{what}\n  do:  {}{or}", item.remedy.replace('\n', "\n       "))
+        Cause { message: format!("{name} failed{what}"), remedy: format!("{}{or}", item.remedy) }
     });
     let names: Vec<_> = failed.iter().map(|item| item.name.as_str()).collect();
     let reason = format!("precheck failed at {}", names.join(", "));
     let remedy = failed.first().map_or("run the precheck again", |item| &item.remedy);
-    let mut failure = Failure::new(Exit::PrecheckFailed, "precheck_failed", object, reason);
-    failure.details.preamble = details.collect();
+    let mut failure = failure(reason);
+    failure.details.causes = causes.collect();
     failure.remedy(remedy)
 }
 

@@ -24,6 +24,7 @@ pub(crate) mod task;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod verify;
+pub(crate) mod version;
 
 use std::io::{ErrorKind, Write};
 

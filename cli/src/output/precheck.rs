@@ -50,7 +50,7 @@ impl From<PrecheckReport> for PrecheckView {
 
 impl From<CheckItem> for ItemView {
     fn from(item: CheckItem) -> Self {
-        let CheckItem { name, result, found, message, remedy, overridable, waiver } = item;
+        let CheckItem { name, result, found, message, remedy, overridable, waiver, .. } = item;
         let waiver = waiver.map(WaiverView::from);
         let title = item_rule(&name).and_then(|rule| rule.title);
         Self { name, title, result, found, message, remedy, overridable, waiver }
@@ -122,6 +122,7 @@ mod tests {
             message: "records would be refused".to_owned(),
             remedy: "set it".to_owned(),
             overridable: true,
+            setting: None,
             waiver: waiver.map(|kind| Waiver { kind, by: "ann".to_owned(), at_ms: 1_000 }),
         }
     }

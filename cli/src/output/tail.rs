@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value as Json, json};
+use tidewire_client::record::{as_text, bytes_text};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange};
 
@@ -96,18 +97,8 @@ fn timestamp(record: &Record) -> Option<String> {
     time(record.timestamp_ms).filter(|_| record.timestamp_ms != -1)
 }
 
-fn bytes_text(bytes: &[u8]) -> String {
-    as_text(bytes)
-        .map_or_else(|| format!("base64:{}", BASE64_STANDARD.encode(bytes)), str::to_owned)
-}
-
 fn bytes_json(bytes: &[u8]) -> Json {
     as_text(bytes).map_or_else(|| json!({"base64": BASE64_STANDARD.encode(bytes)}), Json::from)
-}
-
-/// Returns `None` for binary data: invalid UTF-8, or anything with a NUL byte.
-fn as_text(bytes: &[u8]) -> Option<&str> {
-    std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
 }
 
 #[cfg(test)]

@@ -134,7 +134,9 @@ impl Service<http::Request<Body>> for Coordinator {
             "ApplyConnection" => self.reply(request, |_, ()| {
                 Ok(pb::ApplyConnectionResponse { connection: None, outcome: "created".into() })
             }),
-            "ListConnections" => self.reply(request, |_, ()| Ok(())),
+            "ListConnections" | "DeleteChannel" | "DeleteConnection" => {
+                self.reply(request, |_, ()| Ok(()))
+            }
             _ => Box::pin(async { Ok(Status::unimplemented("").into_http()) }),
         }
     }

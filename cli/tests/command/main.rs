@@ -2,6 +2,7 @@
 
 mod apply;
 mod coordinator;
+mod names;
 mod profile;
 mod setup;
 mod snapshot;

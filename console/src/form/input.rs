@@ -14,6 +14,8 @@ pub(crate) const NEW_SECRET: &str = "new";
 pub(super) const NO_SECRET: &str = "none";
 /// The variant of a secret that holds its value inline.
 pub(super) const INLINE: &str = "value";
+/// The variant of a secret that names a stored one.
+pub(super) const STORED: &str = "secret";
 /// The variant of a start position that is written as one `TOPIC/PARTITION=OFFSET` per line.
 pub(super) const OFFSETS: &str = "offsets";
 
@@ -53,6 +55,10 @@ impl Input {
         }
         let (chosen, text) = match document.effective(&field.path) {
             None if field.is_secret() => (vec![NEW_SECRET.to_owned()], String::new()),
+            // A stored secret is replaced by typing its new value.
+            Some(value) if field.is_secret() && value.get(STORED).is_some() => {
+                (vec![NEW_SECRET.to_owned()], String::new())
+            }
             None | Some(Value::Bool(false)) => Default::default(),
             Some(Value::Array(entries)) => (entries.iter().map(text_of).collect(), String::new()),
             Some(Value::Object(variant)) => {
@@ -101,7 +107,7 @@ impl Input {
         let value = match &field.control {
             Control::Secret if TOKEN_SOURCES.contains(&choice) => return Some(json!({choice: {}})),
             Control::Secret | Control::Pem if text.is_empty() || choice == NO_SECRET => {
-                return field.required.then(|| json!({"secret": ""}));
+                return field.required.then(|| json!({STORED: ""}));
             }
             Control::Secret | Control::Pem if choice == NEW_SECRET => json!({INLINE: text}),
             Control::Secret | Control::Pem => json!({choice: text}),

@@ -116,3 +116,19 @@ fn password_changes_between_a_secret_and_a_token_source() {
     assert_eq!(choose("oauth", ""), Some(json!({"oauth": {"clientId": "app"}})));
     assert_eq!(choose(NEW_SECRET, ""), None);
 }
+
+#[test]
+fn stored_password_is_replaced_in_a_masked_field_and_never_repeated() {
+    let mut document = Document::new("postgres_connection");
+    document.set("password.secret", "shop");
+    let fields = [field("password", "", Secret)];
+    let html = submit(&mut document, &fields, &[]);
+    assert!(
+        html.contains("selected>Replace password") && html.contains(r#"type="password""#),
+        "{html}"
+    );
+    assert_eq!(document.text("password.secret"), "shop");
+    let html =
+        submit(&mut document, &fields, &[("password", "secret"), ("password:value", "Hunter 2!")]);
+    assert!(html.contains("error:password") && !html.contains("Hunter"), "{html}");
+}

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidewire_document::{Key, Problem};
 use tidewire_shared::key_path::is_within;
 
-use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS};
+use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
 use super::{Control, Field, Group};
 use crate::document::{Document, TOKEN_SOURCES};
 use crate::format::Text;
@@ -15,7 +15,7 @@ use crate::params::Params;
 /// The choices of a secret: value, label and description.
 const SECRET_SOURCES: [[&str; 3]; 5] = [
     [NEW_SECRET, "New value", "Stored encrypted, and never shown again."],
-    ["secret", "Stored secret", "The name of a secret on the Secrets page."],
+    [STORED, "Stored secret", "The name of a secret on the Secrets page."],
     ["env", "Environment variable", "The name of a variable that the servers may read."],
     ["file", "File", "The path of a file that the servers may read."],
     [INLINE, "Unencrypted value", "Saved in plain text in the coordinators' log."],
@@ -125,13 +125,19 @@ impl FieldView {
             }
             (None, _) => key.map(Key::description).unwrap_or_default(),
         };
-
+        let mut options = options(&field, key, &chosen);
+        if !document.text(&format!("{}.{STORED}", field.path)).is_empty()
+            && let Some(option) = options.iter_mut().find(|it| it.value == NEW_SECRET)
+        {
+            let is_password = field.path.to_lowercase().ends_with("password");
+            option.label = format!("Replace {}", if is_password { "password" } else { "value" });
+        }
         Self {
             text_name: field.text_name(),
             text,
             hint,
             help,
-            options: options(&field, key, &chosen),
+            options,
             is_checked: !chosen.is_empty(),
             only_with: document.condition(&field.path).map(|(path, on)| (path, on.join(" "))),
             applies: document.applies(&field.path),
@@ -144,6 +150,11 @@ impl FieldView {
         let text = value.and_then(Value::as_str);
         self.errors.push(match self.field.control {
             _ if text == Some("") => "Provide a value.".to_owned(),
+            // The text may be a password that was typed in the place of a name.
+            _ if self.field.is_secret() && self.input_type() == "text" => {
+                self.text.clear();
+                "This is not a valid name or path. To enter the value itself, choose the first option.".to_owned()
+            }
             Control::Map if text.is_some() => "Write one `NAME=VALUE` per line.".to_owned(),
             _ if text.is_some() && self.selected().is_some_and(|it| it.value == OFFSETS) => {
                 "Use the form `orders/0=120, orders/1=95`.".to_owned()

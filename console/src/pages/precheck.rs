@@ -59,6 +59,11 @@ impl Report {
         }
     }
 
+    /// Only a draft can be changed from its report.
+    fn is_of_draft(&self) -> bool {
+        matches!(self.waivers, Waivers::Reversible(_))
+    }
+
     /// Returns the name of the button that an item gets, if any.
     fn button(&self, item: &CheckItem) -> Option<&'static str> {
         match (&self.waivers, &item.waiver, item.result) {

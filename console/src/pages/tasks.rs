@@ -8,7 +8,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Health, Phase};
 
 use super::task::Status;
-use super::wizard::KINDS;
+use super::wizard::{self, KINDS};
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::paging::{Paged, Search};
@@ -26,6 +26,10 @@ struct List<'a> {
     /// The name of each filter, with its values.
     filters: [(&'static str, Vec<&'static str>); 3],
     leftovers: Vec<pb::Leftovers>,
+    /// The names of the nodes that send no heartbeats.
+    dead_nodes: Vec<String>,
+    /// ID and title.
+    drafts: Vec<(String, String)>,
 }
 
 pub(super) async fn fetch(cx: &Context) -> Result<pb::ListTasksResponse, Failure> {
@@ -50,6 +54,8 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     let mut selected: Vec<_> = tasks.into_iter().filter(is_selected).collect();
     // The sort is stable, and the API lists tasks by name.
     selected.sort_by_key(|task| (task.health != Health::Failed.as_str(), !task.has_problem()));
+    let nodes = cx.reader().call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await?.nodes;
+    let dead_nodes = nodes.into_iter().filter(|it| matches!(&*it.state, "gone" | "silent"));
     let page = List {
         cx: &cx,
         tasks: Paged::new(selected, cx.params.number("page")),
@@ -63,6 +69,8 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
             ("kind", KINDS.into()),
         ],
         leftovers,
+        dead_nodes: dead_nodes.map(|it| it.name).collect(),
+        drafts: wizard::unfinished(&cx),
     };
     cx.render("Tasks", &page)
 }

@@ -70,8 +70,9 @@ impl Leader {
             return None;
         }
         let ran = state.tasks().filter(|task| task.started_before());
-        let minutes: Vec<_> =
-            ran.map(|task| (task.id().clone(), running.indicators(task, term, now))).collect();
+        let minutes: Vec<_> = ran
+            .map(|task| (task.id().clone(), running.indicators(&state, task, term, now)))
+            .collect();
         *running = Minute::start(&state, term, now);
         (!minutes.is_empty()).then_some(minutes)
     }
@@ -102,7 +103,7 @@ impl Minute {
         }
     }
 
-    fn indicators(&self, task: &Task, term: &Term, now: Now) -> Indicators {
+    fn indicators(&self, state: &ClusterState, task: &Task, term: &Term, now: Now) -> Indicators {
         let minute = self.tasks.get(task.id()).copied().unwrap_or_default();
         let totals = term.activity.task_totals(task.id()).counters;
         let elapsed_ms = now.mono_ms.saturating_sub(self.since_ms).max(1);
@@ -115,7 +116,9 @@ impl Minute {
             records_per_second: per_second(totals.records, minute.baseline.records),
             bytes_per_second: per_second(totals.bytes, minute.baseline.bytes),
             lag: reports(task, term).map(offset_lag).sum(),
-            wal_retained_bytes: wal_bytes(task, &term.observed, &term.idle_wal).unwrap_or_default(),
+            wal_retained_bytes: wal_bytes(task, &term.observed, &term.idle_wal)
+                .filter(|_| !term.wal_is_stale(state, task, now.mono_ms))
+                .unwrap_or_default(),
         }
     }
 }

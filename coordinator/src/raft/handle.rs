@@ -81,6 +81,8 @@ pub(crate) struct MemberStatus {
     pub(crate) supported_version: Option<u32>,
     /// `off`, `allow`, `prefer` or `require`, if the member answered a probe.
     pub(crate) tls_mode: Option<String>,
+    /// Empty unless the member has reported it in a probe.
+    pub(crate) release: String,
 }
 
 /// The Raft group as one coordinator sees it.
@@ -293,6 +295,7 @@ impl Handle {
             lag: matched(id).map_or(0, |index| last.saturating_sub(index)),
             supported_version: None,
             tls_mode: None,
+            release: String::new(),
         });
         GroupStatus {
             leader: leader.map(|(_, member)| member.name),

@@ -9,7 +9,7 @@ pub(crate) mod topics;
 
 pub use exactly_once::TopicId;
 
-use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::precheck::{CheckItem, CheckResult, Setting};
 use tidewire_shared::{Fault, RetryClass};
 
 /// The result of a check, before it is given an item name.
@@ -19,6 +19,7 @@ pub(crate) struct Finding {
     pub(crate) message: String,
     pub(crate) remedy: String,
     pub(crate) overridable: bool,
+    pub(crate) setting: Option<Box<Setting>>,
 }
 
 /// Formats a count followed by a noun with a regular plural.
@@ -35,6 +36,7 @@ impl Finding {
             message: String::new(),
             remedy: String::new(),
             overridable: false,
+            setting: None,
         }
     }
 
@@ -49,6 +51,7 @@ impl Finding {
             message: message.into(),
             remedy: remedy.into(),
             overridable: false,
+            setting: None,
         }
     }
 
@@ -63,6 +66,14 @@ impl Finding {
     /// Allows the user to override this failure.
     pub(crate) fn overridable(self) -> Self {
         Self { overridable: true, ..self }
+    }
+
+    /// Names a setting that resolves the finding without weakening a guarantee or deleting data.
+    pub(crate) fn fixed_by(self, key: &str, value: impl ToString) -> Self {
+        Self {
+            setting: Some(Box::new(Setting { key: key.to_owned(), value: value.to_string() })),
+            ..self
+        }
     }
 
     /// Converts a failed probe. Prechecks do not retry, so a transient error without a remedy asks
@@ -81,9 +92,9 @@ impl Finding {
     }
 
     pub(crate) fn item(self, name: &str) -> CheckItem {
-        let Self { result, found, message, remedy, overridable } = self;
-        let name = name.to_owned();
-        CheckItem { name, result, found, message, remedy, overridable, waiver: None }
+        let Self { result, found, message, remedy, overridable, setting } = self;
+        let (name, setting) = (name.to_owned(), setting.map(|it| *it));
+        CheckItem { name, result, found, message, remedy, overridable, waiver: None, setting }
     }
 }
 

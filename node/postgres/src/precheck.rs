@@ -76,11 +76,13 @@ async fn collect_facts(source: &Source, objects: TaskObjects<'_>) -> Result<Sour
         encoding: account.encoding,
         environment: SourceEnvironment::default(),
         tables: Vec::new(),
+        all_tables: Vec::new(),
     };
     // The remaining queries need catalogs that older servers do not have.
     if is_too_old(&server) {
         return Ok(server);
     }
+    let existing = catalog::tables(&mut sql, tables).await?;
     Ok(SourcePrecheck {
         slot: slot::fetch(&sql, slot).await?,
         publication: publication::fetch(&sql, publication).await?,
@@ -88,9 +90,21 @@ async fn collect_facts(source: &Source, objects: TaskObjects<'_>) -> Result<Sour
         mismatched_partitions: mismatched_partitions(&sql, tables).await?,
         shifted_partitions: shifted_partitions(&sql, tables).await?,
         environment: environment::fetch(&sql, &objects).await?,
-        tables: catalog::measure_toast(catalog::tables(&mut sql, tables).await?, &sql).await?,
+        all_tables: if existing.len() < tables.len() {
+            table_names(&sql).await?
+        } else {
+            Vec::new()
+        },
+        tables: catalog::measure_toast(existing, &sql).await?,
         ..server
     })
+}
+
+/// Lists candidates for a misspelled name.
+async fn table_names(sql: &Sql) -> Result<Vec<TableName>, Fault> {
+    const QUERY: &str = "SELECT schemaname::text, tablename::text FROM pg_tables \
+         WHERE schemaname !~ '^(pg_|information_schema$)' LIMIT 20000";
+    sql.all(QUERY, &[]).await?.iter().map(|row| row.table_name(0)).collect()
 }
 
 /// Whether the slot may have to decode WAL from before the publication was created or altered. A

@@ -1,7 +1,7 @@
 //! Delivery for PostgreSQL tasks. Sends encoded changes to Kafka and confirms durable LSNs to the
 //! source.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use tidewire_node_core::delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
 use tidewire_node_core::delivery::takeover::PositionEntry;
 use tidewire_postgres::Feedback;
 use tidewire_shared::report::{Counters, PositionHint};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity};
 use tokio::sync::watch;
 
 use super::dead_letters::DeadLetterReporter;
@@ -66,6 +66,7 @@ pub(crate) struct PostgresBatchWriter {
 #[derive(Default)]
 struct Pending {
     counters: Counters,
+    activity: BTreeMap<u32, TableActivity>,
     last_commit_time_us: i64,
     /// The error of the first uncommitted dead letter.
     first_error: Option<Box<EncodeError>>,
@@ -199,6 +200,9 @@ impl PostgresBatchWriter {
         }
         writer.ensure_open()?;
         self.pending.counters += batch.counters;
+        for (table, activity) in &batch.activity {
+            *self.pending.activity.entry(*table).or_default() += *activity;
+        }
         let newest = self.pending.last_commit_time_us.max(end.last_commit_time_us);
         self.pending.last_commit_time_us = newest;
         Ok(false)
@@ -330,6 +334,7 @@ impl BatchWriter for PostgresBatchWriter {
             counters: pending.counters,
             duration: writer.commit_duration(),
         };
+        self.meter.add_table_activity(pending.activity);
         self.meter.record_commit(&durable, |report| report.durable_lsn = lsn);
         self.dead_letters.record(pending.counters.dead_letters, pending.first_error);
         self.log_dead_letters();

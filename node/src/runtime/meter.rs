@@ -1,13 +1,14 @@
 //! The status and metrics of a running shard. Pipeline stages update them, and heartbeats send them
 //! to the leader.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_metrics::Latency;
 use tidewire_node_core::delivery::obstacles::{Obstacles, Side};
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
-use tidewire_shared::{Fault, FaultKind, TaskName};
+use tidewire_shared::{Fault, FaultKind, TableActivity, TaskName};
 
 use crate::clock::ClockReading;
 use crate::task_log::ShardLog;
@@ -48,6 +49,8 @@ struct State {
     /// Since when records have been known to wait in a source partition.
     waiting_since: Option<i64>,
     obstacles: Obstacles,
+    /// By OID. Unlike the tables of the report, it outlasts a restart of the pipeline.
+    table_activity: BTreeMap<u32, TableActivity>,
 }
 
 /// The start of the current window for measuring records per second.
@@ -93,6 +96,7 @@ impl Meter {
             blocked_as_of: None,
             waiting_since: None,
             obstacles: Obstacles::default(),
+            table_activity: BTreeMap::new(),
         };
         Self { state: Arc::new(Mutex::new(state)), log, task, commit_latency: Latency::default() }
     }
@@ -125,6 +129,10 @@ impl Meter {
         let mut state = self.state();
         state.advance_rate();
         let mut report = state.report.clone();
+        for table in &mut report.tables {
+            table.activity =
+                Some(state.table_activity.get(&table.oid).copied().unwrap_or_default());
+        }
         if report.phase == ShardPhase::Synchronizing {
             report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
         }
@@ -291,6 +299,18 @@ impl Meter {
             report.retry = None;
             report.caught_up = false;
         });
+    }
+
+    /// Counts the changes of a commit, by the OID of their table.
+    pub(crate) fn add_table_activity(&self, committed: BTreeMap<u32, TableActivity>) {
+        let State { table_activity: totals, report, .. } = &mut *self.state();
+        // Dropped tables would otherwise accumulate.
+        if totals.len() > 2 * report.tables.len() {
+            *totals = report.tables.iter().filter_map(|it| totals.remove_entry(&it.oid)).collect();
+        }
+        for (table, activity) in committed {
+            *totals.entry(table).or_default() += activity;
+        }
     }
 
     /// Records a commit to the target. `set_position` updates the source position in the report.

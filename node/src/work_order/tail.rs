@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::change::Operation;
 use tidewire_node_core::cdc::encode::reader::{RecordReader, Row};
 use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
@@ -81,6 +82,9 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
         {
             page.warnings.push(format!("Avro records are not decoded: {fault}"));
         }
+        if request.decode_json {
+            page.records.iter_mut().for_each(|it| it.decoded = decode_json(reader, it));
+        }
     }
     Ok(page)
 }
@@ -99,11 +103,11 @@ fn select_partitions<'t>(
     let refuse = |reason: String| Fault::new(FaultKind::Configuration, "target topics", reason);
     match (partitions.len(), topics.first()) {
         (0, Some(example)) => Err(refuse(format!("none matches {filter:?}"))
-            .remedy(format!("pass one of the task's topics to --topic, such as {}", example.name))),
+            .remedy(format!("select one of the task's topics, such as {}", example.name))),
         (0..=PARTITIONS_MAX, _) => Ok(partitions),
         (count, _) => {
             Err(refuse(format!("{count} partitions exceed the limit of {PARTITIONS_MAX}"))
-                .remedy("select fewer topics with --topic"))
+                .remedy("select fewer topics with --topic, or with the filter of the console"))
         }
     }
 }
@@ -112,8 +116,6 @@ fn select_partitions<'t>(
 fn decode_binary(reader: &dyn RecordReader, record: &mut pb::Record) {
     let Some(Value::Raw(bytes)) = &record.value else { return };
     let Some(change) = reader.printable(bytes) else { return };
-    let columns =
-        |row: Row| row.into_iter().map(|(name, value)| pb::ColumnValue { name, value }).collect();
     record.value = Some(Value::Change(pb::RowChange {
         operation: change.operation,
         table: change.table,
@@ -122,6 +124,28 @@ fn decode_binary(reader: &dyn RecordReader, record: &mut pb::Record) {
         after: columns(change.after),
         statement: change.statement,
     }));
+}
+
+fn decode_json(reader: &dyn RecordReader, record: &pb::Record) -> Option<pb::RowChange> {
+    let Some(Value::Raw(bytes)) = &record.value else { return None };
+    let change = reader.change(bytes)?;
+    let operation = match change.operation {
+        Operation::Insert => "INSERT",
+        Operation::Update => "UPDATE",
+        Operation::Delete => "DELETE",
+        Operation::Truncate => "DDL",
+    };
+    Some(pb::RowChange {
+        operation: operation.to_owned(),
+        table: change.table,
+        before: columns(change.before),
+        after: columns(change.after),
+        ..pb::RowChange::default()
+    })
+}
+
+fn columns(row: Row) -> Vec<pb::ColumnValue> {
+    row.into_iter().map(|(name, value)| pb::ColumnValue { name, value }).collect()
 }
 
 /// Replaces an Avro key or value with its JSON.

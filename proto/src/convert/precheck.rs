@@ -1,7 +1,7 @@
 //! Protobuf conversions for precheck reports.
 
 use tidewire_shared::precheck::{
-    CheckItem, CheckResult, ClusterIds, PrecheckReport, Waiver, WaiverKind,
+    CheckItem, CheckResult, ClusterIds, PrecheckReport, Setting, Waiver, WaiverKind,
 };
 
 use super::mapping::{map_enum, map_message, non_empty};
@@ -12,8 +12,9 @@ use crate::task::v1 as pb;
 const ID_MAX: usize = 255;
 
 map_message!(CheckItem => pb::CheckItem {
-    name where non_empty, result, found, message, remedy, overridable, waiver,
+    name where non_empty, result, found, message, remedy, overridable, waiver, setting,
 });
+map_message!(Setting => pb::Setting { key, value });
 map_enum!(required CheckResult => pb::CheckResult, [Pass, Warn, Fail]);
 map_message!(Waiver => pb::Waiver { kind, by, at_ms });
 map_enum!(required WaiverKind => pb::WaiverKind, [Ignored, Overridden]);

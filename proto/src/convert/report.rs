@@ -2,7 +2,8 @@
 
 use tidewire_shared::{
     Counters, Epoch, Lsn, PartitionProgress, PositionHint, RetryWindow, ShardId, ShardPhase,
-    ShardReport, SnapshotProgress, SnapshotRequest, TableReport, TableState, TopicProblem,
+    ShardReport, SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState,
+    TopicProblem,
 };
 
 use super::mapping::{decode_strictly, map_enum, map_message, non_empty, present};
@@ -23,8 +24,9 @@ map_message!(TopicProblem => pb::TopicProblem {
 });
 map_message!(TableReport => pb::TableReport {
     oid, name where non_empty, state, published, fault, incomplete, snapshot, drift, repairable, repair,
-    repair_activity,
+    repair_activity, topic, activity,
 });
+map_message!(TableActivity => pb::TableActivity { inserts, updates, deletes, last_change_ms });
 map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming]);
 map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });
 

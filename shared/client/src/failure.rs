@@ -53,10 +53,19 @@ pub struct Failure {
 /// The parts of a [`Failure`] that most errors leave empty.
 #[derive(Clone, Debug, Default)]
 pub struct Details {
-    /// Lines printed before the error. Omitted from JSON output.
-    pub preamble: Vec<String>,
+    /// Replace the message and the remedy in the text form.
+    pub causes: Vec<Cause>,
     /// All problems found in the input. The failure itself repeats the first.
     problems: Vec<Failure>,
+}
+
+/// One of several reasons for a [`Failure`].
+#[derive(Clone, Debug)]
+pub struct Cause {
+    /// What is wrong.
+    pub message: String,
+    /// How to fix it.
+    pub remedy: String,
 }
 
 impl Failure {
@@ -146,20 +155,21 @@ impl Failure {
         json!({"error": error})
     }
 
-    /// Returns the text form: three lines per problem.
+    /// Returns the text form: for each problem, what failed, why, and the fix.
     pub fn lines(&self) -> String {
-        let Details { preamble, problems } = &*self.details;
+        let Details { causes, problems } = &*self.details;
         if !problems.is_empty() {
             return problems.iter().map(Self::lines).collect::<Vec<_>>().join("\n");
         }
         let remedy = if self.remedy.is_empty() { "try again later" } else { &self.remedy };
-        let preamble: String = preamble.iter().map(|line| format!("{line}\n")).collect();
-        format!(
-            "{preamble}error: {} ({})\n  why: {}\n  do:  {remedy}",
-            self.object,
-            self.code.replace('_', " "),
-            self.message
-        )
+        let own = [Cause { message: self.message.clone(), remedy: remedy.to_owned() }];
+        let mut text = format!("error: {} ({})", self.object, self.code.replace('_', " "));
+        for cause in if causes.is_empty() { own.as_slice() } else { causes } {
+            let [why, fix] =
+                [&cause.message, &cause.remedy].map(|it| it.replace('\n', "\n       "));
+            text.push_str(&format!("\n  why: {why}\n  do:  {fix}"));
+        }
+        text
     }
 }
 

@@ -5,10 +5,11 @@
 
 mod client;
 mod failure;
+pub mod record;
 pub mod report;
 mod service;
 pub mod task;
 
 pub use client::{CALL_TIMEOUT, Client, request_id};
-pub use failure::{Details, Exit, Failure};
+pub use failure::{Cause, Details, Exit, Failure};
 pub use service::{Admin, Callers, Drills, Enrollment, Membership, Recovery, Service, Tokens};

@@ -8,6 +8,7 @@ fn item(result: CheckResult, overridable: bool) -> CheckItem {
         message: String::new(),
         remedy: String::new(),
         overridable,
+        setting: None,
         waiver: None,
     }
 }

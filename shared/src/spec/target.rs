@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Sasl, SaslKeys};
 use crate::id::ConnectionName;
 use crate::schema::{
-    Brokers, Pem, Property, TopicCreation, allowed, inline_only, needs, only_with,
+    Brokers, Pem, Property, Replicas, TopicCreation, allowed, inline_only, needs, only_with,
 };
 use crate::secret::SecretRef;
 
@@ -218,7 +218,7 @@ pub struct CreateTopics {
     #[schemars(range(min = -1, max = 10_000))]
     pub partitions: i32,
     /// Replicas of each partition, or -1 for the brokers' default.
-    #[schemars(range(min = -1, max = 100))]
+    #[schemars(with = "Replicas")]
     pub replication_factor: i32,
     /// Topic configurations, such as `cleanup.policy`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -229,11 +229,15 @@ pub struct CreateTopics {
 impl CreateTopics {
     /// The count that leaves the choice to the brokers.
     pub const BROKER_DEFAULT: i32 = -1;
+    /// The replication factor `auto`: [`Self::USUAL_REPLICAS`], or one per broker of a smaller cluster.
+    pub const AUTO_REPLICAS: i32 = 0;
+    /// Releases before 0.3.0 store this for an omitted replication factor.
+    pub const USUAL_REPLICAS: u8 = 3;
 }
 
 impl Default for CreateTopics {
     fn default() -> Self {
-        Self { partitions: 4, replication_factor: 3, configs: BTreeMap::new() }
+        Self { partitions: 4, replication_factor: Self::AUTO_REPLICAS, configs: BTreeMap::new() }
     }
 }
 

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const PRELUDE: &str = include_str!("prelude.js");
 /// The key under which WebDriver returns an element.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
-const WIDTHS: [u32; 2] = [1440, 768];
+const WIDTHS: [u32; 2] = [1440, 390];
 
 /// A browser with one window. Dropping it stops Chromium.
 #[derive(Debug)]

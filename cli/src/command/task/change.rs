@@ -1,6 +1,6 @@
 //! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
 
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
 use tonic::{Request, Response, Status};
@@ -32,31 +32,37 @@ pub(super) async fn start(
     wait::prechecked(client, name, response.task.unwrap_or_default(), format).await
 }
 
-/// Creates or updates a task. If the update needs a precheck, waits until it takes effect.
+/// Creates or updates a task. If the update needs a precheck, waits until it takes effect. Returns the
+/// task, and the outcome as docs/reference/scripting.md lists it.
 pub(crate) async fn apply(
     client: &Client,
     spec: TaskSpec,
     waive: WaiveArgs,
     format: Format,
-) -> Result<pb::Task, Failure> {
+) -> Result<(pb::Task, &'static str), Failure> {
     let name = spec.name().clone();
+    // The response of ApplyTask does not say whether the task changed.
+    let before = match wait::get(client, &name).await {
+        Err(failure) if failure.exit == Exit::NotFound => None,
+        task => Some(task?.revision),
+    };
     let (spec, waive) = (Some(spec.into()), Some(waive.into()));
     let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive };
     let response = client.call(&format!("task {name}"), request, Admin::apply_task).await?;
     let mut task = response.task.unwrap_or_default();
     let (active, new) = (task.revision, response.revision);
-    if response.created {
-        progress(format, &format!("task {name} created"));
-    } else if task.modification.as_ref().is_some_and(|it| it.revision == new) {
+    if task.modification.as_ref().is_some_and(|it| it.revision == new) {
         let text =
             format!("task {name} keeps revision {active} while revision {new} is prechecked");
         progress(format, &text);
         task = wait::revision(client, &name, new, format).await?;
-        progress(format, &format!("task {name}: revision {new} applied"));
-    } else {
-        progress(format, &format!("task {name} is up to date at revision {active}"));
     }
-    Ok(task)
+    let outcome = match before {
+        None => "created",
+        Some(revision) if revision == task.revision => "unchanged",
+        Some(_) => "changed",
+    };
+    Ok((task, outcome))
 }
 
 /// Carries out `--start` for a task that was just applied. Without it, points out a failed task.
@@ -109,4 +115,9 @@ pub(crate) async fn wait_if_requested(
 /// Whether the task has failed. Applying a corrected document does not restart it.
 pub(super) fn needs_resume(task: &pb::Task) -> bool {
     task.desired == Desired::Running.as_str() && task.phase == Phase::Failed.as_str()
+}
+
+/// Whether a precheck has failed.
+pub(crate) fn is_rejected<T>(result: &Result<T, Failure>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.exit == Exit::PrecheckFailed)
 }

@@ -6,16 +6,23 @@ use tidewire_shared::spec::Delivery;
 use tidewire_shared::table_report::shell_word;
 use tidewire_shared::{Drift, Fault, Phase, SnapshotProgress, TableReport, TableState};
 
-use super::fault_lines;
-use crate::output::{Table, duration, or_dash};
+use super::{TaskView, fault_lines};
+use crate::output::{Table, duration, or_dash, time};
 
 /// Number of tables in text output. JSON output has all.
 const SHOWN_MAX: usize = 10;
 
 /// JSON view of a table.
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct TableView {
     name: String,
+    topic: Option<String>,
+    /// The counts and the last change are those of the task's current owner.
+    inserts: Option<u64>,
+    updates: Option<u64>,
+    deletes: Option<u64>,
+    last_change_at: Option<String>,
     state: &'static str,
     /// Why the table cannot be published or read right now.
     error: Option<Fault>,
@@ -82,8 +89,14 @@ impl TableView {
             deleted: it.deleted,
             activity,
         });
+        let counts = table.activity;
         Self {
             name,
+            topic: Some(table.topic).filter(|it| !it.is_empty()),
+            inserts: counts.map(|it| it.inserts),
+            updates: counts.map(|it| it.updates),
+            deletes: counts.map(|it| it.deletes),
+            last_change_at: counts.and_then(|it| time(it.last_change_ms)),
             state: state.as_str(),
             error: fault,
             warning,
@@ -135,6 +148,18 @@ pub(crate) fn describe_progress(table: &TableReport) -> String {
 /// Formats an estimate in whole seconds.
 fn time_left(ms: u64) -> String {
     duration(ms.div_ceil(1_000).saturating_mul(1_000))
+}
+
+/// Renders every table with its topic and counts. Returns `None` if the task reports no tables.
+pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
+    let table = Table::of(task.tables.as_ref().filter(|it| !it.is_empty())?)
+        .column("TABLE", |it| &it.name)
+        .column("TOPIC", |it| or_dash(it.topic.as_ref()))
+        .column("INSERTS", |it| or_dash(it.inserts))
+        .column("UPDATES", |it| or_dash(it.updates))
+        .column("DELETES", |it| or_dash(it.deletes))
+        .column("LAST-CHANGE", |it| or_dash(it.last_change_at.as_ref()));
+    Some(table.render())
 }
 
 /// Renders a summary, and the tables that are not simply streaming. Returns `None` if there are none.

@@ -287,6 +287,7 @@ fn table_json_is_stable_and_absent_from_lists() {
     let expected = serde_json::json!({
         "name": "public.items", "state": "snapshotting", "error": null, "warning": null,
         "drift": [], "repair": null,
+        "topic": null, "inserts": null, "updates": null, "deletes": null, "lastChangeAt": null,
         "snapshot": {"rows": 250, "estimatedRows": 1000, "percent": 25, "remainingMs": 61200},
     });
     assert_eq!(json["tables"][2], expected);

@@ -88,6 +88,8 @@ fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
     inspect(browser, "tasks-viewer")?;
     browser.click(ODD_TEXT)?;
     assert!(!browser.offers("Start")? && !browser.offers("Modify")? && !browser.offers("More")?);
+    assert!(!browser.offers("Records")?);
+    assert_eq!(browser.run("return (await fetch('/tasks/mirror/records')).status", &[])?, 403);
     let before = state(cluster);
     let post = "return (await fetch(arguments[0], {method: 'POST', body: new URLSearchParams(arguments[1])})).status";
     for (path, form) in CHANGES {

@@ -4,6 +4,7 @@ mod access;
 mod cutover;
 mod import;
 mod operations;
+mod records;
 mod wizard;
 
 use tidewire_browser::Browser;

@@ -60,6 +60,7 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     browser.click("Next")?;
     browser.wait_for("[id='error:objects[0].topic']", "not a valid topic name")?;
     browser.fill("Target topic", "console-cdc")?;
+    browser.click("Create missing topics")?;
     browser.click("Customize public.orders")?;
     browser.fill("Table name", "purchases")?;
     browser.fill("Name of note in records", "remark")?;
@@ -87,19 +88,15 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     browser.click("Next")
 }
 
-/// Runs the statement that the precheck offers for copying, and creates the missing topic.
+/// Runs the statement that the precheck offers for copying, and applies the setting that it proposes.
 fn repair_cdc_precheck(browser: &Browser, client: &mut postgres::Client) -> Result<()> {
     browser.wait_for("main", "Precheck failed")?;
     browser.wait_for("[data-item=tables_keyed]", "订单")?;
     browser.wait_for("[data-item=topics_exist]", "console-cdc")?;
     assert!(!browser.offers("Start task")? && !browser.offers("Override tables_keyed")?);
-    assert!(browser.offers("Change target.createTopics.enabled")?);
     inspect(browser, "wizard-precheck-failed")?;
-    let fix = browser.text("[data-item=tables_keyed] [data-text]")?;
-    let statement = fix.find("ALTER TABLE").and_then(|start| fix.get(start..)?.split_once(';'));
-    client.batch_execute(statement.unwrap_or_else(|| panic!("no statement in {fix}")).0)?;
-    kafka().create_topic("console-cdc", 2, &[])?;
-    browser.click("Run precheck again")?;
+    client.batch_execute(&browser.text("[data-item=tables_keyed] [data-text]")?)?;
+    browser.click("Set target.createTopics.enabled to true")?;
     browser.wait_for("main", "Precheck passed")?;
     browser.click("Ignore snapshot")?;
     browser.wait_for("[data-item=snapshot]", "Ignored")?;
@@ -189,11 +186,16 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     ];
     assert_eq!(after_images(cluster, "console-cdc"), expected);
 
+    open(browser, cluster, "/tasks/shop/records?table=purchases")?;
+    browser.wait_for(".record table", "new")?;
+    assert!(!browser.text("#delivered")?.contains("订单"));
+
     modify_objects(cluster, browser)?;
     let lines = after_images(cluster, "console_cdc.public.lines");
     assert_eq!(lines, [(json!("lines"), json!({"id": 4}))]);
 
     open(browser, cluster, "/connections/shop-db")?;
+    inspect(browser, "connection-edit")?;
     browser.fill("User", "nobody")?;
     browser.click("Save")?;
     browser.wait_for("#outcome", "These tasks use the connection: shop")?;

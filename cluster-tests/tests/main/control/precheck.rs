@@ -17,7 +17,11 @@ fn precheck_reports_one_failed_item_with_remedy() -> Result<()> {
     assert_fails("source.password: {value: wrong}", "source_connect", &["password", "pg_hba.conf"]);
     assert_fails(&format!("source.hosts: ['{closed}']"), "source_connect", &[&closed]);
     assert_fails("objects.0.tables: [public.heap]", "tables_keyed", &["ALTER TABLE", "heap"]);
-    assert_fails("objects.0.tables: [public.nobody]", "tables_exist", &["nobody"]);
+    assert_fails(
+        "objects.0.tables: [public.heaps]",
+        "tables_exist",
+        &["heaps", "did you mean public.heap?"],
+    );
     assert_fails("objects.0.topic: nowhere", "topics_exist", &["nowhere", "--create"]);
     let fragments = ["precheck-narrow", "max.message.bytes", "kafka-configs.sh"];
     assert_fails("objects.0.topic: precheck-narrow", "topic_policy", &fragments);

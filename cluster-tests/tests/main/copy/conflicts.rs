@@ -29,8 +29,9 @@ fn rejects_loop_or_collision_and_names_conflicting_task() {
         "topic_collision",
         &["task ring writes to ring too"],
     );
-    let fragments = ["precheck failed at loop\n", "(task ring)"];
-    cluster().exits(&start_command(reversed("ring")), 5, &fragments);
+    let fragments = ["why: loop failed", "(task ring)"];
+    let refusal = cluster().exits(&start_command(reversed("ring")), 5, &fragments).stderr;
+    assert_eq!(refusal.matches("why:").count(), 1, "{refusal}");
     cluster().run("task delete ring-back");
     task.run("delete");
 }

@@ -55,7 +55,11 @@ pub(crate) async fn channel(cx: Arc<Context>) -> Page {
     edit(&cx, fetch(&cx, false, cx.name()).await?, false).await
 }
 
-async fn fetch(cx: &Context, is_connection: bool, name: String) -> Result<Document, Failure> {
+pub(super) async fn fetch(
+    cx: &Context,
+    is_connection: bool,
+    name: String,
+) -> Result<Document, Failure> {
     Ok(if is_connection {
         let stored = stored_connection(cx, name).await?.connection;
         Document::of(&required::<_, Connection>("connection", stored)?)

@@ -6,6 +6,7 @@ mod activity;
 mod cutover;
 mod objects;
 mod overview;
+mod records;
 mod status;
 mod verify;
 
@@ -21,6 +22,7 @@ pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::cutover::cutover;
 pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
+pub(crate) use self::records::records;
 pub(crate) use self::status::Status;
 pub(crate) use self::verify::{Verification, verify};
 use super::confirm::Confirmation;
@@ -55,12 +57,15 @@ struct Header<'a> {
     task: Status,
     /// The path of the task's page.
     url: String,
+    /// Whether all topics are known to be cut over.
+    is_cut_over: bool,
 }
 
 impl<'a> Header<'a> {
     async fn fetch(cx: &'a Context) -> Result<Self, Failure> {
         let task = Status::fetch(cx, &cx.name()).await?;
-        Ok(Self { cx, url: format!("/tasks/{}", task.name), task })
+        let is_cut_over = task.is_cut_over(cx);
+        Ok(Self { cx, is_cut_over, url: format!("/tasks/{}", task.name), task })
     }
 
     /// Whether the user's role permits an action.
@@ -74,18 +79,21 @@ impl<'a> Header<'a> {
     }
 
     /// Returns the path suffix and the label of each tab.
-    fn tabs(&self) -> [(&'static str, &'static str); 7] {
+    fn tabs(&self) -> Vec<(&'static str, &'static str)> {
         let objects =
             if self.task.is_copy() { ("/partitions", "Partitions") } else { ("/tables", "Tables") };
-        [
+        let mut tabs = vec![
             ("", "Overview"),
+            ("/records", "Records"),
             objects,
             ("/shards", "Shards"),
             ("/logs", "Logs"),
             ("/history", "History"),
             ("/precheck", "Precheck"),
             ("/yaml", "YAML"),
-        ]
+        ];
+        tabs.retain(|(suffix, _)| *suffix != "/records" || self.cx.may("TailTask"));
+        tabs
     }
 
     fn is_at(&self, suffix: &str) -> bool {

@@ -36,7 +36,7 @@ pub(crate) async fn tables(cx: Arc<Context>) -> Page {
     let page = &Header::fetch(&cx).await?;
     let search = Search::new(cx.params.get("search"));
     let mut tables = tidewire_client::task::tables(&page.task)?;
-    tables.retain(|table| search.matches(&[&table.name, table.state.as_str()]));
+    tables.retain(|table| search.matches(&[&table.name, &table.topic, table.state.as_str()]));
     tables.sort_by_key(|table| rank(table).unwrap_or(u8::MAX));
     page.render(&Tables { page, tables: Paged::new(tables, cx.params.number("page")) })
 }

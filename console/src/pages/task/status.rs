@@ -2,15 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tidewire_client::task::{self, reports};
 use tidewire_client::{Admin, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_proto::task::v1::task_spec::Kind;
-use tidewire_shared::{Counters, Health, Phase, TaskSpec};
+use tidewire_shared::{Counters, Health, Phase, TaskSpec, TopicHold};
 
 use crate::context::Context;
+use crate::document::digest;
+
+/// How often the topics of the source are listed while the page of a cut-over task is open.
+const SOURCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A task as the API reports it.
 pub(crate) struct Status(pub(crate) pb::Task);
@@ -57,6 +63,35 @@ impl Status {
             || self.is(Phase::Retrying)
             || self.is_silent()
             || self.alerts.iter().any(|alert| alert.state == "firing")
+    }
+
+    pub(crate) fn cut_over_topics(&self) -> BTreeSet<String> {
+        let topics =
+            self.held_topics.iter().filter(|(_, hold)| *hold == TopicHold::CutOver.as_str());
+        topics.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Whether every topic that the task selects is known to be cut over. A paused task reports no topics,
+    /// so the source is asked. That happens in the background, because it may have been shut down.
+    pub(crate) fn is_cut_over(&self, cx: &Context) -> bool {
+        let cut_over = self.cut_over_topics();
+        let key = digest((&self.id, self.revision, &cut_over));
+        let (checked_at, is_complete) = cx.app.cutovers.get(&key).unzip();
+        let is_complete = is_complete.unwrap_or(false);
+        if !cut_over.is_empty() && checked_at.is_none_or(|it| it.elapsed() > SOURCE_INTERVAL) {
+            cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
+            let (app, client) = (Arc::clone(&cx.app), cx.reader().with_timeout(SOURCE_INTERVAL));
+            let request = pb::GetTaskRequest { name: self.name.clone() };
+            tokio::spawn(async move {
+                if let Ok(end) = client.call("task", request, Admin::get_source_end).await
+                    && !end.partitions.is_empty()
+                {
+                    let is_complete = end.partitions.iter().all(|it| cut_over.contains(&it.topic));
+                    app.cutovers.insert(&key, (Instant::now(), is_complete));
+                }
+            });
+        }
+        is_complete
     }
 
     /// Counts the topics that are blocked, or those that have warnings.

@@ -142,6 +142,13 @@ impl Draft {
         }
     }
 
+    pub(super) fn title(&self) -> String {
+        match self.base {
+            Some(_) => format!("Modify {}", self.document.text("name")),
+            None => format!("New task: {}", self.document.kind().label()),
+        }
+    }
+
     pub(super) fn is_copy(&self) -> bool {
         self.document.kind() == super::COPY
     }

@@ -25,7 +25,6 @@ use self::draft::Step;
 use super::task::Status;
 use crate::context::{Context, Page, redirect};
 use crate::document::Document;
-use crate::format::Text;
 use crate::session::random_id;
 
 const CDC: &str = "postgres_to_kafka";
@@ -54,15 +53,8 @@ impl<'a> Frame<'a> {
         Ok(Self { cx, draft, step, problems, yaml: draft.document.yaml()? })
     }
 
-    fn title(&self) -> String {
-        match self.draft.base {
-            Some(_) => format!("Modify {}", self.draft.document.text("name")),
-            None => format!("New task: {}", self.draft.document.kind().label()),
-        }
-    }
-
     fn render(&self, step: &impl Template) -> Page {
-        self.cx.render(&self.title(), step)
+        self.cx.render(&self.draft.title(), step)
     }
 }
 
@@ -75,6 +67,10 @@ pub(crate) async fn create(cx: Arc<Context>) -> Page {
     let mut document = Document::new(kind);
     if kind == CDC {
         document.set("snapshot.mode", "initial");
+        document.set("target.createTopics.enabled", true);
+    } else {
+        document.extend("syncGroups.match", ["*"]);
+        document.set("syncAcls", true);
     }
     open(&cx, Draft::new(document, None), Step::Connections)
 }
@@ -103,6 +99,25 @@ fn find(cx: &Context) -> Result<Arc<Mutex<Draft>>, Failure> {
         )
         .remedy("check the list of tasks, or start the wizard again")
     })
+}
+
+/// Returns the ID and the title of each draft that has been edited.
+pub(super) fn unfinished(cx: &Context) -> Vec<(String, String)> {
+    let entry = |(id, draft): (String, Arc<Mutex<Draft>>)| {
+        // A draft is locked during its precheck.
+        let Ok(draft) = draft.try_lock() else { return Some((id, "Draft".to_owned())) };
+        let title = match draft.document.text("name") {
+            name if name.is_empty() || draft.base.is_some() => draft.title(),
+            name => format!("New task {name}"),
+        };
+        (draft.document != draft.original).then_some((id, title))
+    };
+    cx.session.drafts.list().into_iter().filter_map(entry).collect()
+}
+
+pub(crate) async fn discard(cx: Arc<Context>) -> Page {
+    cx.session.drafts.remove(&cx.name());
+    redirect("/")
 }
 
 pub(crate) async fn download(cx: Arc<Context>) -> Page {

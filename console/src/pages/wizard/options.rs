@@ -77,17 +77,22 @@ fn copy() -> (Vec<Group>, Group) {
         field("existingData", "Records already in the target topics", Cards),
         field("start", "Start position", Select),
     ];
-    let advanced = [
+    let synchronized = [
         field("syncGroups.match", "Consumer groups to synchronize", List),
         field("syncGroups.exclude", "Consumer groups to skip", List),
         field("syncConfigs.enabled", "Synchronize topic configurations", Checkbox),
         field("syncAcls", "Synchronize ACLs", Checkbox),
+    ];
+    let advanced = [
         field("newTopics.replicationFactor", "Replication factor of new topics", Number),
         field("newTopics.configs", "Configurations of new topics", Map),
         field("onBadRecord", "Records that cannot be written", Select),
         field("shards", "Shards", Number),
     ];
-    (vec![group("Start", start)], group("Consumer groups, topics and shards", advanced))
+    (
+        vec![group("Start", start), group("Offsets, configurations and ACLs", synchronized)],
+        group("New topics, errors and shards", advanced),
+    )
 }
 
 pub(super) fn show(cx: &Context, draft: &Draft) -> Page {

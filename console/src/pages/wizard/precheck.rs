@@ -1,8 +1,7 @@
 //! The last step: prechecks the draft, and creates or modifies the task.
 
-use std::collections::BTreeSet;
-
 use askama::Template;
+use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
 use tidewire_client::{Admin, Failure, request_id};
 use tidewire_document::Resource;
@@ -10,7 +9,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::TaskSpec;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::precheck::Setting;
 
 use super::{Draft, Frame, Step, connections};
 use crate::context::{Context, Page};
@@ -24,8 +23,6 @@ struct View<'a> {
     wizard: &'a Frame<'a>,
     /// Absent until the current document has been checked.
     report: Option<Result<Report, Failure>>,
-    /// The keys that the failed checks name.
-    keys: BTreeSet<&'a str>,
     /// The YAML lines that a modification changes, with their context.
     changes: Vec<(ChangeTag, String)>,
 }
@@ -41,21 +38,20 @@ pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
     let wizard = &Frame::new(cx, draft, Step::Precheck)?;
     let current = draft.precheck.as_ref().filter(|(checked, _)| *checked == draft.document);
     let current = current.map(|(_, result)| result);
-    let keys = current.into_iter().flatten().flat_map(|it| named_keys(draft, it)).collect();
     let report = current
         .cloned()
         .map(|result| result.map(|it| Report::new(it, Waivers::Reversible(draft.waive.clone()))));
     let changes = changed_lines(&draft.original.yaml()?, &wizard.yaml);
-    wizard.render(&View { wizard, report, keys, changes })
+    wizard.render(&View { wizard, report, changes })
 }
 
-fn named_keys<'a>(draft: &'a Draft, report: &'a PrecheckReport) -> impl Iterator<Item = &'a str> {
-    let blocking = report.items.iter().filter(|item| item.blocks());
-    let texts = blocking.flat_map(|item| [&item.message, &item.remedy]);
-    let words = texts.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
-    words
-        .map(|word| word.trim_matches('.'))
-        .filter(|word| word.contains('.') && draft.document.key(word).is_some())
+/// Applies the setting that the last precheck has proposed for an item.
+fn apply_fix(draft: &mut Draft, item: &str) {
+    let Some((_, Ok(report))) = &draft.precheck else { return };
+    let item = report.items.iter().find(|it| it.name == item);
+    if let Some(Setting { key, value }) = item.and_then(|it| it.setting.as_ref()) {
+        draft.document.set(key, value.parse().unwrap_or_else(|_| Value::from(value.as_str())));
+    }
 }
 
 fn changed_lines(old: &str, new: &str) -> Vec<(ChangeTag, String)> {
@@ -69,6 +65,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     if cx.params.has("go") {
         return Ok(None);
     }
+    apply_fix(draft, cx.params.get("fix"));
     connections::check_name(cx, draft).await?;
     let (Ok(Resource::Task(spec)), None) = (draft.document.parse(), &draft.taken_name) else {
         return Ok(None);

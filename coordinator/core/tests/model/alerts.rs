@@ -342,6 +342,7 @@ fn precheck_alert_lists_failed_items() {
         message: String::new(),
         remedy: format!("repair {name}"),
         overridable: false,
+        setting: None,
         waiver: None,
     };
     let report =

@@ -54,6 +54,7 @@ fn precheck_report(name: &str, passes: bool) -> PrecheckReport {
         message: String::new(),
         remedy: String::new(),
         overridable: false,
+        setting: None,
         waiver: None,
     };
     PrecheckReport { at_ms: 0, items: vec![item] }

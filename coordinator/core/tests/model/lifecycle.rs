@@ -57,6 +57,7 @@ impl Cluster {
             message: String::new(),
             remedy: String::new(),
             overridable: false,
+            setting: None,
             waiver: None,
         };
         let report = PrecheckReport { at_ms: 0, items: vec![item] };

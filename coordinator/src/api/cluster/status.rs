@@ -34,6 +34,7 @@ pub(crate) async fn status(
         lag: member.lag,
         supported_version: member.supported_version,
         tls_mode: member.tls_mode,
+        version: member.release,
     });
     Ok(pb::ClusterStatusResponse {
         cluster_id: leader.handle().identity().cluster.to_string(),

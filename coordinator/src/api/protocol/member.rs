@@ -27,7 +27,13 @@ impl MemberService for Service {
         let cluster_id = identity.cluster.to_string();
         let (member_id, supported_version) = (identity.id, version::NEWEST);
         let tls_mode = leader.handle().dialer().mode().map(|it| it.to_string()).unwrap_or_default();
-        Ok(Response::new(IdentifyResponse { cluster_id, member_id, supported_version, tls_mode }))
+        Ok(Response::new(IdentifyResponse {
+            cluster_id,
+            member_id,
+            supported_version,
+            tls_mode,
+            release: tidewire_shared::version::RELEASE.to_owned(),
+        }))
     }
 
     async fn check_quorum(

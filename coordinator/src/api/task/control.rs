@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, TaskAction};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::spec::CreateTopics;
+use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TaskSpec};
 use tonic::Status;
 
@@ -42,12 +44,32 @@ pub(crate) async fn apply(
 }
 
 /// Returns the command that creates the task, or modifies it if the name exists.
-pub(crate) fn apply_command(state: &ClusterState, spec: TaskSpec) -> Result<CommandKind, Status> {
+pub(crate) fn apply_command(
+    state: &ClusterState,
+    mut spec: TaskSpec,
+) -> Result<CommandKind, Status> {
+    keep_earlier_replication_default(state, &mut spec);
     let spec = Arc::new(spec);
     Ok(match state.task_named(spec.name()) {
         Some(task) => CommandKind::ModifyTask { task: task.id().clone(), spec },
         None => CommandKind::CreateTask { task: unused_task_id(state)?, spec },
     })
+}
+
+/// Replaces `auto` with 3 for older members, and for a task that has stored 3, so that a document without a
+/// replication factor is still unchanged after an upgrade.
+fn keep_earlier_replication_default(state: &ClusterState, spec: &mut TaskSpec) {
+    let usual = i32::from(CreateTopics::USUAL_REPLICAS);
+    let task = state.task_named(spec.name()).filter(|task| task.has_run());
+    let stored = task.and_then(|task| task.spec().target().create_topics.as_ref());
+    if let TaskSpec::PostgresToKafka(task) = spec
+        && let Some(topics) = &mut task.target.create_topics
+        && topics.replication_factor == CreateTopics::AUTO_REPLICAS
+        && (state.cluster_version() < Feature::AUTO_REPLICAS.version
+            || stored.is_some_and(|it| it.replication_factor == usual))
+    {
+        topics.replication_factor = usual;
+    }
 }
 
 fn unused_task_id(state: &ClusterState) -> Result<TaskId, Status> {

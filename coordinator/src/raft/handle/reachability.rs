@@ -23,6 +23,7 @@ struct Capabilities {
     /// The newest cluster version that it supports.
     version: u32,
     tls_mode: Option<TlsMode>,
+    release: String,
 }
 
 /// Which voters answered a probe.
@@ -74,6 +75,7 @@ impl Handle {
                 let found = self.probe(member).await.ok();
                 member.healthy = found.is_some();
                 member.supported_version = found.as_ref().map(|it| it.version);
+                member.release = found.as_ref().map(|it| it.release.clone()).unwrap_or_default();
                 member.tls_mode = found.map(|it| {
                     it.tls_mode.map_or_else(|| "off".to_owned(), |mode| mode.to_string())
                 });
@@ -114,7 +116,11 @@ impl Handle {
     /// Checks that the process at the member's address is that member. The error is the cause.
     async fn probe(&self, member: &MemberStatus) -> Result<Capabilities, String> {
         if member.id == self.identity.id {
-            return Ok(Capabilities { version: version::NEWEST, tls_mode: self.dialer().mode() });
+            return Ok(Capabilities {
+                version: version::NEWEST,
+                tls_mode: self.dialer().mode(),
+                release: version::RELEASE.to_owned(),
+            });
         }
         let result = tokio::time::timeout(PROBE_TIMEOUT, self.verify_identity(member)).await;
         result.unwrap_or_else(|_| Err("timed out".to_owned()))
@@ -129,7 +135,11 @@ impl Handle {
             Err(status) if status.code() == Code::Unimplemented => {
                 return is_up(self.dialer(), &member.address)
                     .await
-                    .then_some(Capabilities { version: version::OLDEST, tls_mode: None })
+                    .then_some(Capabilities {
+                        version: version::OLDEST,
+                        tls_mode: None,
+                        release: String::new(),
+                    })
                     .ok_or_else(|| "starting".to_owned());
             }
             Err(status) => {
@@ -147,6 +157,6 @@ impl Handle {
             return Err("the address belongs to another member".to_owned());
         }
         let version = found.supported_version.max(version::OLDEST);
-        Ok(Capabilities { version, tls_mode: found.tls_mode.parse().ok() })
+        Ok(Capabilities { version, tls_mode: found.tls_mode.parse().ok(), release: found.release })
     }
 }

@@ -144,6 +144,8 @@ pub struct SourcePrecheck {
     pub slot_predates_publication: bool,
     /// The tables of the task that exist.
     pub tables: Vec<TableFacts>,
+    /// The tables of the database, if one of the task does not exist.
+    pub all_tables: Vec<TableName>,
     /// Leaf partitions whose replica identity differs from their root's.
     pub mismatched_partitions: Vec<MismatchedPartition>,
     /// Partitions whose attribute numbers differ from their root's. Collected only on releases that

@@ -263,6 +263,19 @@ impl Topics {
         if missing.is_empty() {
             return Ok(fetched);
         }
+        let replicas = match options.replication_factor {
+            CreateTopics::AUTO_REPLICAS => {
+                // Metadata omits a stopped broker, which the replicas of other topics still reveal.
+                let positions = self.describe(&[crate::positions::TOPIC], timeout)?;
+                let existing =
+                    fetched.iter().chain(&positions).flat_map(|(_, topic)| topic).flatten();
+                let brokers = existing
+                    .map(|it| it.replication_factor)
+                    .fold(self.count_brokers(timeout)?, u32::max);
+                Some(brokers.clamp(1, CreateTopics::USUAL_REPLICAS.into()))
+            }
+            count => count.try_into().ok(),
+        };
         let raised = limits.record_bytes > Limits::default().record_bytes;
         let largest = || ("max.message.bytes".to_owned(), limits.message_bytes().to_string());
         let plans: Vec<NewTopic> = missing
@@ -270,12 +283,12 @@ impl Topics {
             .map(|name| NewTopic {
                 name: (*name).to_owned(),
                 partitions: options.partitions.try_into().unwrap_or(0),
-                replicas: options.replication_factor.try_into().ok(),
+                replicas,
                 configs: raised.then(largest).into_iter().chain(options.configs.clone()).collect(),
             })
             .collect();
         self.create_all(&plans, timeout)?;
-        tracing::info!(topics = ?missing, "created topics");
+        tracing::info!(topics = ?missing, replicas, "created topics");
         self.describe_until(names, &missing, Instant::now() + timeout)
     }
 

@@ -289,7 +289,7 @@ async fn existing_publication_and_heartbeat_table_are_checked() {
     spec.source.slot_failover = SlotFailover::On;
     let item = only(&spec, "slot_failover").await;
     assert_eq!(item.message, "failover slots require PostgreSQL 17 or later");
-    assert_eq!(item.remedy, "set source.slot.failover: off, or upgrade the server");
+    assert_eq!(item.remedy, "set source.slot.failover: auto, or upgrade the server");
     spec.source.slot_failover = SlotFailover::Auto;
 
     spec.source.heartbeat.mode = HeartbeatMode::Table;

@@ -92,6 +92,7 @@ pub(super) fn precheck() -> impl Strategy<Value = PrecheckReport> {
             message,
             remedy,
             overridable,
+            setting: None,
             waiver,
         },
     );

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidewire_shared::connection::KafkaEndpoint;
-use tidewire_shared::schema::{CopyTarget, Property, TopicCreation};
+use tidewire_shared::schema::{CopyTarget, Property, Replicas, TopicCreation};
 use tidewire_shared::spec::{
     Compression, CreateTopics, KafkaSecurity, KafkaSource, KafkaTarget, SaslKeys,
 };
@@ -23,7 +23,39 @@ struct Creation {
     topics: CreateTopics,
 }
 
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum ReplicaCount {
+    Keyword(AutoReplicas),
+    Count(#[schemars(range(min = -1, max = 100))] i32),
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum AutoReplicas {
+    /// Three, or one per broker of a smaller cluster.
+    Auto,
+}
+
+fn reject_zero(at: &Cursor<'_>) {
+    at.error("0 is out of range", "use a positive number, or -1 for the brokers' default");
+}
+
 pub(super) fn register(types: &mut Registry) {
+    types
+        .of::<Replicas>()
+        .form(|at, replicas| match replicas {
+            ReplicaCount::Keyword(AutoReplicas::Auto) => Some(CreateTopics::AUTO_REPLICAS),
+            ReplicaCount::Count(0) => {
+                reject_zero(at);
+                None
+            }
+            ReplicaCount::Count(count) => Some(count),
+        })
+        .write(|replicas| match replicas {
+            CreateTopics::AUTO_REPLICAS => ReplicaCount::Keyword(AutoReplicas::Auto),
+            count => ReplicaCount::Count(count),
+        });
     types.of::<KafkaEndpoint>().expand(expand_listeners);
     types.of::<KafkaSource>().expand(expand_listeners);
     types.of::<KafkaTarget>().expand(expand_listeners);
@@ -33,16 +65,8 @@ pub(super) fn register(types: &mut Registry) {
     types
         .of::<TopicCreation>()
         .form(|at, Creation { enabled, topics }| {
-            for (key, count) in [
-                ("partitions", topics.partitions),
-                ("replicationFactor", topics.replication_factor),
-            ] {
-                if count == 0 {
-                    at.key(key).error(
-                        "0 is out of range",
-                        "use a positive number, or -1 for the brokers' default",
-                    );
-                }
+            if topics.partitions == 0 {
+                reject_zero(&at.key("partitions"));
             }
             Some(enabled.then_some(topics))
         })

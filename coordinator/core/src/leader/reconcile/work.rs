@@ -134,12 +134,13 @@ fn give_up(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
 /// Builds the failed report for a precheck that no node could run.
 fn failure_report(plan: &Plan<'_>, fault: &Fault) -> PrecheckReport {
     let item = CheckItem {
-        name: "precheck".to_owned(),
+        name: CheckItem::NOT_RUN.to_owned(),
         result: CheckResult::Fail,
         found: fault.object.clone(),
         message: fault.message.clone(),
         remedy: fault.remedy.clone(),
         overridable: false,
+        setting: None,
         waiver: None,
     };
     PrecheckReport { at_ms: plan.now.wall_ms, items: vec![item] }

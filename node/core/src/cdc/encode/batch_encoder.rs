@@ -243,7 +243,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
             order: None,
         };
         out.has_snapshot_rows |= is_snapshot;
+        let commit_time_ms = if is_snapshot { 0 } else { transaction.commit_time_us / 1_000 };
         if is_snapshot || !(change.is_replayed || self.delivered.reaches(change.lsn)) {
+            out.count(plan.relation.oid, change.operation, commit_time_ms);
             return self.writer.write(plan, &row, out);
         }
         let (first, counters) = (out.records.len(), out.counters);
@@ -256,6 +258,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         });
         if out.records.len() == first {
             out.counters = counters;
+        } else {
+            out.count(plan.relation.oid, change.operation, commit_time_ms);
         }
         Ok(())
     }

@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_shared::{Counters, TablePositions};
+use tidewire_shared::{Counters, TableActivity, TablePositions};
 
 use super::EncodeError;
 use crate::cdc::batch::BatchEnd;
 use crate::cdc::catalog::SchemaChange;
-use crate::cdc::change::Identity;
+use crate::cdc::change::{Identity, Operation};
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
 /// does not pin memory.
@@ -34,6 +34,8 @@ pub struct EncodedBatch {
     /// Counters for this batch. An operation counts once per row message and table, even if it
     /// produces several records.
     pub counters: Counters,
+    /// The changes of each run of rows of one table, with its OID.
+    pub activity: Vec<(u32, TableActivity)>,
     /// The error that caused the batch's first dead letter, if any.
     pub first_rejection: Option<Box<EncodeError>>,
     /// Size of the largest record, key and value together, in bytes.
@@ -135,7 +137,25 @@ impl EncodedBatch {
         self.headers.clear();
         let (buf, records) = (std::mem::take(&mut self.buf), std::mem::take(&mut self.records));
         let headers = std::mem::take(&mut self.headers);
-        *self = Self { buf, records, headers, ..Self::default() };
+        let mut activity = std::mem::take(&mut self.activity);
+        activity.clear();
+        *self = Self { buf, records, activity, headers, ..Self::default() };
+    }
+
+    /// Counts a change of a table. `commit_time_ms` is 0 for the row of a snapshot.
+    #[inline]
+    pub(super) fn count(&mut self, table: u32, operation: Operation, commit_time_ms: i64) {
+        let is = |other| u64::from(operation == other);
+        let change = TableActivity {
+            inserts: is(Operation::Insert),
+            updates: is(Operation::Update),
+            deletes: is(Operation::Delete),
+            last_change_ms: commit_time_ms,
+        };
+        match self.activity.last_mut() {
+            Some((last, activity)) if *last == table => *activity += change,
+            _ => self.activity.push((table, change)),
+        }
     }
 
     /// The key of a record of this batch.

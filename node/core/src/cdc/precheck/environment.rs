@@ -70,8 +70,9 @@ pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
         return Finding::fail(
             format!("PostgreSQL {}", facts.version),
             "failover slots require PostgreSQL 17 or later",
-            "set source.slot.failover: off, or upgrade the server",
-        );
+            "set source.slot.failover: auto, or upgrade the server",
+        )
+        .fixed_by("source.slot.failover", "auto");
     }
     if configured == SlotFailover::Off || !supported {
         if standbys.is_empty() {
@@ -184,7 +185,8 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
             "source.heartbeat.mode off",
             "without heartbeats, an idle database cannot be distinguished from a stalled stream",
             "set source.heartbeat.mode: auto",
-        ),
+        )
+        .fixed_by("source.heartbeat.mode", "auto"),
         HeartbeatMode::Auto | HeartbeatMode::Message => {
             let refused = &facts.environment.denied_emit_functions;
             if refused.is_empty() {

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::spec::{
     Managed, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, TableName, TablePattern,
 };
+use tidewire_shared::spelling;
 
 use super::{SourceInput, qualified, selection};
 use crate::cdc::facts::{ColumnFacts, MismatchedPartition, SourcePrecheck, TableFacts, UniqueKey};
 use crate::cdc::publish::{has_replica_identity, unpublished_identity_column};
-use crate::precheck::{Finding, counted, lines, listed};
+use crate::precheck::{Finding, MAX_LINES, counted, lines, listed};
 
 /// Returns the names of the selected tables.
 pub(super) fn selected<'a>(input: &SourceInput<'a>) -> impl Iterator<Item = &'a TableName> {
@@ -41,10 +42,16 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     for name in selected(input) {
         let quoted = qualified(name);
         let (what, repairs) = match facts.get(name) {
-            None => (
-                "does not exist".to_owned(),
-                vec![format!("create {quoted}, or remove it from objects")],
-            ),
+            None => {
+                let is_shown = problems.len() < MAX_LINES;
+                let similar = is_shown.then(|| similar_table(name, &observed.all_tables)).flatten();
+                let suggestion =
+                    similar.map(|it| format!("did you mean {it}? Otherwise ")).unwrap_or_default();
+                (
+                    "does not exist".to_owned(),
+                    vec![format!("{suggestion}create {quoted}, or remove it from objects")],
+                )
+            }
             Some(table) if is_system_table(table) => {
                 let what = "is a system table and cannot be published".to_owned();
                 (what, vec![format!("remove {quoted} from objects")])
@@ -73,6 +80,12 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         return Finding::pass(counted(selected(input).count(), "table"));
     }
     Finding::fail(lines(&problems), "the task cannot publish all of its tables", lines(&remedies))
+}
+
+/// Returns the table that `name` probably misspells, preferring one in the same schema.
+fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a TableName> {
+    let nearest = spelling::nearest(&name.table, tables.iter().map(|it| it.table.as_str()))?;
+    tables.iter().filter(|it| it.table == nearest).max_by_key(|it| it.schema == name.schema)
 }
 
 /// Returns the quoted role's missing privileges on `table`, and the statements that grant them.

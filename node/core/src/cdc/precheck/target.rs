@@ -180,11 +180,15 @@ fn exist(input: &TargetInput<'_>) -> Finding {
         });
     }
     let (found, remedy) = (lines(&failures), lines(&remedies));
-    Finding::fail(
+    let finding = Finding::fail(
         found,
         "the task does not create topics unless target.createTopics.enabled is true",
         remedy,
-    )
+    );
+    match spec.target.create_topics {
+        Some(_) => finding,
+        None => finding.fixed_by("target.createTopics.enabled", true),
+    }
 }
 
 fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {

@@ -47,6 +47,7 @@ fn key(name: &str, primary: bool, not_null: bool) -> UniqueKey {
 
 fn source() -> SourcePrecheck {
     SourcePrecheck {
+        all_tables: Vec::new(),
         server: ServerFacts {
             system_id: 7,
             timeline: 1,

@@ -112,6 +112,8 @@ impl StatusBoard {
             name: table.name.to_string(),
             state,
             published: true,
+            topic: table.topic.clone(),
+            activity: None,
             fault,
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),

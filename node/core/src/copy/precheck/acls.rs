@@ -15,6 +15,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
     let (source, target) = (&context.task.source, &context.task.target);
     let warning = |fault: &Fault| {
         Finding::warn(format!("{}: {}", fault.object, fault.message), CONSEQUENCE, &fault.remedy)
+            .fixed_by("syncAcls", false)
     };
     let (at_source, at_target) = match (&facts.source, &facts.target) {
         (Ok(source), Ok(target)) => (source, target),
@@ -30,7 +31,8 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
                 source.brokers.join(","),
                 principal(&source.security)
             ),
-        );
+        )
+        .fixed_by("syncAcls", false);
     }
     let task_principal = target.security.principal();
     let plan = missing_acls(&context.copies, at_source, at_target, task_principal.as_deref());

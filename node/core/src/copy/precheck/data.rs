@@ -74,7 +74,7 @@ fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: Str
             "a target topic is not empty, and existingData is stop",
             "set existingData: append to keep the existing records, as when moving back after a cutover, or \
              existingData: rewrite to delete them once; or rename the target topics",
-        ),
+        ).fixed_by("existingData", "append"),
         ExistingData::Append => Finding::warn(
             found,
             "copied records will be appended after the existing records",
@@ -93,7 +93,8 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
             "existingData: rewrite is unavailable because brokers before 0.11 cannot delete \
              records",
             "delete and recreate these topics manually, or set existingData: append",
-        );
+        )
+        .fixed_by("existingData", "append");
     }
     let compacted: Vec<&NonEmptyTopic<'_>> =
         non_empty.iter().filter(|it| it.is_compacted_only()).collect();

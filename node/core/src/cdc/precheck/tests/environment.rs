@@ -155,7 +155,7 @@ fn slot_failover_setup_is_checked() {
         Fail,
         "PostgreSQL 15.18",
         "failover slots require PostgreSQL 17 or later",
-        "set source.slot.failover: off, or upgrade the server",
+        "set source.slot.failover: auto, or upgrade the server",
         false,
     );
     assert_item("slot_failover", old, |spec, _| spec.source.slot_failover = SlotFailover::On);

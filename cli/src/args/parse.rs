@@ -1,0 +1,90 @@
+//! Parses the command line, allowing for the habits that users bring from other tools.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Error, Parser, Subcommand};
+
+use super::{Args, NodesCommand};
+
+/// Other tools' names for what `apply` and `set` do. By spelling, `create` would suggest `terminate`.
+const WRITE_VERBS: [&str; 6] = ["create", "add", "new", "update", "edit", "modify"];
+
+pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
+    let mut error = match Args::try_parse_from(words) {
+        Ok(args) => return Ok(args),
+        Err(error) => error,
+    };
+    let parse_with = |index: usize, word: &str| {
+        let mut words = words.to_vec();
+        words[index] = word.into();
+        Args::try_parse_from(words)
+    };
+    // `node` cannot be an alias of `nodes`, because it runs a server.
+    let manages_nodes = |pair: &[OsString]| {
+        pair[0] == "node" && pair[1].to_str().is_some_and(NodesCommand::has_subcommand)
+    };
+    if let Some(index) = words.windows(2).position(manages_nodes) {
+        return parse_with(index, "nodes");
+    }
+    if let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand)
+        && WRITE_VERBS.contains(&verb.as_str())
+        && let Some(index) = words.iter().position(|word| word == verb.as_str())
+    {
+        let exists = |verb: &&str| {
+            !parse_with(index, verb).is_err_and(|it| it.kind() == ErrorKind::InvalidSubcommand)
+        };
+        if let Some(verb) = ["apply", "set"].into_iter().find(exists) {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(verb.to_owned()));
+        }
+    }
+    Err(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::args::Command;
+
+    fn command(line: &str) -> Result<Command, Error> {
+        let words = ["tidewire"].into_iter().chain(line.split(' ')).map(OsString::from);
+        parse(&Vec::from_iter(words)).map(|args| args.command)
+    }
+
+    #[test]
+    fn every_noun_works_in_singular_and_plural() {
+        for noun in Args::command().get_subcommands() {
+            let Some(verb) = noun.get_subcommands().next() else { continue };
+            for ending in ["", "s"] {
+                let line = format!(
+                    "{}{ending} {} --help",
+                    noun.get_name().trim_end_matches('s'),
+                    verb.get_name()
+                );
+                assert_eq!(command(&line).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
+            }
+        }
+        assert!(matches!(command("node drain a b"), Ok(Command::Nodes(_))));
+        assert!(matches!(command("node --name list"), Ok(Command::Node(_))));
+    }
+
+    #[test]
+    fn create_suggests_the_command_that_creates() {
+        for (line, verb) in [("task create -f a.yaml", "'apply'"), ("secret add a", "'set'")] {
+            let text = command(line).unwrap_err().to_string();
+            assert!(text.contains(verb) && !text.contains("terminate"), "{text}");
+        }
+    }
+
+    #[test]
+    fn yes_always_has_its_short_form() {
+        fn check(command: &clap::Command) {
+            let mut flags = command.get_arguments().filter(|it| it.get_long() == Some("yes"));
+            assert!(flags.all(|it| it.get_short() == Some('y')), "{command}");
+            command.get_subcommands().for_each(check);
+        }
+        check(&Args::command());
+    }
+}

@@ -1,0 +1,20 @@
+//! Implements `tidewire version`.
+
+use tidewire_client::Failure;
+
+use super::cluster;
+use crate::args::Common;
+use crate::connect;
+use crate::output::print;
+use crate::output::version::{version_table, versions};
+
+/// Prints the client's release even if the cluster is unreachable.
+pub(super) async fn run(is_offline: bool, common: &Common) -> Result<(), Failure> {
+    let status = match is_offline {
+        true => Ok(Default::default()),
+        false => cluster::status(&connect::client(common)?).await,
+    };
+    let views = versions(status.clone().unwrap_or_default());
+    print(common.output, &views, |_| version_table(&views))?;
+    status.map(drop)
+}

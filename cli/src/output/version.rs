@@ -1,0 +1,38 @@
+//! JSON and table output for `tidewire version`.
+
+use serde::Serialize;
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::version::RELEASE;
+
+use super::{Table, or_dash};
+
+/// The release of one process.
+#[derive(Debug, Serialize)]
+pub(crate) struct VersionView {
+    role: &'static str,
+    /// Null for the client.
+    name: Option<String>,
+    /// Null if unknown.
+    version: Option<String>,
+}
+
+pub(crate) fn versions(status: pb::ClusterStatusResponse) -> Vec<VersionView> {
+    let view = |role, name, version: String| VersionView {
+        role,
+        name,
+        version: (!version.is_empty()).then_some(version),
+    };
+    let mut views = vec![view("client", None, RELEASE.to_owned())];
+    views.extend(status.members.into_iter().map(|it| view("coordinator", Some(it.id), it.version)));
+    views[1..].sort_by(|one, other| one.name.cmp(&other.name));
+    views.extend(status.nodes.into_iter().map(|it| view("node", Some(it.name), it.version)));
+    views
+}
+
+pub(crate) fn version_table(views: &[VersionView]) -> String {
+    Table::of(views)
+        .column("ROLE", |it| it.role)
+        .column("NAME", |it| or_dash(it.name.as_ref()))
+        .column("VERSION", |it| it.version.as_deref().unwrap_or("unknown"))
+        .render()
+}

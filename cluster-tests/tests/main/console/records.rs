@@ -1,0 +1,68 @@
+//! Follows the wizard's defaults from an empty cluster to the Records tab.
+
+use tidewire_browser::Browser;
+use tidewire_cluster_tests::prelude::*;
+
+use super::{ODD_TEXT, inspect, open};
+
+fn create_task(browser: &Browser) -> Result<()> {
+    browser.click("PostgreSQL → Kafka")?;
+    browser.fill("Task name", "first")?;
+    browser.select("Source connection", "db")?;
+    browser.select("Target connection", "bus")?;
+    browser.click("Next")?;
+    browser.click("Add public.orders")?;
+    browser.click("Add public.lines")?;
+
+    browser.click("Tidewire")?;
+    inspect(browser, "tasks-draft")?;
+    browser.click("New task first")?;
+    (0..4).try_for_each(|_| browser.click("Next"))?;
+    browser.wait_for("main", "Precheck passed")?;
+    browser.click("Start task")?;
+    browser.wait_for("#phase", "Synchronizing")
+}
+
+#[test]
+fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
+    let (address, broker) = (postgres().create_database("console_first")?, Broker::lease());
+    let mut client = address.connect()?;
+    client.batch_execute(
+        "CREATE TABLE orders (id int PRIMARY KEY, note text, paid date); ALTER TABLE orders REPLICA IDENTITY FULL;
+         CREATE TABLE lines (id int PRIMARY KEY); INSERT INTO orders VALUES (1, 'existing'); INSERT INTO lines VALUES (7)",
+    )?;
+    let (cluster, browser) = (&TestCluster::start(1, 1), &Browser::start()?);
+    let source = json!({"apiVersion": "tidewire/v1", "kind": "postgres_connection", "name": "db",
+        "hosts": format!("127.0.0.1:{}", address.port), "database": address.database,
+        "user": address.user, "password": {"value": address.password}});
+    let target = json!({"apiVersion": "tidewire/v1", "kind": "kafka_connection", "name": "bus",
+        "brokers": broker.bootstrap()});
+    cluster.run(&format!("apply -f {}", cluster.file(format!("{source}\n---\n{target}"))));
+    open(browser, cluster, "/")?;
+    create_task(browser)?;
+
+    browser.click("Records")?;
+    browser.click("Follow")?;
+    browser.wait_for("#delivered", "existing")?;
+    browser.wait_for("#delivered", "console_first.public.lines/")?;
+    client.execute("UPDATE orders SET note = $1", &[&ODD_TEXT])?;
+    browser.wait_for(".changed td:nth-child(3)", ODD_TEXT)?;
+    assert_eq!(browser.text(".changed td:nth-child(2)")?, "existing");
+    let command = browser.text("#consumer pre")?;
+    assert!(command.contains(&broker.bootstrap()) && command.contains("read_committed"));
+    inspect(browser, "records")?;
+
+    (cluster, "first")
+        .wait_for(|it| it["tables"][1]["inserts"] == 1 && it["tables"][1]["updates"] == 1);
+    browser.click("Tables")?;
+    inspect(browser, "tables-counted")?;
+    browser.click("console_first.public.lines")?;
+    browser.wait_for(".record", "7")?;
+    assert!(!browser.text("#delivered")?.contains("orders"));
+
+    cluster.kill("node-1")?;
+    browser.click("Tidewire")?;
+    browser.wait_for("#dead-nodes", "node-1")?;
+    assert!(!browser.offers("New task first")?);
+    inspect(browser, "tasks-dead-node")
+}

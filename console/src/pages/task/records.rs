@@ -1,0 +1,155 @@
+//! The tab that shows the latest records in a task's target topics. The console keeps none of them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::record::bytes_text;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::tail::v1::record::Value;
+use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};
+use tidewire_shared::TableReport;
+use tidewire_shared::spec::Outbox;
+use tidewire_shared::table_report::shell_word;
+
+use super::Header;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Quantity, Text};
+use crate::pages::editor;
+
+const RECORDS_SHOWN: u32 = 25;
+/// The number of records among which those of a table without a topic of its own are searched.
+const RECORDS_SEARCHED: u32 = 1_000;
+/// Longer values are cut. `task tail` prints them whole.
+const VALUE_CHARS_MAX: usize = 2_000;
+
+#[derive(Template)]
+#[template(path = "task/records.html")]
+struct View<'a> {
+    page: &'a Header<'a>,
+    /// The latest first.
+    records: Vec<Record>,
+    warnings: Vec<String>,
+    failure: Option<Failure>,
+    /// Suggestions for the filters.
+    tables: &'a [TableReport],
+    topics: BTreeSet<String>,
+    consumer_command: String,
+    /// Each refresh makes a node read the topics, so only following or waiting for a first record does it.
+    is_live: bool,
+}
+
+/// One column of a change.
+struct Column<'a> {
+    name: &'a str,
+    /// The old and the new value, where the record carries them.
+    sides: [Option<&'a ColumnValue>; 2],
+}
+
+impl Column<'_> {
+    fn has_changed(&self) -> bool {
+        matches!(self.sides, [Some(before), Some(after)] if before != after)
+    }
+}
+
+fn columns(change: &RowChange) -> Vec<Column<'_>> {
+    let mut seen = BTreeSet::new();
+    let names = change.after.iter().chain(&change.before).map(|it| it.name.as_str());
+    let column = |name| {
+        let sides =
+            [&change.before, &change.after].map(|row| row.iter().find(|it| it.name == name));
+        Column { name, sides }
+    };
+    names.filter(|name| seen.insert(*name)).map(column).collect()
+}
+
+fn change(record: &Record) -> Option<&RowChange> {
+    match &record.value {
+        Some(Value::Change(change)) => Some(change),
+        _ => record.decoded.as_ref(),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    match text.chars().count().saturating_sub(VALUE_CHARS_MAX) {
+        0 => text.to_owned(),
+        more => format!("{text:.VALUE_CHARS_MAX$}… ({} more characters)", more.grouped()),
+    }
+}
+
+fn printable(bytes: &[u8]) -> String {
+    shortened(&bytes_text(bytes))
+}
+
+/// Whether `typed` is the qualified `name` or its end. Formats differ in which qualifiers they write.
+fn is_table(name: &str, typed: &str) -> bool {
+    let [name, typed] = [name, typed].map(|it| format!(".{}", it.replace('"', "")));
+    let is_canal_name =
+        |table| name.matches('.').count() == 2 && name.ends_with(&format!(".{table}"));
+    name.ends_with(&typed) || typed.strip_prefix(".public.").is_some_and(is_canal_name)
+}
+
+fn topic_pattern(table: &TableReport) -> String {
+    table.topic.replace(Outbox::ROUTE, "*")
+}
+
+pub(crate) async fn records(cx: Arc<Context>) -> Page {
+    cx.require("TailTask")?;
+    let page = &Header::fetch(&cx).await?;
+    let tables = &tidewire_client::task::tables(&page.task)?;
+    let (table, topic) = (cx.params.get("table"), cx.params.get("topic"));
+    let is_named =
+        |it: &&TableReport| it.name == table || it.name.strip_prefix("public.") == Some(table);
+    let known = tables.iter().find(is_named).filter(|it| topic.is_empty() && it.published);
+    let has_own_topic =
+        known.is_some_and(|known| tables.iter().filter(|it| it.topic == known.topic).count() == 1);
+    let searches = !table.is_empty() && !has_own_topic;
+    let request = TailTaskRequest {
+        name: cx.name(),
+        topic: known.map_or_else(|| topic.to_owned(), topic_pattern),
+        limit: if searches { RECORDS_SEARCHED } else { RECORDS_SHOWN },
+        cursor: None,
+        decode_json: true,
+    };
+    let (mut records, mut warnings, failure) =
+        match cx.worker().call(&page.object(), request, Admin::tail_task).await {
+            Ok(response) => (response.records, response.warnings, None),
+            Err(failure) => (Vec::new(), Vec::new(), Some(failure)),
+        };
+    let is_live = cx.params.has("follow") || (records.is_empty() && failure.is_none());
+    if searches && !records.is_empty() {
+        warnings.push(format!("The latest {} records were searched for this table name. Use the new name of a renamed table. \
+             Flattened rows name no table, so select them by topic.", records.len().grouped()));
+        records.retain(|record| change(record).is_some_and(|it| is_table(&it.table, table)));
+    }
+    records.reverse();
+    records.truncate(RECORDS_SHOWN as usize);
+    let topics = records.iter().map(|it| it.topic.clone()).chain(tables.iter().map(topic_pattern));
+    let example = topics.clone().next().unwrap_or_else(|| "TOPIC".to_owned());
+    let (topics, consumer_command) = (topics.collect(), consumer_command(page, &example).await?);
+    page.render(&View {
+        page,
+        records,
+        warnings,
+        failure,
+        tables,
+        topics,
+        consumer_command,
+        is_live,
+    })
+}
+
+async fn consumer_command(page: &Header<'_>, topic: &str) -> Result<String, Failure> {
+    let spec = page.task.spec()?;
+    let broker = match &spec.target().connection {
+        Some(name) => {
+            editor::fetch(page.cx, true, name.to_string()).await?.text("brokers[0]").to_owned()
+        }
+        None => spec.target().brokers.first().cloned().unwrap_or_default(),
+    };
+    let [broker, topic] = [&broker, topic].map(shell_word);
+    Ok(format!(
+        "kafka-console-consumer.sh \\\n  --bootstrap-server {broker} \\\n  --topic {topic} \\\n  \
+         --isolation-level read_committed \\\n  --from-beginning"
+    ))
+}
