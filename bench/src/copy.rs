@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::ValueEnum;
 use rand::{Rng as _, SeedableRng as _};
 use rdkafka::config::ClientConfig;
@@ -227,10 +227,13 @@ fn mirror(
 fn task(source: &Kafka, target: &Kafka, records: u64, data_path: &str) -> Result<Run> {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     let document = Document::copy("copy", &source.bootstrap(), &target.bootstrap());
-    cluster.apply_and_start(
-        document.with(&format!("topics: [{{match: [{TOPIC}]}}]\ndataPath: {data_path}")),
-    )?;
-    let time = wait_until_copied(target, TOPIC, records, || Ok(()))?;
+    let document = document.with(&format!("topics: [{{match: [{TOPIC}]}}]\ndataPath: {data_path}"));
+    // The first shard copies before the last has started.
+    let time = std::thread::scope(|scope| {
+        let timer = scope.spawn(|| wait_until_copied(target, TOPIC, records, || Ok(())));
+        cluster.apply_and_start(document)?;
+        timer.join().map_err(|_| anyhow!("the timer panicked"))?
+    })?;
     cost(time, records, cluster.member("node-1")?.pid)
 }
 
