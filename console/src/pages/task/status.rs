@@ -83,9 +83,8 @@ impl Status {
             let (app, client) = (Arc::clone(&cx.app), cx.reader().with_timeout(SOURCE_INTERVAL));
             let request = pb::GetTaskRequest { name: self.name.clone() };
             tokio::spawn(async move {
-                if let Ok(end) = client.call("task", request, Admin::get_source_end).await
-                    && !end.partitions.is_empty()
-                {
+                if let Ok(end) = client.call("task", request, Admin::get_source_end).await {
+                    // The end omits most partitions that are cut over, so it may be empty.
                     let is_complete = end.partitions.iter().all(|it| cut_over.contains(&it.topic));
                     app.cutovers.insert(&key, (Instant::now(), is_complete));
                 }
