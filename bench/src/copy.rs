@@ -28,7 +28,7 @@ pub(crate) const PARTITIONS: u32 = 4;
 /// Time limit for copying the backlog once.
 const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Copies before the first round, in which the brokers' JIT compilers do most of their work.
-const WARM_UP_COPIES: usize = 2;
+const WARM_UP_COPIES: usize = 6;
 
 /// Throughput and resource use of one run.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
