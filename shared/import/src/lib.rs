@@ -187,7 +187,7 @@ fn connector(
             "{class} is not imported, because tasks need no heartbeat or checkpoint topics; to synchronize consumer groups, set syncGroups"
         )),
         kind if kind.ends_with("Sink") => import.warn(format!("{class} is not imported, because it only reads topics")),
-_ => it.refuse(
+        _ => it.refuse(
             "connector.class",
             format!("`{class}` is not supported"),
             "remove that connector from the file; only Debezium's PostgresConnector and MirrorSourceConnector are imported",

@@ -63,18 +63,25 @@ impl Rejection {
         record_bytes: usize,
     ) -> (String, &'static str) {
         let message = match self {
-Self::OutsideSchema => "a value does not fit the schema, such as an array with several dimensions or with a NULL where Debezium allows none".to_owned(),
-Self::NoRoute => "the outbox row's route column is NULL".to_owned(),
-Self::InvalidRoute(reason) => format!("the topic of the outbox row is {reason}"),
-Self::Unrepresentable(index, what) => {
-let name = relation.columns.get(*index).map_or("", |it| it.name.as_str());
-format!("column {name} is NOT NULL and has {what}, which its schema cannot hold")
-}
-Self::MissingTopic(topic) => {
-return (format!("topic {topic} does not exist"), "create it, or set target.createTopics");
-}
-_ => return self.explain_row(relation, record_bytes),
-};
+            Self::OutsideSchema => {
+                "a value does not fit the schema, such as an array with several \
+                 dimensions or with a NULL where Debezium allows none"
+                    .to_owned()
+            }
+            Self::NoRoute => "the outbox row's route column is NULL".to_owned(),
+            Self::InvalidRoute(reason) => format!("the topic of the outbox row is {reason}"),
+            Self::Unrepresentable(index, what) => {
+                let name = relation.columns.get(*index).map_or("", |it| it.name.as_str());
+                format!("column {name} is NOT NULL and has {what}, which its schema cannot hold")
+            }
+            Self::MissingTopic(topic) => {
+                return (
+                    format!("topic {topic} does not exist"),
+                    "create it, or set target.createTopics",
+                );
+            }
+            _ => return self.explain_row(relation, record_bytes),
+        };
         (message, DEAD_LETTERS)
     }
 
