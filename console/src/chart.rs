@@ -143,6 +143,7 @@ mod tests {
         assert_eq!(chart.segments(), expected);
         let svg = chart.to_string();
         assert_eq!((svg.matches("<polygon").count(), svg.matches("hover").count()), (3, 4));
+        assert_eq!(svg.matches("<circle").count(), 3 + 4, "one per segment and hover");
         assert!(svg.contains(">5 · 1m ago<"), "{svg}");
     }
 }

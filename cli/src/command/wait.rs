@@ -6,6 +6,7 @@ mod progress;
 
 use std::time::{Duration, Instant};
 
+use tidewire_client::node::is_absent;
 use tidewire_client::task::{reports, tables};
 use tidewire_client::{Admin, Cause, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
@@ -155,7 +156,6 @@ fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::T
 
 /// Explains why a precheck cannot begin. The wait continues, because a node may be starting.
 async fn warn_if_no_node(client: &Client, format: Format) {
-    let is_absent = |node: &pb::Node| matches!(node.state.as_str(), "gone" | "silent");
     let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
     if response.is_ok_and(|response| response.nodes.iter().all(is_absent)) {
         warn(format, "no node is connected to run the precheck; start one with `tidewire node`");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::node::is_absent;
 use tidewire_client::{Admin, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Health, Phase};
@@ -55,7 +56,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     // The sort is stable, and the API lists tasks by name.
     selected.sort_by_key(|task| (task.health != Health::Failed.as_str(), !task.has_problem()));
     let nodes = cx.reader().call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await?.nodes;
-    let dead_nodes = nodes.into_iter().filter(|it| matches!(&*it.state, "gone" | "silent"));
+    let dead_nodes = nodes.into_iter().filter(is_absent);
     let page = List {
         cx: &cx,
         tasks: Paged::new(selected, cx.params.number("page")),

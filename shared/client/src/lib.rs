@@ -5,6 +5,7 @@
 
 mod client;
 mod failure;
+pub mod node;
 pub mod record;
 pub mod report;
 mod service;
