@@ -32,12 +32,11 @@ impl Run {
 }
 
 /// Writes the backlog in transactions of 100 rows, then runs `CHECKPOINT`.
-pub(crate) fn load(sql: &mut Client, round: usize, rows: u64) -> Result<()> {
-    let first = u64::try_from(round)? * 1_000_000_000;
+pub(crate) fn load(sql: &mut Client, rows: u64) -> Result<()> {
     let transactions = rows.div_ceil(PER_TRANSACTION);
     sql.batch_execute(&format!(
         "DO $$ BEGIN FOR t IN 0..{} LOOP
-           INSERT INTO orders SELECT {first} + t * {PER_TRANSACTION} + i, i, i * 1.25, 'paid',
+           INSERT INTO orders SELECT t * {PER_TRANSACTION} + i, i, i * 1.25, 'paid',
              repeat('n', 101), jsonb_build_object('sku', repeat('s', 40), 'count', i, 'gift', false,
              'note', repeat('p', 30)), clock_timestamp() FROM generate_series(0, {}) AS i;
            COMMIT; END LOOP; END $$",

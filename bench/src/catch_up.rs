@@ -1,7 +1,7 @@
-//! Measures catch-up throughput against `pg_recvlogical` writing the same WAL to /dev/null.
+//! Measures catch-up throughput. Each reader in turn reads the same backlog from a new slot.
 //!
-//! The baseline discards what it reads. A task can still be faster, because it wakes the walsender
-//! less often.
+//! The baseline is `pg_recvlogical`, which discards what it reads. A task can still be faster,
+//! because it wakes the walsender less often.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -9,41 +9,156 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
+use tidewire_testbed::cluster::Cluster;
+use tidewire_testbed::document::Document;
 
 use crate::backlog::{self, Run, rate, walsender};
+use crate::peers::{self, Baseline};
 use crate::report::{ResultTable, step};
-use crate::{Servers, task, usage};
+use crate::servers::Topology;
+use crate::task::{self, DEBEZIUM_JSON, Task};
+use crate::{Servers, usage};
 
 /// Name of the baseline's slot and publication.
-pub(crate) const BASELINE_SLOT: &str = "bench_floor";
+const BASELINE_SLOT: &str = "recvlogical";
 
-pub(crate) fn measure(servers: &mut Servers, rows: u64, rounds: usize) -> Result<ResultTable> {
-    let task = &task::DEFAULT;
-    let cluster = task::start(servers, &[*task])?;
-    let mut sql = servers.postgres.connect()?;
-    sql.batch_execute(&format!("CREATE PUBLICATION {BASELINE_SLOT} FOR TABLE orders"))?;
-    let (mut baseline_runs, mut task_runs) = (Vec::new(), Vec::new());
-    for round in 1..=rounds {
-        task::pause(&cluster, task)?;
-        sql.execute(
-            "SELECT pg_create_logical_replication_slot($1, 'pgoutput')",
-            &[&BASELINE_SLOT],
-        )?;
-        step(&format!("round {round} of {rounds}: writing {rows} rows"));
-        backlog::load(&mut sql, round, rows)?;
-        step("reading the backlog with pg_recvlogical");
-        baseline_runs.push(read_with_recvlogical(servers, &mut sql, rows)?.logged());
-        sql.execute("SELECT pg_drop_replication_slot($1)", &[&BASELINE_SLOT])?;
-        step("replicating the backlog with the task");
-        task_runs.push(backlog::replicate(servers, &cluster, task, &mut sql, rows)?.logged());
+/// A reader of the backlog.
+pub(crate) enum Reader {
+    Recvlogical,
+    Task { task: Task, document: Document },
+    Debezium { baseline: Baseline, properties: String },
+}
+
+impl Reader {
+    pub(crate) fn task(servers: &Servers, task: Task) -> Self {
+        Self::Task { task, document: task::document(servers, &task) }
     }
-    let readers =
-        [("pg_recvlogical to /dev/null".to_owned(), baseline_runs), (task.title(), task_runs)];
-    Ok(backlog::results(rows, &readers))
+
+    fn title(&self) -> String {
+        match self {
+            Self::Recvlogical => "pg_recvlogical to /dev/null".to_owned(),
+            Self::Task { task, .. } => task.title(),
+            Self::Debezium { baseline, .. } => baseline.title.to_owned(),
+        }
+    }
+
+    fn topic(&self) -> Option<String> {
+        match self {
+            Self::Recvlogical => None,
+            Self::Task { task, .. } => Some(task.topic()),
+            Self::Debezium { baseline, .. } => Some(baseline.topic()),
+        }
+    }
+
+    fn create_slot(&self, cluster: &Cluster, sql: &mut Client) -> Result<()> {
+        match self {
+            Self::Recvlogical => peers::create_slot(sql, BASELINE_SLOT),
+            Self::Task { task, document } => {
+                cluster.apply_and_start(document)?;
+                task::pause(cluster, task)
+            }
+            Self::Debezium { baseline, .. } => peers::create_slot(sql, baseline.name),
+        }
+    }
+
+    fn drop_slot(&self, cluster: &Cluster, sql: &mut Client) -> Result<()> {
+        match self {
+            Self::Recvlogical => peers::drop_slot(sql, BASELINE_SLOT),
+            Self::Task { task, .. } => {
+                cluster.cli_ok(&["task", "delete", &task.name(), "--yes"]).map(drop)
+            }
+            Self::Debezium { baseline, .. } => peers::drop_slot(sql, baseline.name),
+        }
+    }
+}
+
+/// Measures both delivery modes, in Debezium's format.
+pub(crate) fn by_delivery(
+    servers: &Servers,
+    rows: u64,
+    rounds: usize,
+    peers: bool,
+) -> Result<ResultTable> {
+    let mut readers = vec![
+        Reader::Recvlogical,
+        Reader::task(servers, DEBEZIUM_JSON),
+        Reader::task(servers, Task { delivery: "at_least_once", ..DEBEZIUM_JSON }),
+    ];
+    if peers {
+        let reader = |baseline| Reader::Debezium { baseline, properties: String::new() };
+        readers.extend([peers::DEBEZIUM_EXACTLY_ONCE, peers::DEBEZIUM].map(reader));
+    }
+    measure(servers, &readers, rows, rounds)
+}
+
+pub(crate) fn on_topology(
+    topology: Topology,
+    data_path: &str,
+    rows: u64,
+    rounds: usize,
+) -> Result<ResultTable> {
+    let table = topology.with_servers(data_path, |servers| {
+        measure(servers, &[Reader::Recvlogical, Reader::task(servers, DEBEZIUM_JSON)], rows, rounds)
+    })?;
+    Ok(ResultTable { title: format!("{topology:?}: {}", table.title), ..table })
+}
+
+pub(crate) fn measure(
+    servers: &Servers,
+    readers: &[Reader],
+    rows: u64,
+    rounds: usize,
+) -> Result<ResultTable> {
+    let cluster = task::start(servers, &[])?;
+    // Autovacuum would slow down whichever reader it coincides with.
+    servers
+        .postgres
+        .connect()?
+        .batch_execute("ALTER TABLE orders SET (autovacuum_enabled = off)")?;
+    for topic in readers.iter().filter_map(Reader::topic) {
+        servers.kafka.create_topic(&topic, 4, &[])?;
+    }
+    step("warming up the broker");
+    let first_task = readers.iter().find(|it| matches!(it, Reader::Task { .. }));
+    round(
+        servers,
+        &cluster,
+        std::slice::from_ref(first_task.context("no reader is a task")?),
+        rows,
+    )?;
+    let mut results = Vec::from_iter(readers.iter().map(|it| (it.title(), Vec::new())));
+    for number in 1..=rounds {
+        step(&format!("round {number} of {rounds}"));
+        for ((_, runs), run) in results.iter_mut().zip(round(servers, &cluster, readers, rows)?) {
+            runs.push(run);
+        }
+    }
+    Ok(backlog::results(rows, &results))
+}
+
+fn round(servers: &Servers, cluster: &Cluster, readers: &[Reader], rows: u64) -> Result<Vec<Run>> {
+    let sql = &mut servers.postgres.connect()?;
+    sql.batch_execute("TRUNCATE orders")?;
+    readers.iter().try_for_each(|reader| reader.create_slot(cluster, sql))?;
+    step(&format!("writing {rows} rows"));
+    backlog::load(sql, rows)?;
+    let read = |reader: &Reader| {
+        step(&format!("reading the backlog with {}", reader.title()));
+        let run = match reader {
+            Reader::Recvlogical => read_with_recvlogical(servers, sql, rows),
+            Reader::Task { task, .. } => backlog::replicate(servers, cluster, task, sql, rows),
+            Reader::Debezium { baseline, properties } => {
+                peers::replicate(servers, *baseline, properties, sql, rows)
+            }
+        }?;
+        reader.drop_slot(cluster, sql)?;
+        Ok(run.logged())
+    };
+    readers.iter().map(read).collect()
 }
 
 /// Runs the baseline, which reads and discards the changes in [`BASELINE_SLOT`].
-pub(crate) fn read_with_recvlogical(servers: &Servers, sql: &mut Client, rows: u64) -> Result<Run> {
+fn read_with_recvlogical(servers: &Servers, sql: &mut Client, rows: u64) -> Result<Run> {
     let end: String = sql.query_one("SELECT pg_current_wal_lsn()::text", &[])?.get(0);
     let dsn = servers.postgres.dsn();
     let program = servers.postgres.programs().join("pg_recvlogical");

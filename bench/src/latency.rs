@@ -7,20 +7,23 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tidewire_testbed::cluster::Cluster;
-use tidewire_testbed::oracle::dts_avro::DtsAvro;
-use tidewire_testbed::oracle::{Datum, column};
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::connect::Connect;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
 use crate::peers::DEBEZIUM;
 use crate::report::{ResultTable, median, quantile, step};
+use crate::servers::Topology;
 use crate::{Servers, task};
 
 const ROWS_PER_SECOND: u32 = 5_000;
 const WRITERS: u32 = 8;
-const WARM_UP: Duration = Duration::from_secs(10);
-const MEASURED: Duration = Duration::from_secs(30);
+/// Long enough for the JIT compilers of the broker and of Debezium.
+const MIN_WARM_UP: Duration = Duration::from_secs(60);
+const MAX_WARM_UP: Duration = Duration::from_secs(240);
+/// A tool has caught up when it delivers a record within this time.
+const CAUGHT_UP_MS: f64 = 1_000.0;
+pub(crate) const MEASURED: Duration = Duration::from_secs(30);
 
 /// The tool under measurement.
 #[derive(Clone, Copy)]
@@ -30,18 +33,14 @@ enum Tool {
 }
 
 /// Starts new servers for each round, so that one slow WAL or disk cannot skew all rounds.
-pub(crate) fn measure(
-    servers: impl Fn() -> Result<Servers>,
-    rounds: usize,
-    peers: bool,
-) -> Result<ResultTable> {
+pub(crate) fn measure(data_path: &str, rounds: usize, peers: bool) -> Result<ResultTable> {
     let tools = if peers { &[Tool::Tidewire, Tool::Debezium][..] } else { &[Tool::Tidewire] };
     let mut samples = vec![Vec::new(); tools.len()];
     for number in 1..=rounds {
         for (tool, samples) in tools.iter().zip(&mut samples) {
             let title = tool.title();
             step(&format!("round {number} of {rounds}: {ROWS_PER_SECOND} rows/s, {title}"));
-            samples.push(round(&servers()?, *tool)?);
+            samples.push(Topology::Loopback.with_servers(data_path, |it| round(it, *tool))?);
         }
     }
     let rows = tools.iter().zip(&samples).map(|(tool, samples)| {
@@ -60,7 +59,7 @@ pub(crate) fn measure(
         title: format!(
             "latency from the row's clock_timestamp() to a read_committed consumer, ms, medians of {rounds}"
         ),
-        headers: vec!["", "commits/s", "p50", "p90", "p99", "max"],
+        headers: vec!["", "records/s", "p50", "p90", "p99", "max"],
         rows: rows.collect(),
     })
 }
@@ -68,7 +67,7 @@ pub(crate) fn measure(
 impl Tool {
     fn title(self) -> String {
         match self {
-            Self::Tidewire => task::DEFAULT.title(),
+            Self::Tidewire => task::DEBEZIUM_JSON.title(),
             Self::Debezium => DEBEZIUM.title.to_owned(),
         }
     }
@@ -77,8 +76,8 @@ impl Tool {
     fn start(self, servers: &Servers) -> Result<(Running, String)> {
         match self {
             Self::Tidewire => {
-                let cluster = task::start(servers, &[task::DEFAULT])?;
-                Ok((Running::Tidewire(Box::new(cluster)), task::DEFAULT.topic()))
+                let cluster = task::start(servers, &[task::DEBEZIUM_JSON])?;
+                Ok((Running::Tidewire(Box::new(cluster)), task::DEBEZIUM_JSON.topic()))
             }
             Self::Debezium => {
                 servers.postgres.connect()?.batch_execute(task::TABLE)?;
@@ -95,7 +94,7 @@ enum Running {
     Debezium(Connect),
 }
 
-/// Results of one round: commits per second, and latencies in milliseconds.
+/// Results of one round: delivered records per second, and latencies in milliseconds.
 #[derive(Clone)]
 struct Round {
     rate: f64,
@@ -108,28 +107,14 @@ struct Round {
 fn round(servers: &Servers, tool: Tool) -> Result<Round> {
     let (_running, topic) = tool.start(servers)?;
     let mut reader = Reader::follow(&servers.kafka, &[&topic])?;
-    let stop = AtomicBool::new(false);
-    let (written, records) = std::thread::scope(|scope| -> Result<_> {
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|number| {
-                let stop = &stop;
-                scope.spawn(move || write(servers.postgres.address(), number, stop))
-            })
-            .collect();
-        let records = collect(&mut reader);
-        stop.store(true, Ordering::Relaxed);
-        let mut written = 0;
-        for writer in writers {
-            written += writer.join().map_err(|_| anyhow::anyhow!("a writer panicked"))??;
-        }
-        Ok((written, records?))
+    let writer = |number, stop: &AtomicBool| write(servers.postgres.address(), number, stop);
+    let records = under_load(WRITERS, writer, || {
+        warm_up(&mut reader)?;
+        read_for(&mut reader, MEASURED)
     })?;
-    let delays = match tool {
-        Tool::Tidewire => delays(&records)?,
-        Tool::Debezium => debezium_delays(&records)?,
-    };
+    let delays = debezium_delays(&records)?;
     Ok(Round {
-        rate: f64::from(written) / (WARM_UP + MEASURED).as_secs_f64(),
+        rate: crate::backlog::rate(delays.len().try_into()?, MEASURED),
         p50: quantile(&delays, 0.5),
         p90: quantile(&delays, 0.9),
         p99: quantile(&delays, 0.99),
@@ -137,8 +122,8 @@ fn round(servers: &Servers, tool: Tool) -> Result<Round> {
     })
 }
 
-/// Commits rows over one connection at its share of the total rate. Returns the row count.
-fn write(postgres: &PostgresAddress, number: u32, stop: &AtomicBool) -> Result<u32> {
+/// Commits rows over one connection at its share of the total rate.
+fn write(postgres: &PostgresAddress, number: u32, stop: &AtomicBool) -> Result<()> {
     let mut sql = postgres.connect()?;
     let insert = sql.prepare(
         "INSERT INTO orders VALUES ($1, 7, 12.50, 'paid', repeat('n', 101),
@@ -146,7 +131,7 @@ fn write(postgres: &PostgresAddress, number: u32, stop: &AtomicBool) -> Result<u
     )?;
     let pause = Duration::from_secs(1) * WRITERS / ROWS_PER_SECOND;
     let started = Instant::now();
-    let mut written = 0;
+    let mut written = 0_u32;
     while !stop.load(Ordering::Relaxed) {
         let id = i64::from(number) * 1_000_000_000 + i64::from(written);
         sql.execute(&insert, &[&id])?;
@@ -154,37 +139,51 @@ fn write(postgres: &PostgresAddress, number: u32, stop: &AtomicBool) -> Result<u
         let due = started + pause * written;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
     }
-    Ok(written)
+    Ok(())
 }
 
-/// Collects the value and receive time (Unix microseconds) of each record after the warm-up.
-fn collect(reader: &mut Reader) -> Result<Vec<(Vec<u8>, i64)>> {
+/// Runs `measure` beside `writers` threads of `write`, which get their number and a stop flag.
+pub(crate) fn under_load<T>(
+    writers: u32,
+    write: impl Fn(u32, &AtomicBool) -> Result<()> + Sync,
+    measure: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let (write, stop) = (&write, &AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..writers).map(|it| scope.spawn(move || write(it, stop))));
+        let result = measure();
+        stop.store(true, Ordering::Relaxed);
+        for thread in threads {
+            thread.join().map_err(|_| anyhow::anyhow!("a writer panicked"))??;
+        }
+        result
+    })
+}
+
+/// Consumes until the tool has delivered the backlog of its startup, which is not latency.
+pub(crate) fn warm_up(reader: &mut Reader) -> Result<()> {
     let started = Instant::now();
-    let mut records = Vec::new();
-    while started.elapsed() < WARM_UP + MEASURED {
-        let Some(record) = reader.next_within(Duration::from_secs(20))? else { continue };
-        if started.elapsed() > WARM_UP {
-            let value = record.value.context("a record has no value")?;
-            records.push((value, record.received_at_micros));
+    while started.elapsed() < MAX_WARM_UP {
+        let latest = read_for(reader, Duration::from_secs(1))?.pop();
+        let is_caught_up = debezium_delays(latest.as_slice())?.iter().any(|ms| *ms < CAUGHT_UP_MS);
+        if is_caught_up && started.elapsed() >= MIN_WARM_UP {
+            step(&format!("warmed up for {:.0?}", started.elapsed()));
+            return Ok(());
         }
     }
-    Ok(records)
+    step(&format!("still behind after {MAX_WARM_UP:?}, so the latencies include a backlog"));
+    Ok(())
 }
 
-#[allow(clippy::cast_precision_loss)]
-fn delays(records: &[(Vec<u8>, i64)]) -> Result<Vec<f64>> {
-    let oracle = DtsAvro::new()?;
-    let decoder = oracle.decoder()?;
-    records
-        .iter()
-        .map(|(value, received)| {
-            let row = decoder.decode(value)?.after.context("a record has no after image")?;
-            let Some(Datum::Text(written)) = column(&row, "created_at") else {
-                anyhow::bail!("created_at is missing");
-            };
-            Ok((received - micros(written)?) as f64 / 1_000.0)
-        })
-        .collect()
+/// Returns the value and the time of receipt, in Unix microseconds, of each record.
+pub(crate) fn read_for(reader: &mut Reader, time: Duration) -> Result<Vec<(Vec<u8>, i64)>> {
+    let (started, mut records) = (Instant::now(), Vec::new());
+    while let Some(remaining) = time.checked_sub(started.elapsed()) {
+        records.extend(
+            reader.next_within(remaining)?.and_then(|it| Some((it.value?, it.received_at_micros))),
+        );
+    }
+    Ok(records)
 }
 
 /// Returns the latencies of Debezium events, whose timestamps are in ISO 8601 format.

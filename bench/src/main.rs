@@ -6,12 +6,9 @@
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
-use tidewire_testbed::authority::Authority;
-use tidewire_testbed::delay_proxy::DelayProxy;
-use tidewire_testbed::servers::kafka::Kafka;
-use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresOptions};
 
-use crate::broker::Distance;
+use crate::report::ResultTable;
+use crate::servers::{Servers, Topology};
 
 mod backlog;
 mod bare_copy;
@@ -20,6 +17,7 @@ mod catch_up;
 mod console;
 mod copy;
 mod copy_interruption;
+mod formats;
 mod groups;
 mod idle;
 mod interruption;
@@ -28,6 +26,7 @@ mod peers;
 mod repair;
 mod report;
 mod scale;
+mod servers;
 mod snapshot;
 mod tables;
 mod task;
@@ -39,8 +38,10 @@ mod usage;
 enum Measurement {
     /// Backlog throughput in rows per second, compared with pg_recvlogical.
     CatchUp,
-    /// Backlog throughput with a 60 ms round trip to Kafka.
-    FarCatchUp,
+    /// Backlog throughput of each record format (one round).
+    Formats,
+    /// Backlog throughput with PostgreSQL in another network namespace, with TLS and to a far target.
+    Network,
     /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile (one round).
     Snapshot,
     /// Time and node memory for a repair of 1,000 rows, compared with a verification (one round).
@@ -76,6 +77,9 @@ struct Arguments {
     /// Number of rows in the backlog and in the snapshot
     #[arg(long, default_value_t = 2_000_000)]
     rows: u64,
+    /// Topologies of the network measurement (comma-separated)
+    #[arg(long, value_delimiter = ',', default_values = ["loopback", "namespace", "tls", "far-target"])]
+    topology: Vec<Topology>,
     /// Key types of the snapshot (repeatable)
     #[arg(long, default_values = ["bigint", "uuid"])]
     snapshot_key: Vec<snapshot::Key>,
@@ -102,15 +106,11 @@ struct Arguments {
     #[arg(long, default_value = "auto")]
     data_path: String,
     /// Repetitions of each measurement
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Compare with Debezium and MirrorMaker 2; runs only catch-up (all formats and delivery
-    /// modes), snapshot, latency, tables and copy
+    /// Also run Debezium and MirrorMaker 2 in the measurements that apply to them
     #[arg(long)]
     peers: bool,
-    /// Enable TLS on PostgreSQL, so that all replication clients use it
-    #[arg(long)]
-    tls: bool,
 }
 
 impl Arguments {
@@ -133,88 +133,46 @@ fn main() -> Result<()> {
         return bare_copy::run(&bare_copy::CopyArgs::parse_from(std::env::args().skip(1)));
     }
     let arguments = Arguments::parse();
-    let wanted = |measurement| arguments.only.is_empty() || arguments.only.contains(&measurement);
-    let servers = || start_servers(&arguments, Distance::Local);
-    if wanted(Measurement::Copy) {
-        let (size, rounds) = (arguments.copy_mebibytes, arguments.rounds);
-        for case in arguments.copy_cases() {
-            report::print(&copy::measure(*case, arguments.copy_readers(), size, rounds)?);
-        }
-    }
-    for key in arguments.snapshot_key.iter().filter(|_| wanted(Measurement::Snapshot)) {
-        report::print(&snapshot::measure(&servers()?, *key, arguments.rows, arguments.peers)?);
-    }
-    for tables in arguments.tables.iter().filter(|_| wanted(Measurement::Tables)) {
-        report::print(&tables::measure(&servers()?, *tables, arguments.peers)?);
-    }
-    if arguments.peers {
-        if wanted(Measurement::CatchUp) {
-            report::print(&peers::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
-        }
-        if wanted(Measurement::Latency) {
-            report::print(&latency::measure(servers, arguments.rounds, true)?);
-        }
-        return Ok(());
-    }
-    if wanted(Measurement::CatchUp) {
-        report::print(&catch_up::measure(&mut servers()?, arguments.rows, arguments.rounds)?);
-    }
-    if wanted(Measurement::Repair) {
-        report::print(&repair::measure(&servers()?, arguments.rows)?);
-    }
-    if wanted(Measurement::FarCatchUp) {
-        let mut servers = start_servers(&arguments, Distance::Far)?;
-        let mut results = catch_up::measure(&mut servers, arguments.rows, arguments.rounds)?;
-        results.title.push_str(", far target");
-        report::print(&results);
-    }
-    if wanted(Measurement::Latency) {
-        report::print(&latency::measure(servers, arguments.rounds, false)?);
-    }
-    if wanted(Measurement::Interruption) {
-        report::print(&interruption::measure(&servers()?, arguments.rounds)?);
-    }
-    if wanted(Measurement::CopyInterruption) {
-        report::print(&copy_interruption::measure(arguments.rounds)?);
-    }
-    if wanted(Measurement::Groups) {
-        report::print(&groups::measure(arguments.topics_per_group)?);
-    }
-    if wanted(Measurement::Transaction) {
-        report::print(&transaction::measure(&mut servers()?, arguments.transaction_rows)?);
-    }
-    if wanted(Measurement::Idle) {
-        report::print(&idle::measure(1_000)?);
-    }
-    if wanted(Measurement::Scale) {
-        report::print(&scale::measure()?);
-    }
-    if wanted(Measurement::Console) {
-        report::print(&console::measure(&servers()?, arguments.rounds)?);
-    }
-    Ok(())
+    let selected = match arguments.only.as_slice() {
+        [] => Measurement::value_variants(),
+        only => only,
+    };
+    selected.iter().try_for_each(|measurement| run(*measurement, &arguments))
 }
 
-/// The servers of one measurement.
-struct Servers {
-    postgres: Postgres,
-    kafka: Kafka,
-    /// The `dataPath` of the tasks that use them.
-    data_path: String,
-    _proxy: Option<DelayProxy>,
-}
-
-/// Starts the servers. PostgreSQL runs with fsync on, as in production, and enough buffers for the
-/// backlog.
-fn start_servers(arguments: &Arguments, distance: Distance) -> Result<Servers> {
-    let settings = [("shared_buffers", "1GB"), ("max_wal_size", "8GB"), ("fsync", "on")];
-    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    report::step("starting PostgreSQL and Kafka");
-    let postgres = Postgres::start(PostgresOptions { version: DEBIAN_15.to_owned(), settings })?;
-    if arguments.tls {
-        let authority = Authority::new("bench")?;
-        postgres.enable_tls(&authority, &authority.server(&["127.0.0.1"])?)?;
+fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
+    let &Arguments { rows, rounds, peers, ref data_path, .. } = arguments;
+    let print = |results: Result<ResultTable>| results.map(|table| report::print(&table));
+    let on_loopback = |measure: &(dyn Fn(&Servers) -> Result<ResultTable> + Sync)| {
+        print(Topology::Loopback.with_servers(data_path, measure))
+    };
+    match measurement {
+        Measurement::CatchUp => on_loopback(&|it| catch_up::by_delivery(it, rows, rounds, peers)),
+        Measurement::Formats => on_loopback(&|it| formats::measure(it, rows, peers)),
+        Measurement::Network => arguments.topology.iter().try_for_each(|topology| {
+            print(catch_up::on_topology(*topology, data_path, rows, rounds))
+        }),
+        Measurement::Snapshot => arguments
+            .snapshot_key
+            .iter()
+            .try_for_each(|key| on_loopback(&|it| snapshot::measure(it, *key, rows, peers))),
+        Measurement::Repair => on_loopback(&|it| repair::measure(it, rows)),
+        Measurement::Latency => print(latency::measure(data_path, rounds, peers)),
+        Measurement::Tables => arguments
+            .tables
+            .iter()
+            .try_for_each(|count| on_loopback(&|it| tables::measure(it, *count, peers))),
+        Measurement::Interruption => on_loopback(&|it| interruption::measure(it, rounds)),
+        Measurement::Transaction => {
+            on_loopback(&|it| transaction::measure(it, arguments.transaction_rows))
+        }
+        Measurement::Copy => arguments.copy_cases().iter().try_for_each(|case| {
+            print(copy::measure(*case, arguments.copy_readers(), arguments.copy_mebibytes, rounds))
+        }),
+        Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
+        Measurement::Groups => print(groups::measure(arguments.topics_per_group)),
+        Measurement::Idle => print(idle::measure(1_000)),
+        Measurement::Scale => print(scale::measure()),
+        Measurement::Console => on_loopback(&|it| console::measure(it, rounds)),
     }
-    let (kafka, proxy) = broker::start(distance)?;
-    Ok(Servers { postgres, kafka, data_path: arguments.data_path.clone(), _proxy: proxy })
 }

@@ -11,14 +11,13 @@ use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 
 use crate::backlog::rate;
 use crate::report::{ResultTable, quantile, step};
-use crate::task::{self, Task};
+use crate::task::{self, DEBEZIUM_JSON};
 use crate::{Servers, latency, peers, usage};
 
 /// The interval between the commits to another table while a snapshot runs.
 const LIVE_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the age of the source's transactions is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-const TASK: Task = Task { format: "debezium_json", delivery: "exactly_once" };
 
 /// The type of a table's primary key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -108,7 +107,7 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
         servers.kafka.create_topic(topic, 4, &[])?;
     }
     let live = with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
-    let document = task::document(servers, &TASK).tables(&["public.live"], &live_topic);
+    let document = task::document(servers, &DEBEZIUM_JSON).tables(&["public.live"], &live_topic);
     let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial}}"));
     cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
     let mut sql = servers.postgres.connect()?;
@@ -124,12 +123,12 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
         let panicked = |_| anyhow!("a measuring thread panicked");
         Ok(Run {
             rows_per_second: rate(rows, ended? - started),
-            peak_mib: Some(usage::peak_mib(cluster.owner(&TASK.name())?.pid)?),
+            peak_mib: Some(usage::peak_mib(cluster.owner(&DEBEZIUM_JSON.name())?.pid)?),
             longest_transaction: Some(age.join().map_err(panicked)??),
             live_p99_ms: live.map(|it| it.join().map_err(panicked)?).transpose()?,
         })
     });
-    cluster.cli_ok(&["task", "delete", &TASK.name(), "--yes"])?;
+    cluster.cli_ok(&["task", "delete", &DEBEZIUM_JSON.name(), "--yes"])?;
     run
 }
 

@@ -1,27 +1,24 @@
 //! Measures latency and broker CPU with a topic per table, at 500 single-row commits per second.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result};
 use rand::{Rng as _, SeedableRng as _};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 
-use crate::latency::debezium_delays;
+use crate::latency::{MEASURED, debezium_delays, read_for, under_load, warm_up};
 use crate::peers::{TUNED, wait_for_walsender};
 use crate::report::{ResultTable, quantile, step};
-use crate::task::{self, Task};
-use crate::{Servers, usage};
+use crate::{Servers, task, usage};
 
 const COMMITS_PER_SECOND: u32 = 500;
 const WRITERS: u32 = 4;
 const PARTITIONS: u32 = 3;
 /// A consumer of thousands of partitions would overload the broker itself.
 const OBSERVED_TOPICS: usize = 50;
-/// Long enough for the JIT compiler of Debezium.
-const WARM_UP: Duration = Duration::from_secs(60);
-const MEASURED: Duration = Duration::from_secs(20);
 /// The topic prefix, and the name of Debezium's slot and publication.
 const NAME: &str = "shop";
 
@@ -34,7 +31,7 @@ pub(crate) fn measure(servers: &Servers, count: u32, peers: bool) -> Result<Resu
         sql.batch_execute(&task::TABLE.replace("orders", table).replace("bigint", "bigserial"))?;
         servers.kafka.create_topic(&format!("{NAME}.{table}"), PARTITIONS, &[])?;
     }
-    let task = Task { format: "debezium_json", ..task::DEFAULT };
+    let task = task::DEBEZIUM_JSON;
     let cluster = Cluster::start(ClusterOptions::of(1, 1))?;
     let objects = format!(
         "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]\nsnapshot.mode: never"
@@ -74,42 +71,25 @@ fn round(servers: &Servers, tables: &[String], title: &str, pid: u32) -> Result<
     let mut reader =
         Reader::follow(&servers.kafka, &Vec::from_iter(topics.iter().map(String::as_str)))?;
     let broker = servers.kafka.broker_pid(0).context("the broker has exited")?;
-    std::thread::scope(|scope| {
-        let writers = Vec::from_iter(
-            (0..WRITERS).map(|seed| scope.spawn(move || write(servers, tables, seed))),
-        );
-        read_for(&mut reader, WARM_UP)?;
+    let writer = |seed, stop: &AtomicBool| write(servers, tables, seed, stop);
+    under_load(WRITERS, writer, || {
+        warm_up(&mut reader)?;
         let (broker_before, own_before) = (usage::cpu_seconds(broker)?, usage::cpu_seconds(pid)?);
         let delays = debezium_delays(&read_for(&mut reader, MEASURED)?)?;
         let cpu =
             [usage::cpu_seconds(broker)? - broker_before, usage::cpu_seconds(pid)? - own_before];
-        ensure!(!delays.is_empty(), "{title} delivered no records");
-        writers
-            .into_iter()
-            .try_for_each(|it| it.join().map_err(|_| anyhow!("a writer panicked"))?)?;
         let latencies = [0.5, 0.99].map(|it| format!("{:.0}", quantile(&delays, it)));
         let cores = cpu.map(|it| format!("{:.2}", it / MEASURED.as_secs_f64()));
         Ok([[title.to_owned(), delays.len().to_string()], latencies, cores].concat())
     })
 }
 
-/// Returns the value and the time of receipt of each record.
-fn read_for(reader: &mut Reader, time: Duration) -> Result<Vec<(Vec<u8>, i64)>> {
-    let (started, mut records) = (Instant::now(), Vec::new());
-    while let Some(remaining) = time.checked_sub(started.elapsed()) {
-        records.extend(
-            reader.next_within(remaining)?.and_then(|it| Some((it.value?, it.received_at_micros))),
-        );
-    }
-    Ok(records)
-}
-
 /// Inserts into random tables at one writer's share of the rate.
-fn write(servers: &Servers, tables: &[String], seed: u32) -> Result<()> {
+fn write(servers: &Servers, tables: &[String], seed: u32, stop: &AtomicBool) -> Result<()> {
     let (mut sql, mut random) =
         (servers.postgres.connect()?, rand::rngs::StdRng::seed_from_u64(seed.into()));
     let (started, mut due) = (Instant::now(), Duration::ZERO);
-    while due < WARM_UP + MEASURED {
+    while !stop.load(Ordering::Relaxed) {
         let table = &tables[random.random_range(0..tables.len())];
         sql.batch_execute(&format!(
             "INSERT INTO {table} VALUES (DEFAULT, 7, 12.50, 'paid', repeat('n', 101))"

@@ -19,6 +19,9 @@ pub(crate) struct Task {
 /// A task with the default format and delivery mode.
 pub(crate) const DEFAULT: Task = Task { format: "dts_avro", delivery: "exactly_once" };
 
+/// The task that is compared with Debezium.
+pub(crate) const DEBEZIUM_JSON: Task = Task { format: "debezium_json", ..DEFAULT };
+
 impl Task {
     /// Returns the task's label in result tables.
     pub(crate) fn title(&self) -> String {

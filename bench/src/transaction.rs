@@ -9,7 +9,7 @@ use crate::backlog::rate;
 use crate::report::{ResultTable, step};
 use crate::{Servers, task, usage};
 
-pub(crate) fn measure(servers: &mut Servers, rows: u64) -> Result<ResultTable> {
+pub(crate) fn measure(servers: &Servers, rows: u64) -> Result<ResultTable> {
     let task = &task::DEFAULT;
     let cluster = task::start(servers, &[*task])?;
     let mut sql = servers.postgres.connect()?;

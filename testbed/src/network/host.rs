@@ -70,6 +70,21 @@ impl Host {
         &self.name
     }
 
+    /// The host's address on the subnet.
+    #[must_use]
+    pub fn address(&self) -> Ipv4Addr {
+        self.address
+    }
+
+    /// Runs `work` with the host's network and the machine's files. The threads and processes that it
+    /// starts stay on that network.
+    ///
+    /// # Errors
+    /// Fails if the namespace cannot be entered, or `work` fails.
+    pub fn enter_network<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        self.namespace.enter(|| Ok(work()))?
+    }
+
     /// Returns a command that runs as root in a private home directory, with a clean environment.
     #[must_use]
     pub fn command(&self, program: &str) -> Command {

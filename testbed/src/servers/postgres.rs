@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::cache::Cache;
 use super::{free_port, maven};
 use crate::guard::Scratch;
+use crate::network::Host;
 use crate::process::{self, Process, Signal};
 use crate::wait;
 
@@ -151,6 +152,21 @@ impl Postgres {
         started.wait_ready()?;
         started.address.connect_to("postgres")?.batch_execute("CREATE DATABASE shop")?;
         Ok(started)
+    }
+
+    /// Starts a server on a host of a test network. Only that network's hosts can connect to it.
+    ///
+    /// # Errors
+    /// Same as [`Postgres::start`].
+    pub fn start_on(host: &Host, mut options: PostgresOptions) -> Result<Self> {
+        let address = host.address();
+        options.settings.push(("listen_addresses".to_owned(), format!("127.0.0.1,{address}")));
+        host.enter_network(|| {
+            let mut server = Self::start(options)?;
+            server.set_hba_rules(&["host {} all samenet scram-sha-256"])?;
+            server.address.host = address.to_string();
+            Ok(server)
+        })
     }
 
     /// Defines a locale for `lc_monetary` whose currency has no decimal places, like the yen.
