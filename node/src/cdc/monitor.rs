@@ -45,8 +45,8 @@ const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long the stream may make no progress before the monitor looks for the cause.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
-/// How long polls may fail before that is an obstacle. Without them, the shard cannot know whether
-/// it is caught up.
+/// How long polls may fail or hang before that is an obstacle. Without them, the shard cannot know
+/// whether it is caught up.
 const POLL_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
 /// The WAL page size is this value or a multiple of it.
 const WAL_PAGE_BYTES: u64 = 8 << 10;
@@ -115,15 +115,14 @@ impl SourceMonitor {
         let (mut sql, mut polled_at) = (None, Instant::now());
         self.meter.set_obstacle(Side::Source, None);
         loop {
-            let result = self.poll_wal(&mut sql, tracker).await;
+            let result = self.report_if_slow(self.poll_wal(&mut sql, tracker)).await;
             match &result {
                 Ok(obstacle) => {
                     polled_at = Instant::now();
                     self.meter.set_obstacle(Side::Source, obstacle.clone());
                 }
                 Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
-                    let message = format!("cannot read the end of the WAL: {}", fault.message);
-                    self.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault.clone() }));
+                    self.report_poll_failure(fault.clone());
                 }
                 Err(_) => {}
             }
@@ -139,6 +138,24 @@ impl SourceMonitor {
             }
             tokio::time::sleep(WAL_POLL_INTERVAL).await;
         }
+    }
+
+    /// Awaits a poll, and reports it while it hangs. Dropped packets cause an error only after the TCP
+    /// timeout, which is too late for a failover.
+    async fn report_if_slow<T>(&self, poll: impl Future<Output = T>) -> T {
+        tokio::pin!(poll);
+        if let Ok(result) = tokio::time::timeout(POLL_FAILURE_THRESHOLD, &mut poll).await {
+            return result;
+        }
+        let message = format!("no response within {POLL_FAILURE_THRESHOLD:?}");
+        let fault = Fault::new(FaultKind::SourceUnreachable, "source.hosts", message);
+        self.report_poll_failure(fault.remedy("check the network and the load of the server"));
+        poll.await
+    }
+
+    fn report_poll_failure(&self, fault: Fault) {
+        let message = format!("cannot read the end of the WAL: {}", fault.message);
+        self.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
     }
 
     /// Polls the publication and tables on a separate connection, so that table locks cannot delay

@@ -10,12 +10,25 @@ use crate::cdc::support::{V15, V17, deliver, has_row, restarts};
 /// The task's receive timeout is twice this setting, and at least 25 s.
 const SHORT_TIMEOUT: (&str, &str) = ("wal_sender_timeout", "10s");
 
-/// A busy walsender may hold locks, and its task does not time out.
 fn freeze_idle_walsender(task: &mut CdcTask) -> Frozen {
     let pid = task.walsender();
+    freeze_while_idle(task, pid)
+}
+
+/// Freezes the session on which the task polls its slot and the end of the WAL.
+fn freeze_wal_poll(task: &mut CdcTask) -> Frozen {
+    let polling = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() \
+        AND application_name LIKE 'tidewire%' AND query LIKE '%active_pid%' \
+        ORDER BY query_start DESC LIMIT 1";
+    let row = until("the task polls its slot", || task.client.query_opt(polling, &[]).unwrap());
+    freeze_while_idle(task, row.get::<_, i32>(0).try_into().unwrap())
+}
+
+/// A busy process may hold locks, and the task of a busy walsender does not time out.
+fn freeze_while_idle(task: &mut CdcTask, pid: u32) -> Frozen {
     let idle =
         format!("SELECT FROM pg_stat_activity WHERE pid = {pid} AND wait_event_type = 'Client'");
-    until("the walsender is frozen while it waits", || {
+    until("the process is frozen while it waits", || {
         let frozen = Frozen::new(pid).unwrap();
         has_row(&mut task.client, &idle).then_some(frozen)
     })
@@ -64,10 +77,14 @@ fn frozen_walsender_and_broker_time_out_without_loss_or_duplicates() {
     let mut unwritten = CdcTask::named("unwritten").server(&server).kafka(&broker).start();
     deliver(&mut unsent, 1..=5);
     deliver(&mut unwritten, 1..=5);
-    let frozen =
-        [freeze_idle_walsender(&mut unsent), Frozen::new(broker.broker_pid(0).unwrap()).unwrap()];
+    let frozen = [
+        freeze_wal_poll(&mut unsent),
+        freeze_idle_walsender(&mut unsent),
+        Frozen::new(broker.broker_pid(0).unwrap()).unwrap(),
+    ];
     unsent.insert(6..=9);
     unwritten.insert(6..=9);
+    unsent.wait_for_error("Synchronizing", &["SourceUnreachable", "the end of the WAL"]);
     unwritten.wait_for_error("Synchronizing", &["TargetUnreachable", "target.brokers"]);
     let silence = "no data received on the replication stream for 25s";
     unsent.wait_for_error("Retrying", &["SourceUnreachable", silence]);
