@@ -7,7 +7,7 @@ use tidewire_proto::admin::v1::{
 use tidewire_proto::convert::detail_of;
 use tidewire_proto::node::v1::{FromNode, Heartbeat, from_node, to_node};
 use tidewire_proto::task::v1::{
-    AtLimit, Counters, PartitionProgress, PostgresTask, ShardPhase, ShardReport,
+    AtLimit, Counters, CreateTopics, PartitionProgress, PostgresTask, ShardPhase, ShardReport,
 };
 use tonic::{Code, Status};
 
@@ -233,4 +233,26 @@ async fn heartbeat_over_4_mib_renews_the_lease() {
             return assert_eq!(lease.sequence, 1);
         }
     }
+}
+
+/// Releases before 0.3.0 stored 3 for a document without a replication factor.
+#[tokio::test(flavor = "multi_thread")]
+async fn omitted_replication_factor_does_not_modify_a_task_that_has_run_with_three() {
+    const OMITTED: u32 = 0;
+    let group = Group::ready(1).await;
+    let _node = group.connect_node("n1", 1).await;
+    let revision_with = async |request_id: &str, replication_factor| {
+        let mut task = postgres_task("orders");
+        task.target.as_mut().expect("a target").create_topics =
+            Some(CreateTopics { partitions: 1, replication_factor, ..Default::default() });
+        let (request_id, spec) = (request_id.to_owned(), Some(into_spec(task)));
+        let request = ApplyTaskRequest { request_id, spec, waive: None };
+        group.client("c1").apply_task(request).await.expect("applied").into_inner().revision
+    };
+    let created = revision_with("r1", 3).await;
+    assert_eq!(revision_with("r2", OMITTED).await, created + 1, "the task has not run");
+    let started = revision_with("r3", 3).await;
+    group.start_task("c1", "orders").await.expect("started");
+    group.running(1).await;
+    assert_eq!(revision_with("r4", OMITTED).await, started);
 }

@@ -156,6 +156,25 @@ impl Topics {
         self.cluster(timeout).map(|cluster| count(cluster.addresses.len()))
     }
 
+    /// Returns the replication factor for a new topic: three, or one per broker of a smaller cluster.
+    /// Metadata omits a stopped broker, so the replicas of `existing` and of the positions topic count too.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::count_brokers`].
+    pub fn default_replicas<'t>(
+        &self,
+        existing: impl IntoIterator<Item = &'t TopicFacts>,
+        timeout: Duration,
+    ) -> Result<u32, Fault> {
+        let positions = self.describe(&[crate::positions::TOPIC], timeout)?;
+        let positions = positions.into_iter().flat_map(|(_, topic)| topic).flatten();
+        let replicas = existing.into_iter().map(|it| it.replication_factor);
+        let replicas = replicas.chain(positions.map(|it| it.replication_factor));
+        let brokers = replicas.fold(self.count_brokers(timeout)?, u32::max);
+        Ok(brokers.clamp(1, CreateTopics::USUAL_REPLICAS.into()))
+    }
+
     /// Returns the advertised `host:port` of each broker.
     ///
     /// # Errors
@@ -265,14 +284,8 @@ impl Topics {
         }
         let replicas = match options.replication_factor {
             CreateTopics::AUTO_REPLICAS => {
-                // Metadata omits a stopped broker, which the replicas of other topics still reveal.
-                let positions = self.describe(&[crate::positions::TOPIC], timeout)?;
-                let existing =
-                    fetched.iter().chain(&positions).flat_map(|(_, topic)| topic).flatten();
-                let brokers = existing
-                    .map(|it| it.replication_factor)
-                    .fold(self.count_brokers(timeout)?, u32::max);
-                Some(brokers.clamp(1, CreateTopics::USUAL_REPLICAS.into()))
+                let existing = fetched.iter().flat_map(|(_, topic)| topic).flatten();
+                Some(self.default_replicas(existing, timeout)?)
             }
             count => count.try_into().ok(),
         };

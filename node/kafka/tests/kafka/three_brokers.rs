@@ -15,11 +15,27 @@ use crate::source::{fast_limits, from, read_to_ends, source};
 use crate::wait_for;
 
 #[test]
-fn new_partitions_have_offsets_and_a_frozen_broker_is_reported() {
+fn new_partitions_have_offsets_and_unavailable_brokers_are_noticed() {
     let kafka = Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() });
     let kafka = kafka.expect("three brokers");
     lists_offsets_of_new_partitions(&kafka);
     reports_frozen_broker_while_others_respond(&kafka);
+    default_replication_factor_counts_a_stopped_broker(&kafka);
+}
+
+fn default_replication_factor_counts_a_stopped_broker(kafka: &Kafka) {
+    let topics = Topics::new(&settings(kafka)).expect("topics");
+    let wait_for_brokers = |count| {
+        let has_count = || (topics.count_brokers(REQUEST_TIMEOUT) == Ok(count)).then_some(());
+        wait_for("the number of brokers", 3 * REQUEST_TIMEOUT, has_count);
+    };
+    wait_for_brokers(3);
+    let name = fresh_topic(kafka, 1);
+    kafka.stop_broker(2);
+    wait_for_brokers(2);
+    let (_, existing) = topics.describe(&[&name], REQUEST_TIMEOUT).expect("request").remove(0);
+    assert_eq!(topics.default_replicas([], REQUEST_TIMEOUT), Ok(2));
+    assert_eq!(topics.default_replicas(&existing.expect("described"), REQUEST_TIMEOUT), Ok(3));
 }
 
 /// A partition's leader may be the last broker to learn of a new topic. On a busy machine that can

@@ -170,7 +170,7 @@ impl TargetTopics<'_> {
         if matches!(self.target.identify(&[name], REQUEST_TIMEOUT)?.pop(), Some((_, Ok(Some(_))))) {
             return Ok(());
         }
-        let default = self.target.count_brokers(REQUEST_TIMEOUT)?.clamp(1, 3);
+        let default = self.target.default_replicas([], REQUEST_TIMEOUT)?;
         let replicas = Some(self.task.new_topics.replication_factor.map_or(default, u32::from));
         let plan =
             NewTopic { name: name.clone(), partitions: 1, replicas, configs: BTreeMap::new() };
