@@ -225,8 +225,9 @@ impl<F: RecordFormat> RecordWriter<F> {
         }
         self.format.write_headers(&mut out.headers, &plan.format, row, disposition.is_none())?;
         let size = key.as_ref().map_or(0, Range::len) + out.buf.len() - value;
-        if size + (out.headers.bytes() - header_bytes) + FRAMING_BYTES > self.record_bytes {
-            return Err(Rejection::TooLarge(size));
+        let framed_size = size + (out.headers.bytes() - header_bytes) + FRAMING_BYTES;
+        if framed_size > self.record_bytes {
+            return Err(Rejection::TooLarge(framed_size));
         }
         out.max_record_bytes = out.max_record_bytes.max(size);
         out.next_ordinal += 1;
