@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{Table, duration, size, time};
+use super::{Table, duration, or_dash, size, time};
 
 /// Per-minute metrics of a task, oldest first.
 #[derive(Clone, Debug, Serialize)]
@@ -48,7 +48,10 @@ pub(crate) fn indicators_table(view: &IndicatorsView) -> String {
         .column("RECORDS/S", |it| &it.records_per_second)
         .column("BYTES/S", |it| size(it.bytes_per_second))
         .column("LAG", |it| &it.lag)
-        .column("WAL HELD", |it| size(it.wal_retained_bytes))
+        // A slot always retains some WAL, so zero means that it was not measured.
+        .column("WAL HELD", |it| {
+            or_dash((it.wal_retained_bytes > 0).then(|| size(it.wal_retained_bytes)))
+        })
         .render_or("no metrics yet: the first minute is not complete")
 }
 
@@ -73,7 +76,7 @@ mod tests {
         let cells: Vec<_> = line.split_whitespace().collect();
         assert_eq!(
             cells,
-            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1s500ms", "2000", "3.0MiB", "7", "0B"]
+            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1s500ms", "2000", "3.0MiB", "7", "-"]
         );
         let none = IndicatorsView::new("orders", pb::TaskIndicatorsResponse::default());
         assert_eq!(indicators_table(&none), "no metrics yet: the first minute is not complete");
