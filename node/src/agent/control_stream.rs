@@ -75,7 +75,7 @@ fn registration(agent: &Agent) -> pb::Register {
         name: agent.config.name.to_string(),
         instance: agent.instance,
         capacity: agent.config.capacity,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: version::RELEASE.to_owned(),
         host: host(),
         pid: std::process::id(),
     }
