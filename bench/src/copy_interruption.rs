@@ -75,7 +75,6 @@ pub(crate) fn measure(rounds: usize) -> Result<ResultTable> {
 fn interrupt(cluster: &mut Cluster, target: &Kafka, gaps: &mut Gaps) -> Result<()> {
     let before = wait_for_rebalance(cluster, NODES)?;
     let reader = BackgroundReader::start(target)?;
-    std::thread::sleep(Duration::from_secs(1));
     let started = now_micros();
     std::thread::sleep(STEADY_INTERVAL);
     let killed = now_micros();
@@ -132,6 +131,13 @@ struct BackgroundReader {
 impl BackgroundReader {
     fn start(target: &Kafka) -> Result<Self> {
         let mut reader = Reader::follow(target, &[TOPIC])?;
+        // The startup of the consumer would count as a gap, and older records would hide one.
+        let mut behind = target.end_offsets(TOPIC)?.stable;
+        while !behind.is_empty() {
+            let record = reader.next_within(REBALANCE_TIMEOUT)?;
+            let record = record.ok_or_else(|| anyhow!("the task delivers no records"))?;
+            behind.retain(|partition, end| *partition != record.partition || record.offset < *end);
+        }
         let (stop, stopped) = sync_channel::<()>(1);
         let thread = std::thread::spawn(move || {
             let mut records = Vec::new();
