@@ -12,7 +12,8 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
         task.source.create_topic(topic, 1, &[])?;
         task.source.write(topic, topic, 0..5);
     }
-    task.start("shards: 1");
+    // The wizard's default must not block a cutover between brokers without an authorizer.
+    task.start("shards: 1\nsyncAcls: true");
     task.prove(&["orders", "clicks"]);
     let browser = &Browser::start()?;
     let open = |tab: &str| open(browser, &task.cluster, &format!("/tasks/mirror/{tab}"));
