@@ -52,7 +52,7 @@ const POLL_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
 const WAL_PAGE_BYTES: u64 = 8 << 10;
 /// A stream that can advance towards the WAL end does so within this time.
 const ADVANCE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The approximate rate of decoding from restart_lsn, as measured in docs/performance.md.
+/// The assumed rate of decoding from restart_lsn.
 const DECODE_BYTES_PER_MS: u64 = 100_000;
 /// The estimated time for failure detection and startup, before decoding begins.
 const TAKEOVER_MS: u64 = 2_000;

@@ -68,7 +68,7 @@ fn predicted_failover_time_tracks_retained_wal() {
     let mut open = open_transaction(&task, "INSERT INTO t VALUES (0, 'open')");
     switch_wal(&mut task, 14);
     let peak = task.wait_for(|status| retained(status) > 200_000_000);
-    // Decoding runs at 100 MB/s (docs/performance.md), and a takeover takes two seconds.
+    // The estimate assumes decoding at 100 MB/s, and two seconds for the takeover.
     let decoding = retained(&peak) / 100_000;
     assert!((decoding + 1_000..=decoding + 4_000).contains(&predicted(&peak)), "{peak}");
     open.batch_execute("COMMIT").unwrap();
