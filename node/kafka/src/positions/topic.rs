@@ -11,6 +11,9 @@ use crate::config::Settings;
 use crate::ffi::Config;
 use crate::topics::{NewTopic, Topics};
 
+/// Replication factor, if the cluster has enough brokers.
+const REPLICAS: u32 = 3;
+
 /// Returns the partition of the shard with the given ordinal. Shards share partitions only once the
 /// ordinals exceed the partition count.
 #[must_use]
@@ -28,7 +31,7 @@ pub(super) fn ensure(
     if let Some(facts) = describe(&topics, timeout)? {
         return Ok(facts);
     }
-    let replicas = topics.default_replicas([], timeout)?;
+    let replicas = topics.count_brokers(timeout)?.clamp(1, REPLICAS);
     if topics.create_all(&[plan(partitions, replicas)], timeout)?.contains(&true) {
         tracing::info!(topic = TOPIC, partitions, replicas, "created topic");
     }
@@ -71,7 +74,7 @@ fn describe_with_operations(
 /// is not authorized to create, read or write it.
 pub(crate) fn probe(topics: &Topics, timeout: Duration) -> Result<Option<TopicFacts>, Fault> {
     let Some((facts, authorized)) = describe_with_operations(topics, timeout)? else {
-        let replicas = topics.default_replicas([], timeout)?;
+        let replicas = topics.count_brokers(timeout)?.clamp(1, REPLICAS);
         let results = topics.validate_create(&[plan(super::PARTITIONS, replicas)], timeout)?;
         let error = results.into_iter().find_map(|(_, result)| result.err());
         return error.map_or(Ok(None), Err);
@@ -95,7 +98,7 @@ pub(crate) fn probe(topics: &Topics, timeout: Duration) -> Result<Option<TopicFa
 }
 
 fn plan(partitions: u32, replicas: u32) -> NewTopic {
-    let in_sync = if replicas > 2 { "2" } else { "1" };
+    let in_sync = if replicas >= REPLICAS { "2" } else { "1" };
     let configs = [
         ("cleanup.policy", "compact"),
         ("segment.bytes", "16777216"),
