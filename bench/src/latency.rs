@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tidewire_testbed::cluster::Cluster;
 use tidewire_testbed::reader::Reader;
@@ -113,6 +113,7 @@ fn round(servers: &Servers, tool: Tool) -> Result<Round> {
         read_for(&mut reader, MEASURED)
     })?;
     let delays = debezium_delays(&records)?;
+    ensure!(!delays.is_empty(), "{} delivered no records", tool.title());
     Ok(Round {
         rate: crate::backlog::rate(delays.len().try_into()?, MEASURED),
         p50: quantile(&delays, 0.5),

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::{Rng as _, SeedableRng as _};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::reader::Reader;
@@ -78,6 +78,7 @@ fn round(servers: &Servers, tables: &[String], title: &str, pid: u32) -> Result<
         let delays = debezium_delays(&read_for(&mut reader, MEASURED)?)?;
         let cpu =
             [usage::cpu_seconds(broker)? - broker_before, usage::cpu_seconds(pid)? - own_before];
+        ensure!(!delays.is_empty(), "{title} delivered no records");
         let latencies = [0.5, 0.99].map(|it| format!("{:.0}", quantile(&delays, it)));
         let cores = cpu.map(|it| format!("{:.2}", it / MEASURED.as_secs_f64()));
         Ok([[title.to_owned(), delays.len().to_string()], latencies, cores].concat())
