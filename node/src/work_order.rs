@@ -15,7 +15,6 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::verify::v1::VerifyTaskResponse;
-use tidewire_shared::fault::for_task;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Delivery, TopicRule};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec};
@@ -163,7 +162,7 @@ async fn precheck(
         }
     };
     for item in &mut items {
-        item.remedy = for_task(&item.remedy, &name);
+        item.remedy = item.remedy.of_task(&name);
     }
     let report = PrecheckReport { at_ms: now_ms(), items }.into();
     Ok(tidewire_proto::task::v1::PrecheckReport { clusters: Some(clusters.into()), ..report })

@@ -2,7 +2,7 @@
 //!
 //! Use these constructors instead of the generated `new`, which rejects messages over 4 MiB.
 
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -24,7 +24,10 @@ pub const REVOKED_CODE: &str = "revoked";
 #[must_use]
 pub fn revocation_fault(status: &Status) -> Option<Fault> {
     let detail = detail_of(status).filter(|detail| detail.code == REVOKED_CODE)?;
-    Some(Fault::new(FaultKind::Fenced, detail.object, detail.message).remedy(detail.remedy))
+    Some(
+        Fault::new(FaultKind::Fenced, detail.object, detail.message)
+            .remedy(Remedy::from_text(detail.remedy)),
+    )
 }
 
 /// Creates an admin API client that accepts messages up to [`MESSAGE_BYTES_MAX`].

@@ -1,40 +1,20 @@
 //! Domain types shared by Tidewire's crates.
 //!
 //! This crate does no I/O, reads no clock and knows no wire format. A type belongs here only if at
-//! least two crates must agree on it.
+//! least two crates must agree on it. The folders group the modules by subject, and are not part of
+//! their paths.
 
-pub mod acknowledgement;
-pub mod alert;
-pub mod channel;
-pub mod connection;
-pub mod drift;
-pub mod drill;
-pub mod epoch;
-pub mod fault;
-pub mod filter;
-pub mod health;
+mod documents;
+mod errors;
 pub mod id;
-pub mod key_path;
-pub mod lsn;
-pub mod offset_map;
-pub mod phase;
-pub mod position;
-pub mod precheck;
-pub mod publication_mark;
-pub mod report;
-pub mod rewind;
-pub mod schema;
-pub mod secret;
-mod secret_fields;
-pub mod spec;
-pub mod spelling;
-pub mod table_catalog;
-pub mod table_position;
-pub mod table_report;
-pub mod topic_hold;
-pub mod topic_name;
-pub mod unit;
+mod positions;
+mod status;
 pub mod version;
+
+pub use documents::*;
+pub use errors::*;
+pub use positions::*;
+pub use status::*;
 
 pub use acknowledgement::Acknowledgement;
 pub use alert::AlertRule;
@@ -55,6 +35,7 @@ pub use position::{
     Clearing, InTransaction, KafkaPosition, PartitionPosition, PgPosition, TopicPosition,
 };
 pub use publication_mark::{CatalogRow, PublicationMark};
+pub use remedy::Remedy;
 pub use report::{
     Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport, TopicProblem,
 };

@@ -270,7 +270,10 @@ pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure 
             false => format!(", found {found}: {message}"),
             true => format!(": {message}\n{found}"),
         };
-        Cause { message: format!("{name} failed{what}"), remedy: format!("{}{or}", item.remedy) }
+        Cause {
+            message: format!("{name} failed{what}"),
+            remedy: format!("{}{or}", item.remedy).into(),
+        }
     });
     let names: Vec<_> = failed.iter().map(|item| item.name.as_str()).collect();
     let reason = format!("precheck failed at {}", names.join(", "));

@@ -51,7 +51,8 @@ pub(super) fn check(
             item.result = CheckResult::Fail;
             item.found = format!("{key} points to a different cluster than the task used before");
             consequence.clone_into(&mut item.message);
-            item.remedy = format!("correct {key}, or delete and recreate the task to start over");
+            item.remedy =
+                format!("correct {key}, or delete and recreate the task to start over").into();
         }
     }
 }

@@ -130,6 +130,6 @@ fn delivered_lsn(report: &ShardReport) -> u64 {
     report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
 }
 
-fn refusal(message: &str, remedy: impl Into<String>) -> WorkError {
+fn refusal(message: &str, remedy: impl Into<tidewire_shared::Remedy>) -> WorkError {
     Fault::new(FaultKind::Configuration, "verification", message).remedy(remedy).into()
 }

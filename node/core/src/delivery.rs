@@ -1,6 +1,6 @@
 //! The rules for writing to the Kafka target, common to both routes.
 //!
-//! * [`takeover`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
+//! * [`startup`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`send_queue`]: the order of batches in flight.
@@ -14,6 +14,6 @@ pub mod memory;
 pub mod obstacles;
 pub mod pacing;
 pub mod send_queue;
-pub mod takeover;
+pub mod startup;
 pub mod throttle;
 pub mod transaction;

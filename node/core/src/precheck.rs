@@ -10,14 +10,14 @@ pub(crate) mod topics;
 pub use exactly_once::TopicId;
 
 use tidewire_shared::precheck::{CheckItem, CheckResult, Setting};
-use tidewire_shared::{Fault, RetryClass};
+use tidewire_shared::{Fault, Remedy, RetryClass};
 
 /// The result of a check, before it is given an item name.
 pub(crate) struct Finding {
     pub(crate) result: CheckResult,
     pub(crate) found: String,
     pub(crate) message: String,
-    pub(crate) remedy: String,
+    pub(crate) remedy: Remedy,
     pub(crate) overridable: bool,
     pub(crate) setting: Option<Box<Setting>>,
 }
@@ -34,7 +34,7 @@ impl Finding {
             result: CheckResult::Pass,
             found: found.into(),
             message: String::new(),
-            remedy: String::new(),
+            remedy: Remedy::default(),
             overridable: false,
             setting: None,
         }
@@ -43,7 +43,7 @@ impl Finding {
     pub(crate) fn warn(
         found: impl Into<String>,
         message: impl Into<String>,
-        remedy: impl Into<String>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
         Self {
             result: CheckResult::Warn,
@@ -58,7 +58,7 @@ impl Finding {
     pub(crate) fn fail(
         found: impl Into<String>,
         message: impl Into<String>,
-        remedy: impl Into<String>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
         Self { result: CheckResult::Fail, ..Self::warn(found, message, remedy) }
     }
@@ -79,9 +79,11 @@ impl Finding {
     /// Converts a failed probe. Prechecks do not retry, so a transient error without a remedy asks
     /// the user to retry.
     pub(crate) fn from_fault(fault: &Fault) -> Self {
-        let remedy = match fault.remedy.as_str() {
-            "" if fault.retry_class() != RetryClass::Permanent => "wait a moment and check again",
-            remedy => remedy,
+        let is_transient = fault.retry_class() != RetryClass::Permanent;
+        let remedy = if fault.remedy.is_empty() && is_transient {
+            "wait a moment and check again".into()
+        } else {
+            fault.remedy.clone()
         };
         Self::fail(&fault.object, &fault.message, remedy)
     }

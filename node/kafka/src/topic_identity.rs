@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::delivery::takeover::{PinPolicy, TopicDifference};
+use tidewire_node_core::delivery::startup::{PinPolicy, TopicDifference};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::{Fault, FaultKind};
 

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::precheck::{enable_logical_wal, grant_replication, identifier};
+use tidewire_node_core::cdc::identifier::identifier;
+use tidewire_node_core::cdc::precheck::{enable_logical_wal, grant_replication};
 use tidewire_shared::Fault;
 use tidewire_shared::connection::{
     AccountPrivilege, ColumnRow, DatabaseRow, Discovery, HostTest, TableRow, Verdict,

@@ -10,7 +10,7 @@ use std::io;
 
 use postgres_protocol::message::backend::ErrorResponseBody;
 use rustls::AlertDescription;
-use tidewire_node_core::cdc::precheck::identifier;
+use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 

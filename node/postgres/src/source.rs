@@ -230,7 +230,7 @@ fn combine_errors(mut faults: Vec<Fault>) -> Fault {
     for other in faults.into_iter().filter(|other| other.message != own) {
         combined.message = format!("{}; {other}", combined.message);
         if !other.remedy.is_empty() {
-            combined.remedy = format!("{}; {}: {}", combined.remedy, other.object, other.remedy);
+            combined.remedy = combined.remedy.then(&other.remedy);
         }
     }
     combined

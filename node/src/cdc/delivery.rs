@@ -11,7 +11,7 @@ use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Record as Encod
 use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
 use tidewire_node_core::cdc::snapshot::awaits_reconnect;
 use tidewire_node_core::delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_postgres::Feedback;
 use tidewire_shared::report::{Counters, PositionHint};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity};
@@ -21,7 +21,7 @@ use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
 use super::snapshot::TableStatus;
 use crate::clock::now_ms;
-use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
+use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
@@ -31,7 +31,7 @@ use crate::runtime::sink::Outgoing;
 const WAL_END_MAX_AGE_MS: i64 = 2_500;
 
 /// Writes encoded PostgreSQL changes to the sink.
-pub(crate) struct PostgresBatchWriter {
+pub(crate) struct PostgresWriter {
     progress: Progress,
     /// The source incarnation for identity headers, or `None` for the first incarnation.
     incarnation: Option<String>,
@@ -74,7 +74,7 @@ struct Pending {
     has_snapshot_rows: bool,
 }
 
-/// The inputs of [`PostgresBatchWriter::new`].
+/// The inputs of [`PostgresWriter::new`].
 pub(crate) struct PostgresWriterParts {
     pub(crate) progress: Progress,
     pub(crate) feedback: Feedback,
@@ -92,7 +92,7 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) schema_topic: Option<usize>,
 }
 
-impl PostgresBatchWriter {
+impl PostgresWriter {
     pub(crate) fn new(parts: PostgresWriterParts) -> Self {
         let start = parts.progress.durable().position();
         Self {
@@ -246,7 +246,7 @@ impl PostgresBatchWriter {
     }
 }
 
-impl BatchWriter for PostgresBatchWriter {
+impl RouteWriter for PostgresWriter {
     type Batch = Box<EncodedBatch>;
     type Position = PgPosition;
 

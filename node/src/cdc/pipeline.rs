@@ -26,11 +26,11 @@ use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::delivery::PostgresBatchWriter;
+use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::snapshot::{MergerLink, Snapshots};
 use super::state::CdcState;
-use crate::runtime::delivery::Delivery;
+use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
@@ -57,7 +57,7 @@ pub(crate) struct PostgresParts {
     pub(crate) encoding: Encoding,
     /// The interval of heartbeat records, if the task writes them.
     pub(crate) tick: Option<Duration>,
-    pub(crate) delivery: Delivery<PostgresBatchWriter>,
+    pub(crate) delivery: DeliveryThread<PostgresWriter>,
     /// Recycles encoded batches from the delivery thread to the encode stage.
     pub(crate) pool: Pool<Box<EncodedBatch>>,
     pub(crate) source_monitor: SourceMonitor,

@@ -31,7 +31,7 @@ use tidewire_postgres::{Source, Sql, Writable, catalog, slot};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::fault::for_task;
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId};
 
@@ -319,7 +319,7 @@ impl Run<'_> {
     fn result(&self, topic: &str, table: Table, tally: Option<Tally>) -> pb::Comparison {
         let reason = |(message, remedy): (&str, &str)| pb::InconclusiveReason {
             message: message.to_owned(),
-            remedy: for_task(remedy, &self.task.name),
+            remedy: Remedy::from_text(remedy).of_task(&self.task.name).into(),
         };
         let mut result = pb::Comparison {
             source: table.name.to_string(),

@@ -8,10 +8,10 @@ use std::fmt;
 use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
 use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
-    identifier,
 };
 use tidewire_node_core::cdc::publish::has_replica_identity;
 use tidewire_node_core::facts::OtherTask;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_node_core::copy::{CopyProgress, TombstoneWatch};
 use tidewire_node_core::delivery::pacing::Backlog;
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
@@ -19,7 +19,7 @@ use super::monitor::SourceIdentity;
 use super::read::Polled;
 use super::slot::PartitionSlot;
 use crate::clock::now_ms;
-use crate::runtime::delivery::{BatchOutcome, BatchWriter, Writer};
+use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::sink::Sink;
 
@@ -49,7 +49,7 @@ pub(crate) struct CopyBatch {
 }
 
 /// Writes Kafka source records to their target topics.
-pub(crate) struct CopyBatchWriter {
+pub(crate) struct CopyWriter {
     progress: CopyProgress,
     slots: Vec<PartitionSlot>,
     /// Slots that have not reached the end of their partition.
@@ -86,7 +86,7 @@ struct Pending {
     points: Vec<(usize, Vec<MapPoint>)>,
 }
 
-impl CopyBatchWriter {
+impl CopyWriter {
     pub(super) fn new(
         progress: CopyProgress,
         slots: Vec<PartitionSlot>,
@@ -97,7 +97,7 @@ impl CopyBatchWriter {
         let behind = slots.len();
         let behind_since = (behind > 0).then(Instant::now);
         let pending = Pending::default();
-        let mut batch_writer = Self {
+        let mut route_writer = Self {
             progress,
             slots,
             behind,
@@ -116,11 +116,11 @@ impl CopyBatchWriter {
             last_report: Instant::now(),
         };
         // Startup has just read the end offsets, so discard those reported earlier.
-        batch_writer.meter.update(|report| report.partitions.clear());
-        batch_writer.report_partitions();
-        batch_writer.watch_tombstones();
-        batch_writer.report_tombstones();
-        batch_writer
+        route_writer.meter.update(|report| report.partitions.clear());
+        route_writer.report_partitions();
+        route_writer.watch_tombstones();
+        route_writer.report_tombstones();
+        route_writer
     }
 
     /// Updates the tombstone watch at a limited rate, because it visits every partition.
@@ -182,7 +182,7 @@ impl CopyBatchWriter {
     }
 }
 
-impl BatchWriter for CopyBatchWriter {
+impl RouteWriter for CopyWriter {
     type Batch = CopyBatch;
     type Position = KafkaPosition;
 

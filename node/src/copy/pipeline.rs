@@ -2,18 +2,18 @@
 
 use tidewire_shared::Fault;
 
-use super::delivery::CopyBatchWriter;
+use super::delivery::CopyWriter;
 use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, Reader};
-use crate::runtime::delivery::Delivery;
+use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
 
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
     pub(crate) reader: Reader,
-    pub(crate) delivery: Delivery<CopyBatchWriter>,
+    pub(crate) delivery: DeliveryThread<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,
     pub(crate) map_keeper: MapKeeper,

@@ -15,7 +15,7 @@ use tidewire_node_core::copy::{
     adopt_cluster, check_same_targets, has_new_partitions, new_topics, source_faults, unlisted,
     verify_source,
 };
-use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, Start, Verdict};
+use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, Verdict};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId};

@@ -1,7 +1,7 @@
 //! The delivery thread, which owns the producer and decides when to commit.
 //!
 //! The task's [`Sink`] makes records durable together with the position that covers them. A
-//! [`BatchWriter`] handles the batch type of each task kind. The rules for when to begin, commit
+//! [`RouteWriter`] handles the batch type of each task kind. The rules for when to begin, commit
 //! and abort are common to all kinds and are defined here.
 
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tidewire_node_core::delivery::memory::MemoryShare;
 use tidewire_node_core::delivery::pacing::{
     Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
 };
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
@@ -30,7 +30,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Converts the batches of one kind of source into records and positions.
-pub(crate) trait BatchWriter: Send + 'static {
+pub(crate) trait RouteWriter: Send + 'static {
     /// The input batch type.
     type Batch: Send + 'static;
     /// The source position type.
@@ -92,14 +92,14 @@ pub(crate) struct BatchOutcome {
 }
 
 /// The inputs of the delivery thread.
-pub(crate) struct Delivery<C> {
-    pub(crate) batch_writer: C,
+pub(crate) struct DeliveryThread<C> {
+    pub(crate) route_writer: C,
     pub(crate) sink: Sink,
     pub(crate) kill: KillSwitch,
     pub(crate) throttle: Throttle,
 }
 
-impl<C: BatchWriter> Delivery<C> {
+impl<C: RouteWriter> DeliveryThread<C> {
     /// Runs until the pipeline stops. Any error trips the kill switch.
     pub(crate) fn run(self, mut batches: mpsc::Receiver<C::Batch>) {
         let kill = self.kill.clone();
@@ -234,14 +234,14 @@ impl Writer {
 
     fn commit(
         &mut self,
-        batch_writer: &mut impl BatchWriter,
+        route_writer: &mut impl RouteWriter,
     ) -> Result<Option<PositionHint>, Fault> {
         let (started, partitions) = (Instant::now(), self.sink.queue().partitions());
-        let Some(mut entry) = batch_writer.seal()? else {
+        let Some(mut entry) = route_writer.seal()? else {
             return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
         };
         self.sink.send_position(&entry)?;
-        if batch_writer.amend(&mut entry, &mut self.sink)? {
+        if route_writer.amend(&mut entry, &mut self.sink)? {
             self.sink.send_position(&entry)?;
         }
         let at = self.sink.commit(&entry)?;
@@ -256,14 +256,14 @@ impl Writer {
 }
 
 struct DeliveryLoop<C> {
-    batch_writer: C,
+    route_writer: C,
     writer: Writer,
     throttle: Throttle,
 }
 
-impl<C: BatchWriter> DeliveryLoop<C> {
-    fn new(delivery: Delivery<C>) -> Self {
-        let Delivery { batch_writer, sink, kill, throttle } = delivery;
+impl<C: RouteWriter> DeliveryLoop<C> {
+    fn new(delivery: DeliveryThread<C>) -> Self {
+        let DeliveryThread { route_writer, sink, kill, throttle } = delivery;
         let now = Instant::now();
         let writer = Writer {
             sink,
@@ -275,7 +275,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
             allowance: TransactionSizeLimit::default(),
             memory: memory::share(),
         };
-        Self { batch_writer, writer, throttle }
+        Self { route_writer, writer, throttle }
     }
 
     async fn serve(mut self, batches: &mut mpsc::Receiver<C::Batch>) -> Result<(), Fault> {
@@ -325,7 +325,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         if wait.is_zero() || kill.is_tripped() {
             return Ok(false);
         }
-        self.batch_writer.meter().mark_progress();
+        self.route_writer.meter().mark_progress();
         if !self.must_defer_commit()? {
             self.commit()?;
         }
@@ -342,7 +342,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         let Some(open) = &writer.open else { return Ok(None) };
         let full = writer.allowance.is_full(open.bytes);
         let since = writer.last_commit.elapsed();
-        let pace = pace(full, since, writer.timing, self.batch_writer.backlog());
+        let pace = pace(full, since, writer.timing, self.route_writer.backlog());
         let waits = pace == Pace::Commit && self.must_defer_commit()?;
         Ok(Some(if waits { Pace::Wait(IDLE_INTERVAL) } else { pace }))
     }
@@ -350,12 +350,12 @@ impl<C: BatchWriter> DeliveryLoop<C> {
     /// Returns whether the commit must wait for the rest of a source transaction. Splits that
     /// transaction if time has run out.
     fn must_defer_commit(&mut self) -> Result<bool, Fault> {
-        if !self.batch_writer.in_atomic_transaction() {
+        if !self.route_writer.in_atomic_transaction() {
             return Ok(false);
         }
         let waits = self.writer.can_stay_open()?;
         if !waits {
-            self.batch_writer.split_transaction();
+            self.route_writer.split_transaction();
         }
         Ok(waits)
     }
@@ -364,7 +364,7 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         // With slow commits, batches can arrive without an idle period for longer than the lease
         // lasts.
         self.writer.sink.check_writable()?;
-        let outcome = self.batch_writer.write_batch(batch, &mut self.writer)?;
+        let outcome = self.route_writer.write_batch(batch, &mut self.writer)?;
         self.throttle.spend(self.writer.elapsed(), outcome.bytes, outcome.rows);
         if outcome.commit_now {
             self.writer.ensure_open()?;
@@ -379,15 +379,15 @@ impl<C: BatchWriter> DeliveryLoop<C> {
         if self.writer.is_committed() {
             return Ok(());
         }
-        let at = self.writer.commit(&mut self.batch_writer)?;
+        let at = self.writer.commit(&mut self.route_writer)?;
         fault_point::reach("before_source_reply");
-        self.batch_writer.committed(at, &self.writer)
+        self.route_writer.committed(at, &self.writer)
     }
 
     /// Commits the position of an idle source when it is due.
     fn idle(&mut self) -> Result<(), Fault> {
         self.writer.sink.check_writable()?;
-        if self.batch_writer.idle(&self.writer)? {
+        if self.route_writer.idle(&self.writer)? {
             self.writer.ensure_open()?;
             self.commit()?;
         }

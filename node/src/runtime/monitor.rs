@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_kafka::{TopicIdentity, topics};
 use tidewire_node_core::delivery::obstacles::Side;
-use tidewire_node_core::delivery::takeover::PinPolicy;
+use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_shared::RetryClass;
 
 use super::kill::KillSwitch;

@@ -4,7 +4,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::delivery::{BatchWriter, Delivery};
+use super::delivery::{DeliveryThread, RouteWriter};
 use super::kill::KillSwitch;
 
 /// A handle to a running pipeline.
@@ -25,8 +25,8 @@ impl Pipeline {
 }
 
 /// Spawns the delivery thread. The returned receiver resolves when it exits.
-pub(crate) fn spawn_delivery<C: BatchWriter>(
-    delivery: Delivery<C>,
+pub(crate) fn spawn_delivery<C: RouteWriter>(
+    delivery: DeliveryThread<C>,
     batches: mpsc::Receiver<C::Batch>,
 ) -> Result<oneshot::Receiver<()>, Fault> {
     let (done, delivery_done) = oneshot::channel();

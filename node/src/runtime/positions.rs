@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_kafka::positions::catalog_key;
 use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
-use tidewire_node_core::delivery::takeover::{PositionEntry, SourcePosition, TopicPin};
+use tidewire_node_core::delivery::startup::{PositionEntry, SourcePosition, TopicPin};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;

@@ -10,7 +10,7 @@ mod leased;
 use std::time::Duration;
 
 use tidewire_kafka::{Batch, QueueStatus, Record, Sent};
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 

@@ -13,7 +13,7 @@ use tidewire_kafka::{
     EndReport, Idempotence, PlainProducer, PositionRead, Positions, Settings, TopicIdentity,
     Transactional, TransactionalProducer, positions,
 };
-use tidewire_node_core::delivery::takeover::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
+use tidewire_node_core::delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_proto::node::v1::Rewound;
 use tidewire_proto::position::v1 as pb;

@@ -1,15 +1,15 @@
-//! Drives a shard's startup sequence: executes each step that [`Takeover`] requests and feeds the
+//! Drives a shard's startup sequence: executes each step that [`FencedStartup`] requests and feeds the
 //! result back.
 //!
-//! `tidewire_node_core::delivery::takeover` defines the sequence and explains why it is safe.
+//! `tidewire_node_core::delivery::startup` defines the sequence and explains why it is safe.
 //! Each route implements the steps through [`RouteStartup`].
 
 use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
-use tidewire_node_core::delivery::leased::LeasedStart;
-use tidewire_node_core::delivery::takeover::{
-    Fact, Ownership, PriorProgress, Step, Stop, Takeover,
+use tidewire_node_core::delivery::leased::LeasedStartup;
+use tidewire_node_core::delivery::startup::{
+    Fact, FencedStartup, Ownership, PriorProgress, Step, Stop,
 };
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::spec::Delivery;
@@ -93,8 +93,8 @@ type InitialState<P> = (StartupSequence<P>, Step<P>);
 
 /// The startup state machine for the task's delivery mode.
 enum StartupSequence<P> {
-    Fenced(Takeover<P>),
-    Leased(LeasedStart<P>),
+    Fenced(FencedStartup<P>),
+    Leased(LeasedStartup<P>),
 }
 
 impl<P: StoredPosition> StartupSequence<P> {
@@ -168,7 +168,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             Delivery::ExactlyOnce => {
                 let hint = meter.report().position.or(assignment.hint);
                 let remembered = hint.map_or(PriorProgress::Nothing, PriorProgress::Position);
-                let begin = if is_retry { Takeover::retry } else { Takeover::begin };
+                let begin = if is_retry { FencedStartup::retry } else { FencedStartup::begin };
                 let (sequence, step) = begin(shard, epoch, remembered, policy);
                 Ok((StartupSequence::Fenced(sequence), step))
             }
@@ -179,7 +179,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 if let Some(stored) = &stored {
                     self.route.set_position(&stored.position);
                 }
-                let (sequence, step) = LeasedStart::begin(shard, epoch, stored, policy);
+                let (sequence, step) = LeasedStartup::begin(shard, epoch, stored, policy);
                 Ok((StartupSequence::Leased(sequence), step))
             }
         }
@@ -324,7 +324,7 @@ pub(crate) fn build(
 
 #[cfg(test)]
 mod tests {
-    use tidewire_node_core::delivery::takeover::{PinPolicy, PositionEntry};
+    use tidewire_node_core::delivery::startup::{PinPolicy, PositionEntry};
     use tidewire_shared::spec::TopicChange;
     use tidewire_shared::{Lsn, PgPosition, ShardId};
 
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn fencing_restarts_exactly_once_startup() {
         let (sequence, _) =
-            Takeover::<PgPosition>::begin(shard(), Epoch(3), PriorProgress::Nothing, POLICY);
+            FencedStartup::<PgPosition>::begin(shard(), Epoch(3), PriorProgress::Nothing, POLICY);
         let mut sequence = StartupSequence::Fenced(sequence);
         let fact = sequence.on_failure(fence());
         assert_eq!(sequence.step(fact), Step::ConfirmOwnership);
@@ -372,7 +372,7 @@ mod tests {
             position,
             topics: Vec::new(),
         };
-        let (sequence, _) = LeasedStart::begin(shard(), Epoch(3), Some(stored), POLICY);
+        let (sequence, _) = LeasedStartup::begin(shard(), Epoch(3), Some(stored), POLICY);
         let mut sequence = StartupSequence::Leased(sequence);
         let current = Fact::Ownership(Ownership::Current);
         let _topics = sequence.step(current);

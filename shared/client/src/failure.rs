@@ -5,7 +5,7 @@ use std::fmt::Display;
 use serde::Serialize;
 use serde_json::json;
 use tidewire_proto::convert::{ConvertError, detail_of};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, Remedy};
 use tonic::{Code, Status};
 
 /// Exit codes. The doc comments appear in docs/reference/cli.md.
@@ -44,7 +44,7 @@ pub struct Failure {
     /// The cause, as a sentence fragment.
     pub message: String,
     /// How to fix the problem.
-    pub remedy: String,
+    pub remedy: Remedy,
     /// Further lines and problems.
     #[serde(skip)]
     pub details: Box<Details>,
@@ -65,7 +65,7 @@ pub struct Cause {
     /// What is wrong.
     pub message: String,
     /// How to fix it.
-    pub remedy: String,
+    pub remedy: Remedy,
 }
 
 impl Failure {
@@ -76,7 +76,7 @@ impl Failure {
             code: code.to_owned(),
             object: object.into(),
             message: message.to_string(),
-            remedy: String::new(),
+            remedy: Remedy::default(),
             details: Box::default(),
         }
     }
@@ -118,7 +118,7 @@ impl Failure {
 
     /// Sets the remedy.
     #[must_use]
-    pub fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    pub fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         self.remedy = remedy.into();
         self
     }
@@ -143,7 +143,8 @@ impl Failure {
             _ => exit,
         };
         let object = if detail.object.is_empty() { object } else { &detail.object };
-        Self::new(exit, &detail.code, object, detail.message).remedy(detail.remedy)
+        Self::new(exit, &detail.code, object, detail.message)
+            .remedy(Remedy::from_text(detail.remedy))
     }
 
     /// Returns the JSON form.
@@ -161,12 +162,13 @@ impl Failure {
         if !problems.is_empty() {
             return problems.iter().map(Self::lines).collect::<Vec<_>>().join("\n");
         }
-        let remedy = if self.remedy.is_empty() { "try again later" } else { &self.remedy };
-        let own = [Cause { message: self.message.clone(), remedy: remedy.to_owned() }];
+        let remedy =
+            if self.remedy.is_empty() { "try again later".into() } else { self.remedy.clone() };
+        let own = [Cause { message: self.message.clone(), remedy }];
         let mut text = format!("error: {} ({})", self.object, self.code.replace('_', " "));
         for cause in if causes.is_empty() { own.as_slice() } else { causes } {
             let [why, fix] =
-                [&cause.message, &cause.remedy].map(|it| it.replace('\n', "\n       "));
+                [&cause.message, cause.remedy.text()].map(|it| it.replace('\n', "\n       "));
             text.push_str(&format!("\n  why: {why}\n  do:  {fix}"));
         }
         text
@@ -249,7 +251,7 @@ mod tests {
             assert_eq!(failure.object, "task orders");
         }
         let bare = Failure::from_status(&Status::aborted("elsewhere"), "task orders");
-        assert_eq!(bare.remedy, RETRY_REMEDY);
+        assert_eq!(bare.remedy.text(), RETRY_REMEDY);
     }
 
     #[test]

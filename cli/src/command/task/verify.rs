@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
-use tidewire_shared::table_report::shell_word;
+use tidewire_shared::remedy::shell_word;
 
 use crate::args::verify::VerifyArgs;
 use crate::output::verify::{Verdict, VerificationView};

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::table_report::shell_word;
 use tidewire_shared::{Drift, Fault, Phase, SnapshotProgress, TableReport, TableState};
 
 use super::{TaskView, fault_lines};

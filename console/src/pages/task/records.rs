@@ -9,8 +9,8 @@ use tidewire_client::{Admin, Failure};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};
 use tidewire_shared::TableReport;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::Outbox;
-use tidewire_shared::table_report::shell_word;
 
 use super::Header;
 use crate::context::{Context, Page};

@@ -117,7 +117,11 @@ fn restore_task(
         }
         task.failure = Some(Failure { fault, shard, node, quarantined: false, at_ms });
     }
-    Some(RestoreNotice { task: task.name().clone(), message: fault.message, remedy: fault.remedy })
+    Some(RestoreNotice {
+        task: task.name().clone(),
+        message: fault.message,
+        remedy: fault.remedy.into(),
+    })
 }
 
 /// Returns the message and remedy for a task whose position records cannot show that it may continue.

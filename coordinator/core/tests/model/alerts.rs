@@ -194,7 +194,7 @@ fn failed_rule_fires_for_a_table_that_cannot_be_published() {
     assert_eq!(fixture.kinds(), ["fired"]);
     let fault = fixture.messages()[0].seen.clone().and_then(|it| it.fault).expect("an error");
     let expected = "table public.backup: role tidewire: is blocked (3 tables have errors)";
-    assert_eq!((fault.to_string().as_str(), fault.remedy.as_str()), (expected, "repair task-0"));
+    assert_eq!((fault.to_string().as_str(), fault.remedy.text()), (expected, "repair task-0"));
     fixture.cluster.tables.pop();
     fixture.run_seconds(30);
     assert_eq!(fixture.kinds(), ["fired", "resolved"]);
@@ -340,7 +340,7 @@ fn precheck_alert_lists_failed_items() {
         result: CheckResult::Fail,
         found: String::new(),
         message: String::new(),
-        remedy: format!("repair {name}"),
+        remedy: format!("repair {name}").into(),
         overridable: false,
         setting: None,
         waiver: None,

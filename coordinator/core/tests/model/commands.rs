@@ -52,7 +52,7 @@ fn precheck_report(name: &str, passes: bool) -> PrecheckReport {
         result: if passes { CheckResult::Pass } else { CheckResult::Fail },
         found: String::new(),
         message: String::new(),
-        remedy: String::new(),
+        remedy: Default::default(),
         overridable: false,
         setting: None,
         waiver: None,

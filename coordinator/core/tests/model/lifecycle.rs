@@ -55,7 +55,7 @@ impl Cluster {
             result,
             found: String::new(),
             message: String::new(),
-            remedy: String::new(),
+            remedy: Default::default(),
             overridable: false,
             setting: None,
             waiver: None,

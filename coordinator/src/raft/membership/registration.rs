@@ -90,7 +90,8 @@ impl Handle {
                 }
                 Err(status) if status.code() == Code::AlreadyExists => {
                     let detail = detail_of(&status).unwrap_or_default();
-                    return fault(FaultKind::Configuration, detail.message).remedy(detail.remedy);
+                    return fault(FaultKind::Configuration, detail.message)
+                        .remedy(tidewire_shared::Remedy::from_text(detail.remedy));
                 }
                 Err(status) if moved && outage.fail(clock::mono_ms()).is_some() => tracing::warn!(
                     address,

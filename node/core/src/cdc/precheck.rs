@@ -4,7 +4,6 @@ mod child_tables;
 mod columns;
 mod earlier_position;
 mod environment;
-mod identifier;
 mod publication;
 mod records;
 mod selection;
@@ -17,7 +16,6 @@ mod topics;
 
 pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
-pub use identifier::{identifier, qualified};
 pub use publication::SHIFTED_COLUMNS_WARNING;
 pub use snapshot::read_remedy;
 pub use source::{SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old};

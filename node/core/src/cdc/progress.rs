@@ -14,7 +14,7 @@ use tidewire_shared::{
 };
 
 use super::reconnect::StreamParams;
-use crate::delivery::takeover::{PositionEntry, TopicPin};
+use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// An idle position is persisted once this much time has passed since the last position record.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);

@@ -378,7 +378,7 @@ pub fn filter_hash(table: &PublishTable) -> u32 {
     if table.columns.is_none() && table.row_filter.is_none() {
         return 0;
     }
-    crate::cdc::encode::partition::murmur2(text.as_bytes())
+    crate::cdc::encode::hash::murmur2(text.as_bytes())
 }
 
 /// Returns the recorded OIDs of explicitly named, previously published tables whose names no longer

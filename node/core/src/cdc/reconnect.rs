@@ -20,12 +20,12 @@ use tidewire_shared::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, WalRewindTarget};
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
-use super::precheck::identifier;
 use super::publish::{PublicationPlan, PublishTable};
 use super::rewind::rewind_remedy;
+use crate::cdc::identifier::identifier;
 use crate::cdc::publish::{operation_names, unpublished};
 use crate::cdc::rewind::skip_remedy;
-use crate::delivery::takeover::{SourcePosition, Verdict};
+use crate::delivery::startup::{SourcePosition, Verdict};
 
 /// The expected and actual state of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,12 +17,12 @@ use tidewire_shared::spec::{ColumnChoice, Mask, ObjectRule, Operations, Rename, 
 use tidewire_shared::{Fault, FaultKind};
 
 use super::decode::Selection;
-use super::decode::pgoutput::RelationMessage;
 use super::facts::{TableFacts, UniqueKey};
 use super::filter::Condition;
 use super::objects::{self, ListedTable, ResolvedTable};
+use super::pgoutput::RelationMessage;
 use super::transform::{self, ColumnMask, OutboxRoute};
-use crate::cdc::precheck::qualified;
+use crate::cdc::identifier::qualified;
 
 /// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
 /// cannot see it in the source, so it is never a record key.

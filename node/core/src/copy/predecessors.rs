@@ -10,7 +10,7 @@ use tidewire_shared::{Clearing, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout, shard_of};
 use super::resume::clusters_differ;
-use crate::delivery::takeover::{PositionEntry, TopicPin};
+use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// A shard's latest position record, or `None` if the shard never started.
 pub type LastPosition = Option<PositionEntry<KafkaPosition>>;

@@ -7,7 +7,7 @@ use tidewire_shared::{Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition}
 
 use super::layout::Layout;
 use super::resume::SourcePartition;
-use crate::delivery::takeover::{PositionEntry, TopicPin};
+use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// The progress of one shard under one owner.
 #[derive(Clone, Debug, PartialEq, Eq)]

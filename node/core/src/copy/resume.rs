@@ -4,7 +4,7 @@
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicPosition};
 
 use super::layout::{CopiedPartition, Layout};
-use crate::delivery::takeover::{SourcePosition, Verdict};
+use crate::delivery::startup::{SourcePosition, Verdict};
 use crate::facts::topic_ids_differ;
 
 /// Current offsets of a source partition.

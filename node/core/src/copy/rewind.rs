@@ -15,7 +15,7 @@ use tidewire_shared::{
 use super::offset_map::move_source;
 use super::resume::{PartitionFacts, check_same_cluster, clusters_differ};
 use super::rule_of;
-use crate::delivery::takeover::PositionEntry;
+use crate::delivery::startup::PositionEntry;
 use crate::facts::topic_ids_differ;
 
 /// A partition selected by a rewind target, with its current state at the source.
@@ -256,7 +256,7 @@ mod tests {
     use tidewire_shared::spec::NamePattern;
 
     use super::*;
-    use crate::delivery::takeover::TopicPin;
+    use crate::delivery::startup::TopicPin;
 
     const OLD: (i64, i64) = (1, 1);
 

@@ -2,7 +2,7 @@ use tidewire_shared::spec::{ExistingData, KafkaStart, NamePattern, StartOffset, 
 use tidewire_shared::{Clearing, Epoch, FaultKind, KafkaPosition};
 
 use super::*;
-use crate::delivery::takeover::{PositionEntry, Verdict};
+use crate::delivery::startup::{PositionEntry, Verdict};
 
 fn topic(name: &str, partitions: u32) -> SourceTopic {
     SourceTopic { name: name.to_owned(), id: (1, 2), partitions, replicas: 1 }

@@ -8,14 +8,14 @@
 //! ```
 //!
 //! Producers are not fenced, so only leases prevent two owners from writing concurrently
-//! (docs/concepts/delivery.md). The steps and facts are shared with [`crate::delivery::takeover`], so that one driver
+//! (docs/concepts/delivery.md). The steps and facts are shared with [`crate::delivery::startup`], so that one driver
 //! runs both sequences; a checkpoint replaces the claim. The first checkpoint, and any that adds
 //! partitions, is stored before records are written or deleted. The next owner resumes from it, and
 //! a stale owner cannot store one under its old epoch.
 
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
 
-use super::takeover::{
+use super::startup::{
     Fact, Ownership, PinPolicy, PositionEntry, SourcePosition, Start, Step, Stop, TopicPin,
     Verdict, check_pins, inherit_pins,
 };
@@ -23,7 +23,7 @@ use super::transaction::EndVerdict;
 
 /// State machine for one shard startup, from `ConfirmOwnership` to `Stream`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct LeasedStart<P> {
+pub struct LeasedStartup<P> {
     shard: ShardId,
     epoch: Epoch,
     policy: PinPolicy,
@@ -44,7 +44,7 @@ enum State<P> {
     Stopped,
 }
 
-impl<P: SourcePosition> LeasedStart<P> {
+impl<P: SourcePosition> LeasedStartup<P> {
     /// Creates the state machine and returns its first step. `checkpoint` is the latest known
     /// position, or `None` on the first start.
     #[must_use]
@@ -158,7 +158,7 @@ mod tests {
     use tidewire_shared::PgPosition;
 
     use super::*;
-    use crate::delivery::takeover::tests::{PARAMS, STOP, position, shard};
+    use crate::delivery::startup::tests::{PARAMS, STOP, position, shard};
 
     fn entry(serial: u64) -> PositionEntry<PgPosition> {
         let position = position(100);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     fn run_steps(
-        start: &mut LeasedStart<PgPosition>,
+        start: &mut LeasedStartup<PgPosition>,
         facts: Vec<Fact<PgPosition>>,
     ) -> Vec<Step<PgPosition>> {
         facts.into_iter().map(|fact| start.step(fact)).collect()
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn resume_from_checkpoint_skips_source_preparation() {
-        let (mut start, first) = LeasedStart::begin(shard(), Epoch(2), Some(entry(9)), STOP);
+        let (mut start, first) = LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP);
         assert_eq!(first, Step::ConfirmOwnership);
         let current = Fact::Ownership(Ownership::Current);
         let facts =
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn first_start_prepares_source_and_stores_a_checkpoint() {
-        let (mut start, _) = LeasedStart::begin(shard(), Epoch(1), None, STOP);
+        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), None, STOP);
         let facts = vec![
             Fact::Ownership(Ownership::Unreachable),
             Fact::Ownership(Ownership::Current),
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn new_partition_offsets_are_stored_before_writing() {
-        let (mut start, _) = LeasedStart::begin(shard(), Epoch(2), Some(entry(9)), STOP);
+        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP);
         let _topics = start.step(Fact::Ownership(Ownership::Current));
         let step = start.step(Fact::PartitionsAdded(Vec::new(), position(120)));
         let stored = PositionEntry { epoch: Epoch(2), position: position(120), ..entry(10) };
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn ownership_is_confirmed_before_any_other_step() {
-        let (mut start, _) = LeasedStart::begin(shard(), Epoch(1), Some(entry(3)), STOP);
+        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), Some(entry(3)), STOP);
         let step = start.step(Fact::Ownership(Ownership::Superseded(Epoch(4))));
         assert_eq!(step, Step::Stop(Stop::NotOwner(Epoch(4))));
         assert!(matches!(start.step(Fact::SourceTaken), Step::Stop(Stop::Fault(_))));

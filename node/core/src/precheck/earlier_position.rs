@@ -10,7 +10,7 @@ use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, ShardId};
 
 use super::{Finding, TopicId};
-use crate::delivery::takeover::TopicPin;
+use crate::delivery::startup::TopicPin;
 use crate::facts::topic_ids_differ;
 
 pub(crate) const ITEM: &str = "earlier_position";

@@ -4,7 +4,7 @@
 use tidewire_shared::Fault;
 
 use super::Finding;
-use crate::delivery::takeover::LOST_POSITIONS_REMEDY;
+use crate::delivery::startup::LOST_POSITIONS_REMEDY;
 use crate::facts::{Release, TopicFacts, topic_ids_differ};
 
 /// A Kafka topic ID as two 64-bit halves; (0, 0) if unknown.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
 use tidewire_node_core::cdc::reconnect::StreamParams;
-use tidewire_node_core::delivery::takeover::{
-    Fact, PinPolicy, PositionEntry, PriorProgress, Start, Step, Takeover,
+use tidewire_node_core::delivery::startup::{
+    Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step,
 };
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId};
@@ -45,7 +45,7 @@ pub(crate) enum NextStep {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Run {
     pub(crate) epoch: u64,
-    pub(crate) takeover: Takeover<PgPosition>,
+    pub(crate) startup: FencedStartup<PgPosition>,
     /// Whether this owner's producer has not been fenced.
     pub(crate) current: bool,
     pub(crate) next_step: NextStep,
@@ -54,8 +54,9 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn begin(epoch: u64) -> Self {
         let policy = PinPolicy::Keyed(TopicChange::Stop);
-        let (takeover, _) = Takeover::begin(shard(), Epoch(epoch), PriorProgress::Nothing, policy);
-        Self { epoch, takeover, current: false, next_step: NextStep::InitProducer }
+        let (startup, _) =
+            FencedStartup::begin(shard(), Epoch(epoch), PriorProgress::Nothing, policy);
+        Self { epoch, startup, current: false, next_step: NextStep::InitProducer }
     }
 
     /// Passes `fact` to the startup state machine and immediately completes steps that affect no
@@ -63,7 +64,7 @@ impl Run {
     pub(crate) fn advance(mut self, fact: Fact<PgPosition>, history: History) -> Option<Self> {
         let mut fact = fact;
         loop {
-            self.next_step = match self.takeover.step(fact) {
+            self.next_step = match self.startup.step(fact) {
                 Step::InitProducer => NextStep::InitProducer,
                 Step::ReadPositions { .. } => NextStep::FindEnd,
                 Step::ConfirmOwnership => NextStep::Confirm,

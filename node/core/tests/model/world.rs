@@ -10,8 +10,8 @@ use tidewire_node_core::cdc::reconnect::{
     ExpectedPublication, ExpectedSlot, Fingerprint, FirstSlot, ResumeCheck, SlotOrigin,
     StreamParams, first_position,
 };
-use tidewire_node_core::delivery::takeover::Verdict;
-use tidewire_node_core::delivery::takeover::{Fact, Ownership};
+use tidewire_node_core::delivery::startup::Verdict;
+use tidewire_node_core::delivery::startup::{Fact, Ownership};
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition};

@@ -17,7 +17,7 @@ use crate::stream::{
 use serde_json::{Value, json};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::partition::{JavaHash, of_java_hash, of_record_key};
+use tidewire_node_core::cdc::encode::hash::{JavaHash, of_java_hash, of_record_key};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
 use tidewire_node_core::cdc::schema::TaskTables;

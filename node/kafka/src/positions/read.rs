@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::delivery::takeover::LOST_POSITIONS_REMEDY;
+use tidewire_node_core::delivery::startup::LOST_POSITIONS_REMEDY;
 use tidewire_node_core::facts::{TopicFacts, topic_ids_differ};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint};

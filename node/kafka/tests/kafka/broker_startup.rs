@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidewire_kafka::TopicIdentity;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::delivery::takeover::PinPolicy;
+use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_shared::RetryClass;
 use tidewire_shared::spec::TopicChange;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};

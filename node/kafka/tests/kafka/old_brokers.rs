@@ -2,7 +2,7 @@
 
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
-use tidewire_node_core::delivery::takeover::PinPolicy;
+use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::ByteSize;
 use tidewire_shared::precheck::CheckResult;

@@ -205,7 +205,7 @@ fn transactions_require_a_sufficient_max_timeout() {
     let settings = crate::broker::settings(&short_timeout);
     let mut producer = TransactionalProducer::create(&settings, "id").expect("producer");
     let fault = producer.init(REQUEST_TIMEOUT).expect_err("refused");
-    assert_eq!((fault.kind, fault.remedy.as_str()), (FaultKind::Configuration, remedy));
+    assert_eq!((fault.kind, fault.remedy.text()), (FaultKind::Configuration, remedy));
     spec.delivery = Delivery::AtLeastOnce;
     assert_eq!(non_passing(&spec), [], "at_least_once uses no transactions");
 }

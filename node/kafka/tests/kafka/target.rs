@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{Identity, Topics};
 use tidewire_kafka::{Settings, TopicIdentity, Transactional as _, precheck};
-use tidewire_node_core::delivery::takeover::PinPolicy;
+use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_shared::FaultKind;
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::TopicChange;

@@ -350,7 +350,7 @@ async fn exhausted_limits_name_the_setting() {
         ("wal_senders", full, raise("max_wal_senders")),
     ];
     let expected =
-        expected.map(|(name, found, remedy)| (name.into(), Fail, found.to_owned(), remedy));
+        expected.map(|(name, found, remedy)| (name.into(), Fail, found.to_owned(), remedy.into()));
     assert_eq!(facts, expected);
     let full = source.replicate().await.expect_err("the only WAL sender is in use");
     assert_eq!(full.kind, FaultKind::SourceBusy, "must be retryable: {full}");

@@ -2,9 +2,8 @@
 //! UPDATE and DELETE would fail.
 
 use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::precheck::{
-    identifier, missing_privileges, qualified, replica_identity_remedy,
-};
+use tidewire_node_core::cdc::identifier::{identifier, qualified};
+use tidewire_node_core::cdc::precheck::{missing_privileges, replica_identity_remedy};
 use tidewire_node_core::cdc::publish::{self, PublishTable};
 use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_postgres::{Sql, catalog, precheck, server, snapshot};

@@ -9,7 +9,7 @@ use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodeConte
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::{Roster, StatusBoard};
-use tidewire_node_core::delivery::takeover::Start;
+use tidewire_node_core::delivery::startup::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_registry::Registry;
@@ -21,13 +21,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::policy;
 use super::source::OpenStream;
 use crate::cdc::dead_letters::DeadLetterReporter;
-use crate::cdc::delivery::{PostgresBatchWriter, PostgresWriterParts};
+use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
 use crate::cdc::pipeline::{Encoding, PostgresParts};
 use crate::cdc::snapshot::{Snapshots, TableStatus};
 use crate::cdc::state::{CdcState, Neighbours};
 use crate::lease::Lease;
-use crate::runtime::delivery::Delivery as Deliver;
+use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::pool::Pool;
@@ -98,8 +98,8 @@ impl PipelineBuilder<'_> {
             target_monitor_guard,
             heartbeat,
             pool: pool.clone(),
-            delivery: Deliver {
-                batch_writer: PostgresBatchWriter::new(PostgresWriterParts {
+            delivery: DeliveryThread {
+                route_writer: PostgresWriter::new(PostgresWriterParts {
                     progress,
                     feedback,
                     stream_lsn,

@@ -11,7 +11,7 @@ use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::publication_mark::PublicationSnapshot;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
 use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, intact};
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_postgres::{Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::{Delivery, PostgresTask};

@@ -13,7 +13,7 @@ use tidewire_node_core::cdc::reconnect::{
 };
 use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::{Roster, loses_changes_of_open_writers};
-use tidewire_node_core::delivery::takeover::{Fact, Start};
+use tidewire_node_core::delivery::startup::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, Source, Sql, StreamReader, Writable, catalog, heartbeat,
     publication, server, slot,

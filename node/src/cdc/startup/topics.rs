@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::schema::TaskTables;
-use tidewire_node_core::delivery::takeover::TopicPin;
+use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{PostgresTask, TopicChange};
 use tidewire_shared::{Fault, FaultKind, RetryClass, topic_name};

@@ -11,7 +11,7 @@ use tidewire_node_core::copy::pass_through::PassedBatch;
 use tidewire_node_core::record_batch::{BatchError, BatchRecord};
 use tidewire_shared::{Fault, PartitionPosition};
 
-use super::{CopyBatchWriter, unknown_slot};
+use super::{CopyWriter, unknown_slot};
 use crate::copy::admission::Decision;
 use crate::runtime::delivery::{BatchOutcome, Writer};
 use crate::runtime::sink::Outgoing;
@@ -22,7 +22,7 @@ const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 /// How long to wait for the brokers to accept or reject a record that may be too large.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl CopyBatchWriter {
+impl CopyWriter {
     /// Copies what librdkafka has fetched, up to a record that stops the pipeline.
     pub(super) fn copy_records(
         &mut self,

@@ -12,19 +12,17 @@ use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
 use tidewire_node_core::copy::{
     CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
 };
-use tidewire_node_core::delivery::takeover::{PinPolicy, Start};
+use tidewire_node_core::delivery::startup::{PinPolicy, Start};
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_node_core::record_batch::Codec;
-use tidewire_shared::spec::{
-    BadCopyRecord, Compression, Delivery as DeliveryMode, KafkaTask, Limits,
-};
+use tidewire_shared::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
 use tidewire_shared::{ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold};
 
 use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
 use crate::copy::clients::{Clients, ClusterClient};
-use crate::copy::delivery::{Checks, CopyBatchWriter};
+use crate::copy::delivery::{Checks, CopyWriter};
 use crate::copy::groups::sync::GroupSync;
 use crate::copy::map_keeper::{MapKeeper, RecentMaps};
 use crate::copy::maps::{Maps, Resumed, open_maps};
@@ -37,7 +35,7 @@ use crate::copy::state::CopyState;
 use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::data_path::PathChoice;
-use crate::runtime::delivery::Delivery;
+use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, blocking, step_out_of_order};
@@ -90,8 +88,7 @@ impl PipelineBuilder<'_> {
             checks.admission.topics.len()
         ));
         let unread = self.unread_partitions();
-        let batch_writer =
-            CopyBatchWriter::new(progress, slots, unread, checks, self.meter.clone());
+        let route_writer = CopyWriter::new(progress, slots, unread, checks, self.meter.clone());
         let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
         let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
         let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
@@ -104,8 +101,8 @@ impl PipelineBuilder<'_> {
                 meter: self.meter.clone(),
                 kill: kill.clone(),
             },
-            delivery: Delivery {
-                batch_writer,
+            delivery: DeliveryThread {
+                route_writer,
                 sink,
                 kill: kill.clone(),
                 throttle: Throttle::new(&self.task.limits, self.layout.active_shards()),
@@ -261,10 +258,8 @@ impl PipelineBuilder<'_> {
             topics.iter().enumerate().map(|(number, it)| (it.name.as_str(), number)).collect();
         let slots = maps.iter().zip(&self.facts).map(|(((topic, partition), mapped), facts)| {
             let target = numbers.get(mapped.target_topic.as_str()).ok_or_else(step_out_of_order)?;
-            let recorder = MapRecorder::new(
-                mapped.map.clone(),
-                self.task.delivery == DeliveryMode::ExactlyOnce,
-            );
+            let recorder =
+                MapRecorder::new(mapped.map.clone(), self.task.delivery == Delivery::ExactlyOnce);
             Ok(PartitionSlot::new(topic, *partition, *target, facts.high, recorder))
         });
         slots.collect()

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
-use tidewire_node_core::delivery::takeover::{Fact, PinPolicy, PositionEntry, inherit_pins};
+use tidewire_node_core::delivery::startup::{Fact, PinPolicy, PositionEntry, inherit_pins};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{NewTopic, Topics};
 use tidewire_node_core::copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
-use tidewire_node_core::delivery::takeover::TopicPin;
+use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tidewire_kafka::PlainProducer;
-use tidewire_node_core::delivery::takeover::PositionEntry;
+use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName};
 

@@ -90,7 +90,7 @@ pub(super) fn precheck() -> impl Strategy<Value = PrecheckReport> {
             result,
             found,
             message,
-            remedy,
+            remedy: remedy.into(),
             overridable,
             setting: None,
             waiver,

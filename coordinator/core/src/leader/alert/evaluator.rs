@@ -35,7 +35,7 @@ impl From<Facts> for TaskObservation {
 fn truncated(fault: Fault) -> Fault {
     let truncate = |text: String| text.chars().take(TEXT_MAX).collect::<String>();
     let Fault { kind, object, message, remedy, .. } = fault;
-    Fault::new(kind, truncate(object), truncate(message)).remedy(truncate(remedy))
+    Fault::new(kind, truncate(object), truncate(message)).remedy(truncate(remedy.into()))
 }
 
 /// The phase of an alert.

@@ -2,8 +2,7 @@
 //!
 //! A node describes only the repair, because it reports the same errors while it is still retrying.
 
-use tidewire_shared::fault::AFTER_RESUME;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Task;
 
@@ -12,18 +11,16 @@ impl Task {
     #[must_use]
     pub fn explained_fault(&self) -> Option<Fault> {
         let fault = self.fault()?;
-        let resume = format!("`tidewire task resume {}`", self.name());
-        let repair_len = fault.remedy.find(AFTER_RESUME).unwrap_or(fault.remedy.len());
-        let (repair, later) = fault.remedy.split_at(repair_len);
-        let remedy = match repair {
-            _ if self.is_rewound() => {
-                format!("the task was rewound after this error; run {resume}")
-            }
+        let command = format!("tidewire task resume {}", self.name());
+        let remedy = if self.is_rewound() {
+            Remedy::run("resume the task, which was rewound after this error", command)
+                .then(fault.remedy.after_resume())
+        } else if fault.kind == FaultKind::TargetHistory {
             // A task cannot resume without its positions.
-            repair if fault.kind == FaultKind::TargetHistory => repair.to_owned(),
-            "" => resume,
-            repair => format!("{}; then {resume}", repair.trim_end_matches(';')),
+            fault.remedy.clone()
+        } else {
+            fault.remedy.clone().then(Remedy::run("resume the task", command))
         };
-        Some(fault.clone().remedy(remedy + later))
+        Some(fault.clone().remedy(remedy))
     }
 }

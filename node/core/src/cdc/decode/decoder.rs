@@ -14,8 +14,8 @@ use tidewire_shared::Lsn;
 use tidewire_shared::position::InTransaction;
 
 use super::frames::{self, Frame, Next};
-use super::pgoutput::{self, Message, RelationMessage};
 use super::relations::Relations;
+use crate::cdc::pgoutput::{self, Message, RelationMessage};
 
 use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;

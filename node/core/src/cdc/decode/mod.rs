@@ -1,6 +1,6 @@
 //! Decodes the replication stream into a [`ChangeBatch`](crate::cdc::batch::ChangeBatch).
 //!
-//! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`] parses each logical
+//! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`](super::pgoutput) parses each logical
 //! message. [`Decoder`] tracks the state between messages: relations, the open transaction and
 //! sequence numbers.
 
@@ -9,7 +9,6 @@ mod decoder;
 mod error;
 pub mod frames;
 mod options;
-pub mod pgoutput;
 mod relations;
 mod rows;
 mod selection;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Catalog, Lsn};
 
-use super::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use super::rows::Images;
 use super::selection::renamed_exclusion;
 use super::{DecodeError, Options, Selection};
@@ -14,6 +13,7 @@ use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{ColumnKind, Operation};
 use crate::cdc::data_type::{LogicalType, money};
 use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use crate::cdc::schema::keys::{KeyEvidence, Keys, precedes};
 use crate::cdc::schema::types::Types;
 use crate::cdc::schema::{Relation, StreamType, TableMatch, TableRule, TaskTables};

@@ -3,11 +3,11 @@
 use tidewire_shared::spec::Operations;
 
 use super::Charset;
-use super::pgoutput::{Rows, TupleColumn, TupleKind};
 use super::relations::IncludedTable;
 use super::selection::Selection;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
+use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
 use crate::cdc::schema::RelationColumn;
 
 /// The locations in a batch of one row message's images.

@@ -4,11 +4,11 @@
 //! delete if only its old row matches.
 //! <https://www.postgresql.org/docs/current/logical-replication-row-filter.html>
 
-use super::pgoutput::RelationMessage;
 use super::rows::Images;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, OldRow, Operation, RowDefect};
 use crate::cdc::filter::{BoundCondition, Condition, FilterColumn};
+use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::schema::{RelationColumn, TableRule};
 
 /// The column selection and row filter of one table.

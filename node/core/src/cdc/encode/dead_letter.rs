@@ -6,7 +6,7 @@ use tidewire_shared::spec::RecordKey;
 use super::columns::Columns;
 use super::partitioner::{Partitioner, key_hash};
 use super::row::Row;
-use super::{EncodedBatch, Record, columns, json, partition, text};
+use super::{EncodedBatch, Record, columns, hash, json, text};
 
 /// Bytes reserved in each record for JSON punctuation, field names and numbers.
 const ENVELOPE_BYTES: usize = 512;
@@ -69,7 +69,7 @@ impl DeadLetterWriter {
             out.max_record_bytes = out.max_record_bytes.max(out.buf.len() - start);
             out.records.push(Record {
                 topic: self.destination.topic,
-                partition: partition::of_java_hash(hash, self.partitions),
+                partition: hash::of_java_hash(hash, self.partitions),
                 key: key.is_some().then_some(start..value),
                 value: value..out.buf.len(),
                 identity: rejected.identity(),

@@ -3,7 +3,7 @@
 
 use tidewire_shared::spec::{PartitionPolicy, RecordKey};
 
-use super::partition::{self, JavaHash};
+use super::hash::{self, JavaHash};
 use crate::cdc::batch::Image;
 use crate::cdc::change::{OldRow, Value};
 use crate::cdc::schema::Relation;
@@ -38,13 +38,11 @@ impl Partitioner {
             (PartitionPolicy::ByPrimaryKey, _) if relation.partition_columns.is_empty() => Ok(0),
             (PartitionPolicy::ByPrimaryKey, _) => {
                 let hash = values_hash(&relation.partition_columns, image)?;
-                Ok(partition::of_java_hash(hash, partitions))
+                Ok(hash::of_java_hash(hash, partitions))
             }
-            (PartitionPolicy::ByRecordKey, Some(key)) => {
-                Ok(partition::of_record_key(key, partitions))
-            }
+            (PartitionPolicy::ByRecordKey, Some(key)) => Ok(hash::of_record_key(key, partitions)),
             (PartitionPolicy::ByTable, _) | (PartitionPolicy::ByRecordKey, None) => {
-                Ok(partition::of_java_hash(table_hash, partitions))
+                Ok(hash::of_java_hash(table_hash, partitions))
             }
         }
     }
@@ -54,7 +52,7 @@ impl Partitioner {
     pub(crate) fn fixed_partition(self, table_hash: i32, partitions: i32) -> Option<i32> {
         match self.policy {
             PartitionPolicy::AllToPartition0 => Some(0),
-            PartitionPolicy::ByTable => Some(partition::of_java_hash(table_hash, partitions)),
+            PartitionPolicy::ByTable => Some(hash::of_java_hash(table_hash, partitions)),
             PartitionPolicy::ByPrimaryKey | PartitionPolicy::ByRecordKey => None,
         }
     }

@@ -13,7 +13,7 @@ use super::marker::{EventCounts, Marker};
 use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
-use super::{EncodeError, EncodedBatch, Record, Subject, partition};
+use super::{EncodeError, EncodedBatch, Record, Subject, hash};
 use crate::cdc::change::{Operation, RowDefect, TransactionKind};
 use crate::cdc::schema::Purpose;
 use crate::cdc::schema::Relation;
@@ -96,7 +96,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         let value = out.buf.len();
         let partition = match self.partitioner.policy {
             PartitionPolicy::AllToPartition0 => 0,
-            _ => partition::of_record_key(&out.buf[start..], self.partitions_of(topic)?),
+            _ => hash::of_record_key(&out.buf[start..], self.partitions_of(topic)?),
         };
         self.format.write_marker(&mut out.buf, marker, Subject { topic, is_key: false })?;
         out.next_ordinal += 1;

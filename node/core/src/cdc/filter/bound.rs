@@ -8,7 +8,7 @@ use tidewire_shared::spelling;
 use super::class::TypeClass;
 use super::like::Pattern;
 use crate::cdc::change::Value;
-use crate::cdc::precheck::identifier;
+use crate::cdc::identifier::identifier;
 
 /// A column that a condition can reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Reports child tables whose rows appear in a task's table but whose changes are not captured.
 
-use super::qualified;
 use crate::cdc::facts::ChildTable;
+use crate::cdc::identifier::qualified;
 use crate::precheck::{Finding, lines};
 
 /// The task log warning for child tables whose changes are not captured, if there are any.

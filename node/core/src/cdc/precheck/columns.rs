@@ -3,8 +3,9 @@
 use tidewire_shared::spec::ObjectRule;
 
 use super::tables::{self, included};
-use super::{SourceInput, identifier, qualified, selection};
+use super::{SourceInput, selection};
 use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::{Finding, lines, listed};
 
 /// `pg_type.oid` of the `oid` type, which references large objects directly or through the `lo`

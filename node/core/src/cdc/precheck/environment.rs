@@ -4,8 +4,9 @@
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover, TableName};
 use tidewire_shared::{ByteSize, Period};
 
-use super::{SourceInput, identifier, qualified};
+use super::SourceInput;
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::{Finding, listed};
 
 /// Transaction age at which to warn that slot creation will be delayed.

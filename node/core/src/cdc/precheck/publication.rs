@@ -6,8 +6,9 @@ use tidewire_shared::WalRewindTarget;
 use tidewire_shared::spec::{Managed, Operations, PostgresTask};
 
 use super::environment::MANAGED_SLOT_PREFIX;
-use super::{SourceInput, identifier, qualified, tables};
+use super::{SourceInput, tables};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
 use crate::cdc::rewind::rewind_remedy;
 use crate::precheck::{Finding, counted, lines, listed};

@@ -2,8 +2,9 @@
 
 use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
 
-use super::{SourceInput, identifier, qualified, tables};
+use super::{SourceInput, tables};
 use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::{Finding, lines};
 
 const DEFERRABLE: &str = "a DEFERRABLE primary key is not used as the record key, because rows can \

@@ -3,10 +3,11 @@
 use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName};
 
 use super::columns::is_published;
-use super::{SourceInput, identifier, qualified, tables};
+use super::{SourceInput, tables};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
+use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{filter_columns, identity_columns};
 use crate::cdc::transform::mask_refusal;
 

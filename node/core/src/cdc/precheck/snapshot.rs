@@ -2,8 +2,9 @@
 
 use tidewire_shared::spec::SnapshotMode;
 
-use super::{SourceInput, identifier, qualified, tables};
+use super::{SourceInput, tables};
 use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::snapshot::scan_key;
 use crate::precheck::{Finding, lines};
 

@@ -5,10 +5,9 @@ use tidewire_shared::spec::{Managed, PostgresTask, StartAt, WalBudget};
 use tidewire_shared::{ByteSize, Fault, Lsn};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
-use super::{
-    child_tables, columns, identifier, publication, snapshot, synchronous_standby, tables,
-};
+use super::{child_tables, columns, publication, snapshot, synchronous_standby, tables};
 use crate::cdc::facts::{SlotFacts, SlotOwner, SourcePrecheck};
+use crate::cdc::identifier::identifier;
 use crate::cdc::objects::{ListedTable, ResolvedTable};
 use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
 use crate::precheck::Finding;

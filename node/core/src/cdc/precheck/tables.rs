@@ -8,8 +8,9 @@ use tidewire_shared::spec::{
 };
 use tidewire_shared::spelling;
 
-use super::{SourceInput, qualified, selection};
+use super::{SourceInput, selection};
 use crate::cdc::facts::{ColumnFacts, MismatchedPartition, SourcePrecheck, TableFacts, UniqueKey};
+use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{has_replica_identity, unpublished_identity_column};
 use crate::precheck::{Finding, MAX_LINES, counted, lines, listed};
 
@@ -36,7 +37,7 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     let managed = input.spec.source.publication == Managed::Managed;
     let published: BTreeSet<_> =
         observed.publication.iter().flat_map(|it| &it.tables).map(|table| &table.name).collect();
-    let role = super::identifier(&input.spec.source.user);
+    let role = identifier(&input.spec.source.user);
     let (mut problems, mut remedies) = (Vec::new(), Vec::new());
     let facts: BTreeMap<_, _> = observed.tables.iter().map(|table| (&table.name, table)).collect();
     for name in selected(input) {
@@ -100,12 +101,12 @@ pub fn missing_privileges(
     let (mut missing, mut grants) = (Vec::new(), Vec::new());
     // A temporary schema belongs to its session. `tables_logged` reports temporary tables.
     if !table.reachable && table.persistence != 't' {
-        let schema = super::identifier(&table.name.schema);
+        let schema = identifier(&table.name.schema);
         missing.push(format!("is in schema {schema}, which {role} may not use"));
         grants.push(format!("GRANT USAGE ON SCHEMA {schema} TO {role};"));
     }
     if !publishes {
-        let owner = super::identifier(&table.owner);
+        let owner = identifier(&table.owner);
         missing.push(format!("is owned by {owner}, so {role} cannot publish it"));
         grants.push(match table.superuser_owned {
             false => format!("GRANT {owner} TO {role};"),
@@ -131,10 +132,8 @@ pub fn select_grant(
     role: &str,
 ) -> Option<String> {
     let stored = || table.columns.iter().filter(|it| !it.generated).map(|it| it.name.as_str());
-    let missing: Vec<_> = stored()
-        .filter(|it| needs_column(it) && !table.may_read(it))
-        .map(super::identifier)
-        .collect();
+    let missing: Vec<_> =
+        stored().filter(|it| needs_column(it) && !table.may_read(it)).map(identifier).collect();
     if table.selectable || (missing.is_empty() && !table.readable_columns.is_empty()) {
         return None;
     }
@@ -205,7 +204,7 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
                     (breaks_writes || version_num >= 180_000, incomplete || version_num < 180_000);
                 problems.push(format!(
                     "{name} has generated column {} in its replica identity, which is not published",
-                    super::identifier(column)
+                    identifier(column)
                 ));
             }
             None if unusable => {
@@ -374,7 +373,7 @@ fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, String) {
         _ if primary => ('d', "DEFAULT".to_owned()),
         Some(key) => {
             key.replica_identity = true;
-            ('i', format!("USING INDEX {}", super::identifier(&key.name)))
+            ('i', format!("USING INDEX {}", identifier(&key.name)))
         }
         None => ('f', "FULL".to_owned()),
     };

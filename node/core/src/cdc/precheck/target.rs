@@ -7,8 +7,9 @@ use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 use super::tables::key;
-use super::{qualified, topics};
+use super::topics;
 use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
+use crate::cdc::identifier::qualified;
 use crate::cdc::objects::ResolvedTable;
 use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::connection;
@@ -147,7 +148,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
             Some(Ok(Some(_))) => {}
             Some(Err(fault)) => {
                 failures.push(format!("{name}: {}", fault.message));
-                remedies.push(fault.remedy.clone());
+                remedies.push(String::from(&fault.remedy));
             }
             Some(Ok(None)) | None if spec.target.create_topics.is_some() => {}
             Some(Ok(None)) | None => {
@@ -214,7 +215,7 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
              --topic {topic}"
         )
     } else {
-        first.remedy.clone()
+        first.remedy.clone().into()
     };
     Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
 }

@@ -2,8 +2,9 @@
 
 use tidewire_shared::spec::PostgresTask;
 
-use super::{TargetInput, qualified};
+use super::TargetInput;
 use crate::cdc::facts::TargetPrecheck;
+use crate::cdc::identifier::qualified;
 use crate::cdc::objects;
 use crate::precheck::topics::{blocked_reason, collision_finding, unwritable, writers};
 use crate::precheck::{Finding, lines, listed};

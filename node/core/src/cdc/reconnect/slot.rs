@@ -137,13 +137,14 @@ impl SlotProblem {
 fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> String {
     const LOST: &str = "undelivered changes cannot be recovered; to continue without them";
     if expected.managed {
-        return then_repair(&format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now)));
+        return then_repair(format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now))).into();
     }
-    then_repair(&format!(
+    then_repair(format!(
         "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}",
         expected.name,
         rewind_remedy(WalRewindTarget::Slot)
     ))
+    .into()
 }
 
 fn drop_statement(name: &str) -> String {

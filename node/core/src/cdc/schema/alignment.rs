@@ -5,8 +5,8 @@
 //! to the message's columns. A column's position is known if all possible alignments agree on it.
 
 use super::POLARDB_ROWID;
-use crate::cdc::decode::pgoutput::RelationMessage;
 use crate::cdc::facts::{ColumnFacts, TableFacts};
+use crate::cdc::pgoutput::RelationMessage;
 
 /// Where a catalog column is in a Relation message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

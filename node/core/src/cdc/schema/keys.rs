@@ -6,8 +6,8 @@
 
 use super::POLARDB_ROWID;
 use super::alignment::{Alignment, Position};
-use crate::cdc::decode::pgoutput::RelationMessage;
 use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::pgoutput::RelationMessage;
 
 /// The keys of a table at the time of a change, with columns named as in the Relation message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use super::{ColumnDetail, RelationColumn};
 use crate::cdc::data_type::{DROPPED_TYPE, LogicalType, built_in, money};
-use crate::cdc::decode::pgoutput::RelationMessageColumn;
 use crate::cdc::facts::{TableFacts, TypeFacts};
+use crate::cdc::pgoutput::RelationMessageColumn;
 
 /// `DATE` of Oracle-compatible PolarDB, which includes a time of day.
 pub(crate) const POLARDB_DATE: u32 = 9002;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tidewire_shared::{Lsn, RowKey, ScanRange};
 
 use super::Visibility;
-use crate::cdc::decode::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
+use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::publish::identity_columns;
 use crate::cdc::schema::keys::preferred;
 

@@ -10,7 +10,7 @@ use tidewire_shared::RowKey;
 use super::Visibility;
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
-use crate::cdc::decode::pgoutput::RelationMessage;
+use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::schema::RelationColumn;
 
 /// The size at which the tail is given up, together with the chunks that need it.

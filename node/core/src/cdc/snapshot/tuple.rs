@@ -2,7 +2,7 @@
 
 use tidewire_shared::RowKey;
 
-use crate::cdc::decode::pgoutput::{Rows, TupleColumn, TupleKind};
+use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
 
 /// Stands for NULL in the key of a table without one, which is its whole row. Text has no NUL.
 const NULL: &[u8] = b"\0";

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::table_report::shell_word;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::Finding;

@@ -59,7 +59,8 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     match loops::check(context).result {
         CheckResult::Fail => Finding {
             remedy: "fix the `loop` check first: these may be the source topics themselves"
-                .to_owned(),
+                .to_owned()
+                .into(),
             ..finding
         },
         CheckResult::Pass | CheckResult::Warn => finding,

@@ -8,7 +8,7 @@ use tidewire_shared::{Epoch, PartitionPosition, TopicPosition};
 
 use super::*;
 use crate::copy::{CopyProgress, FirstStart, PartitionFacts, SourceTopic, verify_source};
-use crate::delivery::takeover::Verdict;
+use crate::delivery::startup::Verdict;
 
 const NAMES: [&str; 3] = ["orders", "clicks", "payments"];
 const LOW: i64 = 10;

@@ -92,7 +92,7 @@ impl ReadLoop<'_> {
             Ok(false) => Err(RepairFailure {
                 message: format!("rows still differed in round {MAX_ROUNDS}"),
                 remedy: "if a key column has another type now, delete the earlier keys in the consumers; \
-                         otherwise check the dead letters and the key's index".to_owned(),
+                         otherwise check the dead letters and the key's index".into(),
             }),
         };
         self.repairs.rounds.remove(&table);

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
 use tidewire_proto::task::v1 as wire;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::NamePattern;
-use tidewire_shared::table_report::shell_word;
 use tidewire_shared::{Fault, FaultKind, TaskName, TopicHold};
 
 use super::{Situation, lag};

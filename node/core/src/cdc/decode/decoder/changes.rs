@@ -3,12 +3,12 @@
 use tidewire_shared::Lsn;
 
 use super::super::DecodeError;
-use super::super::pgoutput::{Rows, Truncate};
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, Images};
 use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
+use crate::cdc::pgoutput::{Rows, Truncate};
 use crate::cdc::transform;
 
 impl Decoder {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use tidewire_shared::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
-use super::super::pgoutput::LogicalMessage;
 use super::super::rows::{self, Images};
 use super::changes::append;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Transaction, TransactionKind};
+use crate::cdc::pgoutput::LogicalMessage;
 use crate::cdc::schema::{ColumnDetail, Purpose, Relation, RelationColumn};
 
 const TEXT: u32 = 25;

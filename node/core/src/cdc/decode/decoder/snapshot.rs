@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tidewire_shared::{Catalog, Lsn, TablePositions};
 
-use super::super::pgoutput::Rows;
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
 use super::catalog::{Record, note};
@@ -12,6 +11,7 @@ use super::changes::push;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
+use crate::cdc::pgoutput::Rows;
 use crate::cdc::schema::TaskTables;
 use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, TableShape};
 

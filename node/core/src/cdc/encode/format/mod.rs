@@ -5,7 +5,7 @@
 //! docs/development/adding-a-format.md.
 
 mod canal_json;
-mod debezium_json;
+mod debezium;
 mod dts_avro;
 pub mod reader;
 mod shareplex_json;
@@ -13,9 +13,9 @@ mod shareplex_json;
 use std::fmt::Debug;
 
 pub(super) use canal_json::CanalJson;
-pub(super) use debezium_json::DebeziumJson;
-pub use debezium_json::avro_reader::AvroReader;
-pub use debezium_json::connect::{SchemaRequest, Subject};
+pub(super) use debezium::DebeziumJson;
+pub use debezium::avro_reader::AvroReader;
+pub use debezium::connect::{SchemaRequest, Subject};
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
 use tidewire_shared::spec::{Format, FormatKind};
@@ -36,18 +36,18 @@ pub fn reader_for(format: FormatKind) -> &'static dyn RecordReader {
         FormatKind::DtsAvro => &dts_avro::reader::Reader,
         FormatKind::ShareplexJson => &shareplex_json::reader::Reader,
         FormatKind::CanalJson => &canal_json::reader::Reader,
-        FormatKind::DebeziumJson => &debezium_json::reader::Reader,
+        FormatKind::DebeziumJson => &debezium::reader::Reader,
     }
 }
 
 /// Returns the reader for the flattened rows of `debezium_json`, which do not name their table.
 pub(crate) fn flattened_reader() -> &'static dyn RecordReader {
-    &debezium_json::reader::FlattenedReader
+    &debezium::reader::FlattenedReader
 }
 
 /// Returns the name under which records of `format` carry the output column `name`.
 pub(crate) fn column_name(format: &Format, name: &str) -> String {
-    debezium_json::field_name(&format.debezium, name)
+    debezium::field_name(&format.debezium, name)
 }
 
 /// Converts a value of `column`, as the format's reader returns it, to text that PostgreSQL accepts.
@@ -56,7 +56,7 @@ pub(crate) fn column_name(format: &Format, name: &str) -> String {
 pub fn source_text(format: &Format, column: &RelationColumn, value: &str) -> Option<String> {
     match format.kind {
         FormatKind::DebeziumJson => {
-            debezium_json::source_text::source_text(column, &format.debezium, value)
+            debezium::source_text::source_text(column, &format.debezium, value)
         }
         FormatKind::DtsAvro | FormatKind::ShareplexJson | FormatKind::CanalJson => {
             Some(value.to_owned())

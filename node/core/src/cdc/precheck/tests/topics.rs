@@ -299,7 +299,7 @@ fn unreported_settings_are_unknown_rather_than_wrong() {
 #[test]
 fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor() {
     use crate::cdc::precheck::CdcSuccessor;
-    use crate::delivery::takeover::TopicPin;
+    use crate::delivery::startup::TopicPin;
     use crate::precheck::earlier_position::{EarlierPosition, Successor};
     use tidewire_shared::{Lsn, PgPosition, ShardId};
 

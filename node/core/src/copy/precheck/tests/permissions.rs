@@ -94,14 +94,14 @@ fn target_acls_are_required_only_if_used() {
         without_copy(facts);
         facts.creatable[0].1 = Err(denied(FaultKind::TargetDenied, "topic dr.orders"));
     }));
-    assert_eq!((item.name.as_str(), item.remedy), ("topic_rights", grant("Create")));
+    assert_eq!((item.name.as_str(), item.remedy.into()), ("topic_rights", grant("Create")));
 
     let item = only(items(|facts| {
         copy(facts).offsets.pop();
         let fault = denied(FaultKind::TargetDenied, "topic dr.orders");
         facts.expandable = vec![("dr.orders".to_owned(), Err(fault))];
     }));
-    assert_eq!((item.name.as_str(), item.remedy), ("topic_rights", grant("Alter")));
+    assert_eq!((item.name.as_str(), item.remedy.into()), ("topic_rights", grant("Alter")));
 
     let rewrite = KafkaTask { existing_data: ExistingData::Rewrite, ..task() };
     let with = |records: i64| {
@@ -117,5 +117,5 @@ fn target_acls_are_required_only_if_used() {
         let fault = denied(FaultKind::TargetDenied, "topic dr.orders");
         facts.target.topics.insert("dr.orders".to_owned(), Err(fault));
     }));
-    assert_eq!((item.name.as_str(), item.remedy), ("topic_rights", grant("Describe")));
+    assert_eq!((item.name.as_str(), item.remedy.into()), ("topic_rights", grant("Describe")));
 }

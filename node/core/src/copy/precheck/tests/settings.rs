@@ -77,7 +77,7 @@ fn synced_settings_may_differ() {
 fn shorter_target_retention_warns() {
     let item = only(with(&[("retention.ms", "-1")], &[]));
     assert_eq!(item.found, "dr.orders has shorter retention (7d) than the source (unlimited)");
-    assert_eq!((item.result, item.remedy), (Warn, set("retention.ms=-1")));
+    assert_eq!((item.result, item.remedy.into()), (Warn, set("retention.ms=-1")));
     let item = only(with(&[], &[("retention.ms", "7200000")]));
     assert_eq!(item.found, "dr.orders has shorter retention (2h) than the source (7d)");
     assert!(with(&[], &[("retention.ms", "-1")]).iter().all(|item| item.result == Pass));
@@ -93,7 +93,7 @@ fn stricter_timestamp_limits_warn() {
          such a record blocks its partition"
     );
     let unlimited = format!("{after}={}", i64::MAX);
-    assert_eq!((item.result, item.remedy), (Warn, set(&unlimited)));
+    assert_eq!((item.result, item.remedy.into()), (Warn, set(&unlimited)));
     let alike = [(after, "3600000")];
     assert!(with(&alike, &alike).iter().all(|item| item.result == Pass));
     let item = only(with(&[], &[(before, "86400000")]));
@@ -192,7 +192,7 @@ fn unreported_settings_and_lower_size_retention_warn() {
     let item = named(&all, "topic_configs");
     assert!(item.result == Warn && item.found.contains("do not report"), "{item:?}");
     let item = only(with(&[("retention.bytes", "-1")], &[("retention.bytes", "1000")]));
-    assert_eq!((item.result, item.remedy), (Warn, set("retention.bytes=-1")));
+    assert_eq!((item.result, item.remedy.into()), (Warn, set("retention.bytes=-1")));
 }
 
 #[test]

@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Remedy;
+
 /// A reason to believe that a topic no longer matches its table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Drift {
@@ -102,5 +104,5 @@ pub struct RepairFailure {
     /// The cause.
     pub message: String,
     /// What makes a repair possible.
-    pub remedy: String,
+    pub remedy: Remedy,
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Remedy;
+
 pub use catalog::{ItemRule, item_rule, item_rules};
 
 /// The result of one precheck item.
@@ -31,8 +33,8 @@ pub struct CheckItem {
     pub found: String,
     /// An explanation of the finding.
     pub message: String,
-    /// The statement or command that repairs it; empty on pass.
-    pub remedy: String,
+    /// The steps that repair it; empty on pass.
+    pub remedy: Remedy,
     /// Whether a user may override this failure, because it neither loses data nor harms the
     /// source.
     #[serde(default)]

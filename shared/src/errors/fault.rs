@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Acknowledgement, NodeName, TaskName};
+use crate::{Acknowledgement, NodeName, Remedy, TaskName};
 
 /// An error that a user may have to act on: what happened, to which object, and what to do.
 ///
@@ -18,9 +18,9 @@ pub struct Fault {
     pub object: String,
     /// What happened, as a fragment without a full stop.
     pub message: String,
-    /// The statement, command or step that fixes the problem. Empty if the user can only wait.
-    /// It omits `tidewire task resume`, which the API appends once the task has failed.
-    pub remedy: String,
+    /// The steps that fix the problem. They omit `tidewire task resume`, which the API adds once the
+    /// task has failed.
+    pub remedy: Remedy,
     /// What resuming the task accepts, if anything. It travels in shard reports, but is not part of
     /// the stored layout: the leader moves it into its own field of a command.
     #[serde(skip)]
@@ -31,12 +31,12 @@ impl Fault {
     /// Creates an error without a remedy; add one with [`Fault::remedy`].
     pub fn new(kind: FaultKind, object: impl Into<String>, message: impl fmt::Display) -> Self {
         let (object, message) = (object.into(), message.to_string());
-        Self { kind, object, message, remedy: String::new(), acknowledgement: None }
+        Self { kind, object, message, remedy: Remedy::default(), acknowledgement: None }
     }
 
     /// Sets the remedy.
     #[must_use]
-    pub fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    pub fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         self.remedy = remedy.into();
         self
     }
@@ -60,7 +60,7 @@ impl Fault {
     /// Substitutes the task's name into the commands in the remedy.
     #[must_use]
     pub fn of_task(mut self, task: &TaskName) -> Self {
-        self.remedy = for_task(&self.remedy, task);
+        self.remedy = self.remedy.of_task(task);
         self
     }
 
@@ -70,16 +70,6 @@ impl Fault {
         self.kind.retry_class()
     }
 }
-
-/// Fills the `<task>` placeholders of a remedy. They let code suggest commands without knowing the
-/// task.
-#[must_use]
-pub fn for_task(remedy: &str, task: &TaskName) -> String {
-    remedy.replace("<task>", task.as_str())
-}
-
-/// Separates the repair in a remedy from a step that has to follow `tidewire task resume`.
-pub const AFTER_RESUME: &str = "; afterwards, ";
 
 /// Whether and for how long a failed operation is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,10 +196,11 @@ mod tests {
 
     use super::*;
 
-    const REFERENCE_HEAD: &str = r#"<!-- Generated from shared/src/fault.rs. Do not edit. -->
+    const REFERENCE_HEAD: &str = r#"<!-- Generated from shared/src/errors/fault.rs. Do not edit. -->
 # Errors
 
-The CLI writes an error to stderr as three lines: the object, the cause and the fix. With `-o json` it writes one line,
+The CLI writes an error to stderr as the object, the cause and the fix. The fix has numbered steps if there are several, and
+each command is on a line of its own. Words in capitals, such as `FILE`, are yours to replace. With `-o json` it writes one line,
 `{"error":{"code","message","remedy","object"}}`, after a `{"warning"}` line for each warning. Command-line syntax errors are
 always plain text. See also the [exit codes](cli.md#exit-codes).
 
@@ -237,21 +228,8 @@ A task [retries](../concepts/task-lifecycle.md#retries) for the period shown, th
         };
         let mut rows: Vec<_> = FaultKind::VARIANTS.iter().copied().map(row).collect();
         rows.sort();
-        expect_test::expect_file!["../../docs/reference/errors.md"]
+        expect_test::expect_file!["../../../docs/reference/errors.md"]
             .assert_eq(&format!("{REFERENCE_HEAD}{}", rows.concat()));
-    }
-
-    #[test]
-    fn commands_name_the_task() {
-        let orders: TaskName = "orders".parse().expect("a name");
-        let remedy = "set NAME; `tidewire task rewind <task> --to now --yes`, then `tidewire task resume <task>`, \
-                      or `tidewire task apply -f FILE`";
-        let fault = Fault::new(FaultKind::SourceState, "slot", "is lost").remedy(remedy);
-        assert_eq!(
-            fault.of_task(&orders).remedy,
-            "set NAME; `tidewire task rewind orders --to now --yes`, then `tidewire task resume orders`, or \
-             `tidewire task apply -f FILE`"
-        );
     }
 
     #[test]

@@ -146,7 +146,7 @@ pub enum Ownership {
 /// State machine for one shard startup, from `InitProducer` to `Stream`. Restarts if the producer
 /// is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Takeover<P> {
+pub struct FencedStartup<P> {
     shard: ShardId,
     epoch: Epoch,
     prior: PriorProgress,
@@ -173,7 +173,7 @@ enum State<P> {
     Stopped,
 }
 
-impl<P: SourcePosition> Takeover<P> {
+impl<P: SourcePosition> FencedStartup<P> {
     /// Creates the state machine for a new assignment and returns its first step.
     #[must_use]
     pub fn begin(

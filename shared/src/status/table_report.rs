@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drift::{Drift, Repair};
 use crate::fault::{Fault, FaultKind};
+use crate::remedy::{Remedy, shell_word};
 
 /// What a task is doing with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
@@ -116,40 +117,30 @@ impl TableReport {
             return None;
         }
         let table = shell_word(&self.name);
-        let dismiss = format!("`tidewire task dismiss {task} --table {table}`");
+        let dismiss = format!("tidewire task dismiss {task} --table {table}");
+        let accept = Remedy::run("accept the difference", &dismiss);
         let can_repair = self.drift.iter().any(|drift| drift.cause.is_repairable());
-        let remedy = match self.repair.as_ref().and_then(|repair| repair.failure.as_ref()) {
-            _ if self.is_being_repaired() => "wait for the running repair".to_owned(),
-            Some(failure) if can_repair => format!(
-                "the last repair failed: {}; {}, or run {dismiss}",
-                failure.message, failure.remedy
+        let ended = self.repair.as_ref().filter(|repair| can_repair && !repair.running);
+        let failure = ended.and_then(|repair| repair.failure.as_ref());
+        let remedy = match failure {
+            _ if self.is_being_repaired() => "wait for the running repair".into(),
+            Some(failure) => failure.remedy.clone().or(accept),
+            _ if can_repair && self.repairable => Remedy::run(
+                "repair the table",
+                format!("tidewire task verify {task} --repair --table {table} --yes"),
             ),
-            _ if can_repair && self.repairable => {
-                format!("run `tidewire task verify {task} --repair --table {table} --yes`")
-            }
-            _ if can_repair => format!(
-                "only a table with a key in an exactly_once task can be repaired; correct the \
-                 consumers' data, then run {dismiss}"
-            ),
-            _ => format!(
-                "load the table into a new topic with a new task, or accept this with {dismiss}"
-            ),
+            _ if can_repair => Remedy::from(
+                "correct the consumers' data, because only a table with a key in an exactly_once \
+                 task can be repaired",
+            )
+            .then(Remedy::run("dismiss the warning", dismiss)),
+            _ => Remedy::from("load the table into a new topic with a new task").or(accept),
         };
-        let messages: Vec<_> = self.drift.iter().map(|drift| drift.message.as_str()).collect();
+        let mut messages: Vec<_> = self.drift.iter().map(|drift| drift.message.clone()).collect();
+        messages.extend(failure.map(|it| format!("the last repair failed: {}", it.message)));
         let object = format!("table {}", self.name);
         Some(Fault::new(FaultKind::SourceState, object, messages.join("; ")).remedy(remedy))
     }
-}
-
-/// Quotes `text` for a POSIX shell if necessary.
-#[must_use]
-pub fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | ':' | '='))
-        && !text.is_empty()
-    {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// The progress of one table's snapshot.

@@ -40,58 +40,59 @@ fn entry(serial: u64, epoch: u64) -> PositionEntry<PgPosition> {
 fn read(
     prior: PriorProgress,
     newest: Option<PositionEntry<PgPosition>>,
-) -> (Takeover<PgPosition>, Step<PgPosition>) {
-    let (mut takeover, first) = Takeover::begin(shard(), Epoch(5), prior, STOP);
+) -> (FencedStartup<PgPosition>, Step<PgPosition>) {
+    let (mut startup, first) = FencedStartup::begin(shard(), Epoch(5), prior, STOP);
     assert_eq!(first, Step::InitProducer);
-    let reading = takeover.step(Fact::ProducerInitialised);
+    let reading = startup.step(Fact::ProducerInitialised);
     assert!(matches!(reading, Step::ReadPositions { .. }));
-    let step = takeover.step(Fact::PositionsRead(newest));
-    (takeover, step)
+    let step = startup.step(Fact::PositionsRead(newest));
+    (startup, step)
 }
 
 #[test]
 fn first_start_claims_the_new_slots_position() {
-    let (mut takeover, step) = read(PriorProgress::Nothing, None);
+    let (mut startup, step) = read(PriorProgress::Nothing, None);
     assert_eq!(step, Step::ConfirmOwnership);
-    assert_eq!(takeover.step(Fact::Ownership(Ownership::Current)), Step::VerifyTopics(None));
-    assert_eq!(takeover.step(Fact::TopicsFetched(Vec::new())), Step::PrepareSource);
-    assert_eq!(takeover.step(Fact::SourcePrepared), Step::FindStart);
+    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::VerifyTopics(None));
+    assert_eq!(startup.step(Fact::TopicsFetched(Vec::new())), Step::PrepareSource);
+    assert_eq!(startup.step(Fact::SourcePrepared), Step::FindStart);
     let claim = PositionEntry { claim: true, ..entry(1, 5) };
-    assert_eq!(takeover.step(Fact::StartFound(position(100))), Step::CommitClaim(claim.clone()));
-    assert_eq!(takeover.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);
-    assert_eq!(takeover.step(Fact::SourceTaken), Step::VerifySource(position(100)));
+    assert_eq!(startup.step(Fact::StartFound(position(100))), Step::CommitClaim(claim.clone()));
+    assert_eq!(startup.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);
+    assert_eq!(startup.step(Fact::SourceTaken), Step::VerifySource(position(100)));
     let verdict = Verdict::Stream(PARAMS);
     let start = Start { claim, params: PARAMS };
-    assert_eq!(takeover.step(Fact::SourceVerified(verdict)), Step::Stream(start));
-    assert_eq!(takeover.state, State::Streaming);
+    assert_eq!(startup.step(Fact::SourceVerified(verdict)), Step::Stream(start));
+    assert_eq!(startup.state, State::Streaming);
 }
 
 #[test]
 fn a_later_start_claims_the_newest_position_under_the_next_serial() {
-    let (mut takeover, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let _topics = takeover.step(Fact::Ownership(Ownership::Current));
+    let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
+    let _topics = startup.step(Fact::Ownership(Ownership::Current));
     let claim = PositionEntry { claim: true, ..entry(9, 5) };
-    assert_eq!(takeover.step(Fact::TopicsFetched(Vec::new())), Step::CommitClaim(claim));
+    assert_eq!(startup.step(Fact::TopicsFetched(Vec::new())), Step::CommitClaim(claim));
 }
 
 #[test]
 fn claim_includes_new_partitions() {
-    let (mut takeover, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let verify = takeover.step(Fact::Ownership(Ownership::Current));
+    let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
+    let verify = startup.step(Fact::Ownership(Ownership::Current));
     assert_eq!(verify, Step::VerifyTopics(Some(position(100))));
     let claim = PositionEntry { claim: true, position: position(120), ..entry(9, 5) };
-    let step = takeover.step(Fact::PartitionsAdded(Vec::new(), position(120)));
+    let step = startup.step(Fact::PartitionsAdded(Vec::new(), position(120)));
     assert_eq!(step, Step::CommitClaim(claim));
 }
 
 #[test]
 fn retry_confirms_ownership_before_fencing() {
-    let retry = || Takeover::<PgPosition>::retry(shard(), Epoch(5), PriorProgress::Nothing, STOP);
-    let (mut takeover, first) = retry();
+    let retry =
+        || FencedStartup::<PgPosition>::retry(shard(), Epoch(5), PriorProgress::Nothing, STOP);
+    let (mut startup, first) = retry();
     assert_eq!(first, Step::ConfirmOwnership);
     let unreachable = Fact::Ownership(Ownership::Unreachable);
-    assert_eq!(takeover.step(unreachable), Step::ConfirmOwnership);
-    assert_eq!(takeover.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
+    assert_eq!(startup.step(unreachable), Step::ConfirmOwnership);
+    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
     let (mut zombie, _) = retry();
     let stop = zombie.step(Fact::Ownership(Ownership::Superseded(Epoch(6))));
     assert_eq!(stop, Step::Stop(Stop::NotOwner(Epoch(6))));
@@ -119,29 +120,29 @@ fn record_known_to_the_coordinators_must_exist() {
 
 #[test]
 fn lost_producer_confirms_ownership_before_restarting() {
-    let (mut takeover, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    assert_eq!(takeover.step(Fact::ProducerLost), Step::ConfirmOwnership);
+    let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
+    assert_eq!(startup.step(Fact::ProducerLost), Step::ConfirmOwnership);
     let unreachable = Fact::Ownership(Ownership::Unreachable);
-    assert_eq!(takeover.step(unreachable), Step::ConfirmOwnership);
-    assert_eq!(takeover.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
+    assert_eq!(startup.step(unreachable), Step::ConfirmOwnership);
+    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
 }
 
 #[test]
 fn a_claim_that_did_not_end_cleanly_starts_over() {
-    let (mut takeover, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let _topics = takeover.step(Fact::Ownership(Ownership::Current));
-    let _claim = takeover.step(Fact::TopicsFetched(Vec::new()));
+    let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
+    let _topics = startup.step(Fact::Ownership(Ownership::Current));
+    let _claim = startup.step(Fact::TopicsFetched(Vec::new()));
     let unclean = Fact::ClaimEnded(EndVerdict::DropProducer);
-    assert_eq!(takeover.step(unclean), Step::ConfirmOwnership);
+    assert_eq!(startup.step(unclean), Step::ConfirmOwnership);
     let superseded = Fact::Ownership(Ownership::Superseded(Epoch(6)));
-    assert_eq!(takeover.step(superseded), Step::Stop(Stop::NotOwner(Epoch(6))));
+    assert_eq!(startup.step(superseded), Step::Stop(Stop::NotOwner(Epoch(6))));
 }
 
 #[test]
 fn out_of_order_result_stops_the_startup() {
-    let (mut takeover, _) = read(PriorProgress::Nothing, None);
-    let step = takeover.step(Fact::SourceTaken);
+    let (mut startup, _) = read(PriorProgress::Nothing, None);
+    let step = startup.step(Fact::SourceTaken);
     assert!(matches!(step, Step::Stop(Stop::Fault(f)) if f.kind == FaultKind::Internal));
-    let step = takeover.step(Fact::ProducerInitialised);
+    let step = startup.step(Fact::ProducerInitialised);
     assert!(matches!(step, Step::Stop(Stop::Fault(_))));
 }

@@ -1,0 +1,14 @@
+//! What users declare in task, connection and channel documents.
+
+pub mod alert;
+pub mod channel;
+pub mod connection;
+pub mod filter;
+pub mod key_path;
+pub mod schema;
+pub mod secret;
+mod secret_fields;
+pub mod spec;
+pub mod spelling;
+pub mod topic_name;
+pub mod unit;

@@ -1,0 +1,5 @@
+//! Errors that users see, and how to resolve them.
+
+pub mod acknowledgement;
+pub mod fault;
+pub mod remedy;

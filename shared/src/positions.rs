@@ -1,0 +1,10 @@
+//! What a shard stores so that its next owner can continue.
+
+pub mod epoch;
+pub mod lsn;
+pub mod offset_map;
+pub mod position;
+pub mod publication_mark;
+pub mod rewind;
+pub mod table_catalog;
+pub mod table_position;
