@@ -1,21 +1,32 @@
 //! Decision logic for change data capture (CDC) from PostgreSQL to Kafka.
 //!
-//! * [`facts`], [`flavor`]: observed source and target state, as plain values.
-//! * [`objects`], [`filter`]: table selection and row filters.
-//! * [`publish`]: contents of managed publications.
-//! * [`publication_mark`]: detection of temporary gaps in a publication.
-//! * [`holder`]: ownership of replication slots.
-//! * [`schema`]: table schemas, prepared for the encoders.
-//! * [`catalog`]: what the task remembers about its tables, and how that differs from the source.
-//! * `data_type`: logical types and the parsers of their values.
-//! * [`change`], [`batch`]: row changes and the arena that holds them.
-//! * [`decode`]: parsing of the replication stream.
-//! * [`snapshot`]: delivery of existing rows within that stream.
-//! * [`encode`]: record formats with their readers, keys and partitioning.
-//! * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
-//! * [`progress`]: durable and confirmed positions.
-//! * [`precheck`]: checks that run before a task starts.
-//! * [`verify`]: comparison of tables with their delivered records.
+//! Each module imports only those listed before it, which `cargo x verify` checks.
+//!
+//! 1. Plain values
+//!    * [`identifier`], [`hash`], [`remedy`]: SQL quoting, hash functions and shared remedies.
+//!    * [`visibility`]: the order of transaction IDs, and which of them a snapshot sees.
+//!    * [`facts`], [`flavor`]: observed source and target state.
+//!    * `data_type`: logical types and the parsers of their values.
+//!    * [`pgoutput`], [`change`]: messages of the replication stream, and row changes.
+//! 2. Tables
+//!    * [`relation`]: a table's columns, key and topic, as the encoders see them.
+//!    * [`objects`], [`filter`], [`table_rules`]: table selection, row filters and each table's settings.
+//! 3. Slots, publications and positions
+//!    * [`holder`]: ownership of replication slots.
+//!    * [`publication_mark`]: detection of temporary gaps in a publication.
+//!    * [`publish`]: contents of managed publications.
+//!    * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
+//!    * [`progress`]: durable and confirmed positions.
+//! 4. The stream
+//!    * [`catalog`]: what the task remembers about its tables, and how that differs from the source.
+//!    * [`batch`]: the arena that holds row changes.
+//!    * [`transform`]: masks and outbox routing.
+//!    * [`snapshot`]: delivery of existing rows within the stream.
+//!    * [`decode`]: conversion of the stream to relations and changes.
+//!    * [`encode`]: record formats with their readers, keys and partitioning.
+//! 5. Checks
+//!    * [`verify`]: comparison of tables with their delivered records.
+//!    * [`precheck`]: checks that run before a task starts.
 
 pub mod batch;
 pub mod catalog;
@@ -26,6 +37,7 @@ pub mod encode;
 pub mod facts;
 pub mod filter;
 pub mod flavor;
+pub mod hash;
 pub mod holder;
 pub mod identifier;
 pub mod objects;
@@ -35,8 +47,11 @@ pub mod progress;
 pub mod publication_mark;
 pub mod publish;
 pub mod reconnect;
+pub mod relation;
+pub mod remedy;
 pub mod rewind;
-pub mod schema;
 pub mod snapshot;
+pub mod table_rules;
 pub mod transform;
 pub mod verify;
+pub mod visibility;

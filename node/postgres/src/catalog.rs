@@ -16,8 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::TableLookup;
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, TypeFacts, UniqueKey};
-use tidewire_node_core::cdc::schema::POLARDB_ROWID;
+use tidewire_node_core::cdc::facts::{
+    ColumnFacts, POLARDB_ROWID, TableFacts, TypeFacts, UniqueKey,
+};
 use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind};

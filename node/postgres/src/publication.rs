@@ -4,7 +4,7 @@ use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
-use tidewire_node_core::cdc::rewind::skip_remedy;
+use tidewire_node_core::cdc::remedy::skip_remedy;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, WalRewindTarget};
 use tokio_postgres::Row;

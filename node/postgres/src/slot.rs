@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::rewind::skip_remedy;
+use tidewire_node_core::cdc::remedy::skip_remedy;
 use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;

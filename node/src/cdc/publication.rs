@@ -21,8 +21,8 @@ use tidewire_node_core::cdc::publish::{
     self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
 };
 use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
-use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::TaskTable;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{

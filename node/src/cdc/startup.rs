@@ -8,7 +8,7 @@ mod topics;
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::encode::DeadLetterTopic;
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadRecord, PostgresTask};

@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::facts::ChildTable;
-use tidewire_node_core::cdc::schema::{Relation, TableRule};
+use tidewire_node_core::cdc::relation::Relation;
+use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
     Caveat, Collector, Difference, Fold, Mismatch, Tally, TopicRecord, Verdict, format_obstacle,
 };

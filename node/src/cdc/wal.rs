@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::rewind::skip_remedy;
+use tidewire_node_core::cdc::remedy::skip_remedy;
 use tidewire_postgres::{Source, Sql, slot};
 use tidewire_shared::spec::{AtLimit, WalBudget, WalState};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, ShardId, WalRewindTarget};

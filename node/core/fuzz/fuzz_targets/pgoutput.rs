@@ -7,7 +7,7 @@ use libfuzzer_sys::fuzz_target;
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy, RecordKey, TableName,

@@ -8,7 +8,7 @@ use tidewire_shared::{Lsn, TablePositions};
 
 use super::catalog::SchemaChange;
 use super::change::{Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
-use super::schema::Relation;
+use super::relation::Relation;
 
 /// The arena capacity that a cleared batch retains. The rest is freed, so that one huge row does
 /// not pin memory.

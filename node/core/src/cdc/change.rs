@@ -129,6 +129,12 @@ impl Column {
     pub(crate) const MISSING: Self = Self { kind: ColumnKind::Missing, offset: 0, len: 0 };
     /// SQL NULL.
     pub(crate) const NULL: Self = Self { kind: ColumnKind::Null, offset: 0, len: 0 };
+
+    /// Creates a text value of `len` bytes at `offset` in the batch.
+    pub(crate) fn text(offset: usize, len: usize) -> Result<Self, String> {
+        let number = |n: usize| u32::try_from(n).map_err(|_| "batch has too many bytes".to_owned());
+        Ok(Self { kind: ColumnKind::Text, offset: number(offset)?, len: number(len)? })
+    }
 }
 
 /// The value of one column, borrowed from a batch.

@@ -16,6 +16,8 @@ pub(crate) mod temporal;
 
 /// The `typtype` given to a dropped type of which only the name is known.
 pub(crate) const DROPPED_TYPE: char = '?';
+/// `DATE` of Oracle-compatible PolarDB, which includes a time of day.
+pub(crate) const POLARDB_DATE: u32 = 9002;
 
 /// The meaning of a base type's values. Lengths and precisions are in the column's type modifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

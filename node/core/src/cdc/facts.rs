@@ -275,3 +275,15 @@ impl TargetPrecheck {
         self.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref())
     }
 }
+
+/// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
+/// cannot see it in the source, so it is never a record key.
+pub const POLARDB_ROWID: &str = "polar_sys_rowid_attr";
+
+/// Returns the record key: the primary key, else the replica identity index, else the first UNIQUE NOT NULL
+/// index by name.
+#[must_use]
+pub fn record_key(keys: &[UniqueKey]) -> Option<&UniqueKey> {
+    let usable = keys.iter().filter(|key| key.primary || key.replica_identity || key.not_null);
+    usable.min_by_key(|key| (!key.primary, !key.replica_identity, &key.name))
+}

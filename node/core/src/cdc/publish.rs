@@ -19,8 +19,8 @@ use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
 use super::facts::{PublicationFacts, TableFacts};
 use super::filter::{Condition, FilterColumn};
 use super::objects::ListedTable;
-use super::rewind::rewind_remedy;
-use super::schema::{TableRule, TaskTables};
+use super::remedy::rewind_remedy;
+use super::table_rules::{TableRule, TaskTables};
 use crate::cdc::change::Operation;
 
 /// A table's planned entry in a publication.
@@ -378,7 +378,7 @@ pub fn filter_hash(table: &PublishTable) -> u32 {
     if table.columns.is_none() && table.row_filter.is_none() {
         return 0;
     }
-    crate::cdc::encode::hash::murmur2(text.as_bytes())
+    crate::cdc::hash::murmur2(text.as_bytes())
 }
 
 /// Returns the recorded OIDs of explicitly named, previously published tables whose names no longer

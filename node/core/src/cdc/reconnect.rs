@@ -21,10 +21,10 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, WalRewindTarget};
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
 use super::publish::{PublicationPlan, PublishTable};
-use super::rewind::rewind_remedy;
+use super::remedy::rewind_remedy;
 use crate::cdc::identifier::identifier;
 use crate::cdc::publish::{operation_names, unpublished};
-use crate::cdc::rewind::skip_remedy;
+use crate::cdc::remedy::skip_remedy;
 use crate::delivery::startup::{SourcePosition, Verdict};
 
 /// The expected and actual state of a publication.

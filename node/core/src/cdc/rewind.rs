@@ -8,36 +8,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::Remedy;
-use tidewire_shared::{
-    Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TablePositions, WalRewindTarget,
-};
+use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TablePositions};
 
 use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
 use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
 use crate::delivery::startup::PositionEntry;
-
-/// Returns the command that rewinds a task to `target`.
-#[must_use]
-pub fn rewind_remedy(target: WalRewindTarget) -> String {
-    format!("`tidewire task rewind <task> --to {target} --yes`")
-}
-
-/// Returns the remedy for changes that can no longer be decoded.
-#[must_use]
-pub fn skip_remedy(target: WalRewindTarget) -> Remedy {
-    then_repair(format!("to continue without those changes, run {}", rewind_remedy(target)))
-}
-
-/// Appends the step that repairs the target after changes were lost.
-#[must_use]
-pub fn then_repair(remedy: impl Into<Remedy>) -> Remedy {
-    remedy.into().afterwards(
-        "make the topics of an exactly_once task match their tables again",
-        "tidewire task verify <task> --repair --yes",
-    )
-}
 
 /// Checks that a shard can be rewound and returns its latest position record.
 ///

@@ -16,12 +16,10 @@ mod roster;
 mod status;
 mod tail;
 mod tuple;
-mod visibility;
 
 pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, TableShape, scan_key};
 pub use merger::{Merger, MergerView, ReaderEvent};
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};
-pub use visibility::Visibility;
 
 pub(crate) use tail::{StreamedChange, layout_hash};

@@ -4,7 +4,5 @@
 mod mask;
 mod route;
 
-pub use mask::ColumnMask;
 pub(crate) use mask::{bind as bind_mask, mask_row, refusal as mask_refusal};
-pub use route::OutboxRoute;
 pub(crate) use route::{RouteError, Router};

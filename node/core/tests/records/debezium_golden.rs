@@ -10,7 +10,7 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
 use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, TypeFacts, UniqueKey};
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
 

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::change::{OldRow, Operation};
 use tidewire_node_core::cdc::decode::{DecodeError, Decoder, Options};
 use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 

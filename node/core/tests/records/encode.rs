@@ -17,10 +17,10 @@ use crate::stream::{
 use serde_json::{Value, json};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::hash::{JavaHash, of_java_hash, of_record_key};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::hash::{JavaHash, of_java_hash, of_record_key};
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };

@@ -9,7 +9,7 @@ use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::spec::{
     ColumnChoice, DebeziumOptions, Format, FormatKind, KeyChange, NamePattern, ObjectRule,
     Operations, PartitionPolicy, Rename, TablePattern,

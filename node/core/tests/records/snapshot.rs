@@ -8,10 +8,9 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::schema::TaskTables;
-use tidewire_node_core::cdc::snapshot::{
-    Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape, Visibility,
-};
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
+use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::{FormatKind, SnapshotMarker};
 use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 

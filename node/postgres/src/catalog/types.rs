@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use tidewire_node_core::cdc::decode::StreamType;
 use tidewire_node_core::cdc::facts::TypeFacts;
-use tidewire_node_core::cdc::schema::StreamType;
 use tidewire_shared::Fault;
 use tokio_postgres::Row;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::snapshot::Visibility;
+use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 

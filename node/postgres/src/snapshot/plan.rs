@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
+use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
 use tidewire_node_core::cdc::publication_mark::name_hash;
-use tidewire_node_core::cdc::schema::{TableRule, record_key};
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
+use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
 

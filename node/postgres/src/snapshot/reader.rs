@@ -6,8 +6,8 @@ use std::time::Duration;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::precheck::{read_remedy, select_grant};
-use tidewire_node_core::cdc::schema::TableRule;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
+use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_shared::{Fault, FaultKind, RowKey, Scan};
 use tokio::time::timeout;
 

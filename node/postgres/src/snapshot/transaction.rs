@@ -6,7 +6,8 @@
 use std::ops::Range;
 
 use postgres_protocol::message::backend::{DataRowBody, Message};
-use tidewire_node_core::cdc::snapshot::{ChunkRows, Visibility};
+use tidewire_node_core::cdc::snapshot::ChunkRows;
+use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::{Fault, Lsn, RowKey};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 

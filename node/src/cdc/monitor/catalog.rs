@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::catalog::{Observation, ObservedTable, Probe};
-use tidewire_node_core::cdc::schema::TableMatch;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
+use tidewire_node_core::cdc::table_rules::TableMatch;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::spec::TableName;

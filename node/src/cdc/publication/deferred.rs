@@ -2,8 +2,8 @@
 
 use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_node_core::cdc::publish::PublishTable;
-use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::Sql;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;

@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::precheck::{missing_privileges, replica_identity_remedy};
 use tidewire_node_core::cdc::publish::{self, PublishTable};
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, precheck, server, snapshot};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind};

@@ -11,8 +11,8 @@ use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::reconnect::{
     ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost,
 };
-use tidewire_node_core::cdc::schema::TaskTables;
 use tidewire_node_core::cdc::snapshot::{Roster, loses_changes_of_open_writers};
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, Source, Sql, StreamReader, Writable, catalog, heartbeat,

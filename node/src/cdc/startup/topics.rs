@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::schema::TaskTables;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{PostgresTask, TopicChange};

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, EncodedBatch, Encoder,
 };
-use tidewire_node_core::cdc::schema::Relation;
+use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::verify::Collector;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};

@@ -97,7 +97,7 @@ pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_node_core::cdc::schema::{ColumnDetail, Relation, RelationColumn};
+    use tidewire_node_core::cdc::relation::{ColumnDetail, Relation, RelationColumn};
     use tidewire_node_core::cdc::verify::{Collector, TopicRecord};
     use tidewire_shared::spec::{FormatKind, TableName};
 
@@ -120,7 +120,7 @@ mod tests {
             out_name: name,
             out_database: None,
             topic: 0,
-            purpose: tidewire_node_core::cdc::schema::Purpose::Table,
+            purpose: tidewire_node_core::cdc::relation::Purpose::Table,
             identity: 'd',
             columns: vec![id],
             key: vec![0],

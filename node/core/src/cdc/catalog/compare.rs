@@ -4,7 +4,7 @@ use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
 use tidewire_shared::{CatalogEntry, Drift, DriftCause};
 
 use super::{ObservedTable, Probe, RowAge};
-use crate::cdc::schema::keys::precedes;
+use crate::cdc::visibility::precedes;
 
 /// `text` and `varchar`, between which a column can change without a new representation.
 const STRING_TYPES: [u32; 2] = [25, 1043];

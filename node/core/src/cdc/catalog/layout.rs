@@ -7,7 +7,7 @@ use tidewire_shared::table_catalog::{LayoutColumn, RecordLayout};
 
 use crate::cdc::data_type::built_in;
 use crate::cdc::publication_mark::name_hash;
-use crate::cdc::schema::{Relation, RelationColumn};
+use crate::cdc::relation::{Relation, RelationColumn};
 
 /// Under another name or in another topic, consumers see a table that has no earlier records.
 pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {

@@ -9,8 +9,8 @@ use tidewire_shared::{CatalogEntry, Lsn};
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
 use crate::cdc::facts::{ColumnFacts, StorageFacts, TableFacts, UniqueKey};
-use crate::cdc::schema::TableRule;
-use crate::cdc::snapshot::Visibility;
+use crate::cdc::table_rules::TableRule;
+use crate::cdc::visibility::Visibility;
 
 /// The tables whose catalog entries differ from the source.
 #[derive(Clone, Debug, Default)]

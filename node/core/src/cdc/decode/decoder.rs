@@ -17,11 +17,12 @@ use super::frames::{self, Frame, Next};
 use super::relations::Relations;
 use crate::cdc::pgoutput::{self, Message, RelationMessage};
 
+use super::StreamType;
 use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::cdc::facts::{TableFacts, TypeFacts};
-use crate::cdc::schema::{Relation, StreamType};
+use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::Merger;
 
 /// The outcome of one call to [`Decoder::feed`].

@@ -9,7 +9,7 @@ use tidewire_shared::{Lsn, TablePositions};
 
 use super::Charset;
 use crate::cdc::facts::{TypeFacts, UniqueKey};
-use crate::cdc::schema::TaskTables;
+use crate::cdc::table_rules::TaskTables;
 
 /// The configuration of a [`Decoder`](super::Decoder).
 #[derive(Clone, Debug)]

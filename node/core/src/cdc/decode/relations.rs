@@ -6,18 +6,19 @@ use std::sync::Arc;
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Catalog, Lsn};
 
+use super::prepare::{self, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
-use super::selection::renamed_exclusion;
-use super::{DecodeError, Options, Selection};
+use super::selection::{Selection, renamed_exclusion};
+use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{ColumnKind, Operation};
+use crate::cdc::change::{Column, ColumnKind, Operation};
 use crate::cdc::data_type::{LogicalType, money};
 use crate::cdc::facts::{TableFacts, UniqueKey};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
-use crate::cdc::schema::keys::{KeyEvidence, Keys, precedes};
-use crate::cdc::schema::types::Types;
-use crate::cdc::schema::{Relation, StreamType, TableMatch, TableRule, TaskTables};
+use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::{StreamedChange, layout_hash};
+use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::cdc::visibility::precedes;
 
 /// How many versions of a table's keys are remembered. Only changes still in flight need old ones.
 const KEY_HISTORY_MAX: usize = 8;
@@ -145,7 +146,7 @@ impl IncludedTable {
                     scale.unsigned_abs() as usize,
                     &mut text,
                 );
-                if let Ok(rescaled) = super::rows::text_column(batch.bytes.len(), text.len()) {
+                if let Ok(rescaled) = Column::text(batch.bytes.len(), text.len()) {
                     *value = rescaled;
                     batch.bytes.extend_from_slice(&text);
                 }
@@ -345,7 +346,7 @@ impl Relations {
         keys: Keys,
     ) -> Result<IncludedTable, String> {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
-            let (relation, selection) = Relation::prepare(message, rule, table, &self.types, keys)?;
+            let (relation, selection) = prepare::relation(message, rule, table, &self.types, keys)?;
             let (relation, operations) = (Arc::new(relation), rule.operations);
             let is_rescaled = |at: &usize| {
                 let column = &relation.columns[*at];

@@ -8,7 +8,7 @@ use super::selection::Selection;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
 use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::relation::RelationColumn;
 
 /// The locations in a batch of one row message's images.
 #[derive(Clone, Copy, Debug)]
@@ -259,7 +259,7 @@ fn copy_tuple(
         let column = match rows.column()? {
             TupleColumn::Text(text) => {
                 is_utf8 &= needs_no_conversion(text, charset);
-                text_column(base + (rows.position() - text.len() - from), text.len())?
+                Column::text(base + (rows.position() - text.len() - from), text.len())?
             }
             TupleColumn::Null => {
                 images.unexpected_null |= sent && described.detail.not_null;
@@ -305,7 +305,7 @@ fn convert(
         }
         let offset = batch.bytes.len();
         *column = if charset.is_some_and(|charset| charset.decode(text, &mut batch.bytes)) {
-            text_column(offset, batch.bytes.len() - offset)?
+            Column::text(offset, batch.bytes.len() - offset)?
         } else {
             failed.push(index);
             append_hex(text, &mut batch.bytes)?
@@ -332,12 +332,7 @@ pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, St
         let digit = |nibble: u8| DIGITS.get(usize::from(nibble)).copied().unwrap_or(b'?');
         arena.extend([digit(byte >> 4), digit(byte & 0xF)]);
     }
-    text_column(offset, arena.len() - offset)
-}
-
-pub(crate) fn text_column(offset: usize, len: usize) -> Result<Column, String> {
-    let number = |n: usize| u32::try_from(n).map_err(|_| "batch has too many bytes".to_owned());
-    Ok(Column { kind: ColumnKind::Text, offset: number(offset)?, len: number(len)? })
+    Column::text(offset, arena.len() - offset)
 }
 
 /// Fills unchanged TOAST values in the new row from the old row. An old NULL is not copied: it

@@ -9,11 +9,12 @@ use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, OldRow, Operation, RowDefect};
 use crate::cdc::filter::{BoundCondition, Condition, FilterColumn};
 use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::schema::{RelationColumn, TableRule};
+use crate::cdc::relation::RelationColumn;
+use crate::cdc::table_rules::TableRule;
 
 /// The column selection and row filter of one table.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Selection {
+pub(super) struct Selection {
     /// The columns as the server sends them.
     pub(super) sent: Vec<RelationColumn>,
     /// Indexes of the selected columns; `None` selects all.
@@ -29,7 +30,7 @@ pub(crate) struct Selection {
 impl Selection {
     /// Keeps the `selected` columns and the rows that match `condition`. Returns `None` if nothing
     /// is filtered.
-    pub(crate) fn new(
+    pub(super) fn new(
         sent: Vec<RelationColumn>,
         selected: &[RelationColumn],
         condition: Option<&Condition>,

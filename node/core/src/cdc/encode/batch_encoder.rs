@@ -11,7 +11,6 @@ use super::columns::Columns;
 use super::dead_letter::DeadLetterWriter;
 use super::delivered::{DeliveredFilter, Seen};
 use super::format::RecordFormat;
-use super::hash::JavaHash;
 use super::marker::{EventCounts, Marker};
 use super::partitioner::Partitioner;
 use super::rejection::Rejection;
@@ -20,6 +19,7 @@ use super::writer::{RecordWriter, TablePlan};
 use super::{EncodeConfig, EncodeError, EncodedBatch, SchemaRequest};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, Transaction, TransactionKind};
+use crate::cdc::hash::JavaHash;
 use crate::cdc::transform::Router;
 
 /// Erases the format type of a [`BatchEncoder`].

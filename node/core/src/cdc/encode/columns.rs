@@ -4,7 +4,7 @@
 use super::json;
 use crate::cdc::batch::Image;
 use crate::cdc::change::Value;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// Each column's index in row images and its serialized `"name":` prefix.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use tidewire_shared::Lsn;
 
 use crate::cdc::change::{Identity, Transaction};
-use crate::cdc::schema::{Purpose, Relation};
+use crate::cdc::relation::{Purpose, Relation};
 
 /// A record that describes no change.
 #[derive(Clone, Copy, Debug)]

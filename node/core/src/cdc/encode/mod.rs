@@ -12,7 +12,6 @@ mod delivered;
 mod encoder;
 mod error;
 mod format;
-pub mod hash;
 mod json;
 mod marker;
 mod partitioner;

@@ -3,10 +3,10 @@
 
 use tidewire_shared::spec::{PartitionPolicy, RecordKey};
 
-use super::hash::{self, JavaHash};
 use crate::cdc::batch::Image;
 use crate::cdc::change::{OldRow, Value};
-use crate::cdc::schema::Relation;
+use crate::cdc::hash::{self, JavaHash};
+use crate::cdc::relation::Relation;
 
 /// The index of a key or partitioning column that the server did not send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

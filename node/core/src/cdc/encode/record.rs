@@ -51,7 +51,7 @@ pub struct EncodedBatch {
 /// A record whose bytes are stored in [`EncodedBatch::buf`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Index of the topic in [`crate::cdc::schema::TaskTables::topics`].
+    /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Partition.
     pub partition: i32,

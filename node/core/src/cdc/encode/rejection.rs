@@ -5,7 +5,7 @@ use tidewire_shared::topic_name::InvalidName;
 use super::Need;
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 use crate::cdc::transform::RouteError;
 
 /// Why a row cannot be encoded.

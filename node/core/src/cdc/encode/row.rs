@@ -4,7 +4,7 @@
 use super::marker::EventOrder;
 use crate::cdc::batch::Image;
 use crate::cdc::change::{Change, Identity, OldRow, Operation, Transaction, Value};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// One record to be written.
 #[derive(Clone, Copy, Debug)]

@@ -13,10 +13,10 @@ use super::marker::{EventCounts, Marker};
 use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
-use super::{EncodeError, EncodedBatch, Record, Subject, hash};
+use super::{EncodeError, EncodedBatch, Record, Subject};
 use crate::cdc::change::{Operation, RowDefect, TransactionKind};
-use crate::cdc::schema::Purpose;
-use crate::cdc::schema::Relation;
+use crate::cdc::hash;
+use crate::cdc::relation::{Purpose, Relation};
 use crate::cdc::transform::Router;
 
 /// The overhead per record that brokers count toward their size limit, including small headers and

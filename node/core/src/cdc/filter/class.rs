@@ -2,9 +2,8 @@
 
 use std::cmp::Ordering;
 
-use crate::cdc::data_type::LogicalType;
 use crate::cdc::data_type::number::Decimal;
-use crate::cdc::schema::types::POLARDB_DATE;
+use crate::cdc::data_type::{LogicalType, POLARDB_DATE};
 
 /// A group of types that share comparison rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::{SourceInput, tables};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
-use crate::cdc::rewind::rewind_remedy;
+use crate::cdc::remedy::rewind_remedy;
 use crate::precheck::{Finding, counted, lines, listed};
 
 /// Checks a managed or existing publication.

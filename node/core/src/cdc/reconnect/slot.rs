@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRew
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::rewind::{rewind_remedy, skip_remedy, then_repair};
+use crate::cdc::remedy::{rewind_remedy, skip_remedy, then_repair};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(

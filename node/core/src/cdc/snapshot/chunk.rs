@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RowKey, ScanRange};
 
-use super::Visibility;
-use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey};
+use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::publish::identity_columns;
-use crate::cdc::schema::keys::preferred;
+use crate::cdc::visibility::Visibility;
 
 /// The size at which a chunk ends. Its last row may exceed `bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +57,7 @@ impl TableShape {
 #[must_use]
 pub fn scan_key(table: &TableFacts, is_published: impl Fn(&str) -> bool) -> Option<&UniqueKey> {
     let identity = table.unique_keys.iter().find(|it| table.identity == 'i' && it.replica_identity);
-    let key = identity.or_else(|| preferred(&table.unique_keys))?;
+    let key = identity.or_else(|| record_key(&table.unique_keys))?;
     let is_ordered = !table.unordered_keys.contains(&key.name);
     (is_ordered && key.columns.iter().all(|name| is_published(name))).then_some(key)
 }

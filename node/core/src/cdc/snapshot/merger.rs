@@ -15,9 +15,10 @@ use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TablePositions};
 
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
 use super::tuple::RowImages;
-use super::{Chunk, ChunkKind, Visibility};
+use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
+use crate::cdc::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
 /// position record.

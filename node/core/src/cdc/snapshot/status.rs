@@ -7,7 +7,7 @@ use tidewire_shared::spec::{SnapshotMode, TableName};
 use tidewire_shared::{Fault, SnapshotProgress, TablePositions, TableReport, TableState};
 
 use super::{Roster, TaskTable};
-use crate::cdc::schema::record_key;
+use crate::cdc::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
 const MIN_RATE_MS: u64 = 1_000;

@@ -7,11 +7,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidewire_shared::RowKey;
 
-use super::Visibility;
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
 use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::relation::RelationColumn;
+use crate::cdc::visibility::Visibility;
 
 /// The size at which the tail is given up, together with the chunks that need it.
 const MAX_BYTES: usize = 16 << 20;

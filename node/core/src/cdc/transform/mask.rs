@@ -10,26 +10,7 @@ use tidewire_shared::spec::{HashAlgorithm, Mask};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind};
 use crate::cdc::data_type::LogicalType;
-use crate::cdc::decode::text_column;
-use crate::cdc::schema::{Relation, RelationColumn};
-
-/// The mask of one column.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ColumnMask {
-    /// Replaces every value, including NULL and one that was not sent.
-    Replace(String),
-    /// Replaces a value with a digest in hexadecimal, cut to the column's declared length.
-    Hash {
-        /// The hash function.
-        algorithm: HashAlgorithm,
-        /// The bytes that precede the value.
-        salt: Secret,
-        /// Whether the value is first serialized as a Java string.
-        is_serialized: bool,
-    },
-    /// Keeps this many characters, or bytes of a `bytea`.
-    Truncate(usize),
-}
+use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
 
 fn is_text(logical_type: LogicalType) -> bool {
     matches!(logical_type, LogicalType::Text | LogicalType::PaddedText | LogicalType::Citext)
@@ -177,7 +158,7 @@ pub(crate) fn mask_row(relation: &Relation, first: usize, batch: &mut ChangeBatc
                 &batch.bytes[value.offset as usize..][..value.len as usize],
                 &mut masked,
             );
-            *value = text_column(batch.bytes.len(), masked.len()).unwrap_or(Column::MISSING);
+            *value = Column::text(batch.bytes.len(), masked.len()).unwrap_or(Column::MISSING);
             batch.bytes.extend_from_slice(&masked);
         }
     }

@@ -7,18 +7,8 @@ use tidewire_shared::topic_name::{self, InvalidName};
 
 use crate::cdc::batch::Image;
 use crate::cdc::change::Value;
-use crate::cdc::schema::{Purpose, Relation, TaskTables};
-
-/// The columns and the topics of one outbox table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutboxRoute {
-    /// The columns of an event.
-    pub columns: Outbox,
-    /// The topic with `{route}` in it, or `None` if all rows go to the table's topic.
-    pub template: Option<String>,
-    /// Renames applied to the resulting topic.
-    pub rewrites: Vec<TopicRewrite>,
-}
+use crate::cdc::relation::{Purpose, Relation};
+use crate::cdc::table_rules::TaskTables;
 
 /// Why a row has no topic.
 pub(crate) enum RouteError {

@@ -11,7 +11,7 @@ use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
 use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
 use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// The number of buckets into which [`Entry::bucket`] divides the keys.
 pub const BUCKETS: usize = 64;

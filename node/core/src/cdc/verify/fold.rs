@@ -43,7 +43,7 @@ pub struct Difference {
     pub table: usize,
     /// Whether the scan found no row. `locator` is then in the terms of the format.
     pub is_extra: bool,
-    /// The values of [`Relation::locating_columns`](crate::cdc::schema::Relation::locating_columns).
+    /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
     pub locator: Vec<Option<String>>,
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
 
-use crate::cdc::schema::{Purpose, TableRule};
+use crate::cdc::relation::Purpose;
+use crate::cdc::table_rules::TableRule;
 
 /// The number of keys kept for each kind of mismatch.
 const SAMPLE_KEYS: u64 = 10;

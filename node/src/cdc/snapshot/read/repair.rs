@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::schema::record_key;
+use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_postgres::snapshot::{Lookup, ScanOrder, TableReader};
 use tidewire_shared::spec::OnDrift;

@@ -10,9 +10,9 @@ use super::super::rows::{self, Images};
 use super::changes::append;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Transaction, TransactionKind};
+use crate::cdc::change::{Column, Operation, Transaction, TransactionKind};
 use crate::cdc::pgoutput::LogicalMessage;
-use crate::cdc::schema::{ColumnDetail, Purpose, Relation, RelationColumn};
+use crate::cdc::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
 
 const TEXT: u32 = 25;
 const BYTEA: u32 = 17;
@@ -71,7 +71,7 @@ impl Decoder {
 
 fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<Images, String> {
     let start = rows::end_of(&batch.columns)?;
-    batch.columns.push(rows::text_column(batch.bytes.len(), message.prefix.len())?);
+    batch.columns.push(Column::text(batch.bytes.len(), message.prefix.len())?);
     batch.bytes.extend_from_slice(message.prefix.as_bytes());
     batch.columns.push(rows::append_hex(message.content, &mut batch.bytes)?);
     Ok(Images { old: start, new: start, ..Images::NONE })

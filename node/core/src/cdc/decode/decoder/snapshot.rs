@@ -12,8 +12,8 @@ use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
 use crate::cdc::pgoutput::Rows;
-use crate::cdc::schema::TaskTables;
 use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, TableShape};
+use crate::cdc::table_rules::TaskTables;
 
 /// The table that snapshot rows were last decoded for. It is `None` if the task excludes it.
 pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);

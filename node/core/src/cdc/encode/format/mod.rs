@@ -27,7 +27,7 @@ use super::record::Headers;
 use super::rejection::Rejection;
 use super::row::Row;
 use crate::cdc::change::Transaction;
-use crate::cdc::schema::{Relation, RelationColumn};
+use crate::cdc::relation::{Relation, RelationColumn};
 
 /// Returns the reader for records of `format`.
 #[must_use]

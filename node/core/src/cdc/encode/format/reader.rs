@@ -10,7 +10,7 @@ use serde_json::Value;
 use tidewire_shared::Lsn;
 
 use crate::cdc::change::Operation;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// Parses the records of one format. Its input may come from any producer.
 pub trait RecordReader: Debug + Sync {

@@ -10,8 +10,8 @@ use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn};
 use super::Merger;
 use crate::cdc::catalog::Observation;
 use crate::cdc::data_type::money;
-use crate::cdc::facts::UniqueKey;
-use crate::cdc::schema::{Relation, record_key};
+use crate::cdc::facts::{UniqueKey, record_key};
+use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::roster::{REPLACED, depart};
 
 /// The comparisons of the catalog with the source on one connection.

@@ -4,7 +4,7 @@
 //! valid for the driver's code.
 
 use crate::cdc::data_type::{LogicalType, built_in};
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::relation::RelationColumn;
 
 const BIT: i32 = -7;
 const BIGINT: i32 = -5;
@@ -69,7 +69,7 @@ mod tests {
             type_kind,
             type_name: type_name.to_owned(),
             in_identity: false,
-            detail: crate::cdc::schema::ColumnDetail::default(),
+            detail: crate::cdc::relation::ColumnDetail::default(),
         }
     }
 

@@ -14,8 +14,7 @@ use crate::cdc::change::Value;
 use crate::cdc::encode::format::InvalidValue;
 use crate::cdc::encode::json;
 use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::schema::{Relation, RelationColumn};
-use crate::cdc::transform::ColumnMask;
+use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
 
 const NULL: &[u8] = b"null";
 

@@ -7,7 +7,7 @@ use super::profile::{Profile, Since};
 use super::value::Scratch;
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::data_type::number::Numeric;
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::relation::RelationColumn;
 
 impl Kind {
     /// Converts the DEFAULT of `column` to JSON.

@@ -10,7 +10,7 @@ use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind}
 use crate::cdc::encode::columns::quoted;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::{json, text};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// In the order of [`AddedField::PATHS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]

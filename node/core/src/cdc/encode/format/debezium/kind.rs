@@ -11,7 +11,7 @@ use super::connect::Type;
 use super::profile::{Profile, Since};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::data_type::number::Numeric;
-use crate::cdc::schema::{ColumnDetail, RelationColumn};
+use crate::cdc::relation::{ColumnDetail, RelationColumn};
 
 const FIRST_USER_OID: u32 = 16_384;
 

@@ -49,7 +49,7 @@ use crate::cdc::encode::marker::Marker;
 use crate::cdc::encode::record::Headers;
 use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// Writes records.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use crate::cdc::batch::Image;
 use crate::cdc::change::Value;
 use crate::cdc::encode::json;
 use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// The columns of an event.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cdc::change::Operation;
 use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, Row, RowChange};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
 static UNAVAILABLE: LazyLock<[Value; 9]> = LazyLock::new(|| {

@@ -11,7 +11,7 @@ use super::profile::Profile;
 use crate::cdc::data_type::number::Numeric;
 use crate::cdc::data_type::temporal::DAY_US;
 use crate::cdc::encode::text::{iso_date, iso_time};
-use crate::cdc::schema::RelationColumn;
+use crate::cdc::relation::RelationColumn;
 
 #[derive(Deserialize)]
 struct VariableDecimal {

@@ -10,7 +10,7 @@ use super::outbox::OutboxPlan;
 use super::profile::Profile;
 use super::profile::Since;
 use crate::cdc::encode::json;
-use crate::cdc::schema::{Purpose, Relation};
+use crate::cdc::relation::{Purpose, Relation};
 
 /// The precomputed encoding of one table.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use crate::cdc::data_type::LogicalType;
 use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::{json, text};
-use crate::cdc::schema::{Relation, RelationColumn};
+use crate::cdc::relation::{Relation, RelationColumn};
 
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
@@ -245,7 +245,7 @@ mod tests {
             type_kind: 'b',
             type_name: String::new(),
             in_identity: name == "id",
-            detail: crate::cdc::schema::ColumnDetail::default(),
+            detail: crate::cdc::relation::ColumnDetail::default(),
         };
         Relation {
             oid: 16_385,
@@ -267,7 +267,7 @@ mod tests {
                 not_null: true,
                 columns: vec!["id".to_owned()],
             }],
-            purpose: crate::cdc::schema::Purpose::Table,
+            purpose: crate::cdc::relation::Purpose::Table,
         }
     }
 

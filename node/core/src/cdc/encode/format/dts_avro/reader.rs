@@ -7,7 +7,7 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
 
 use crate::cdc::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// Limits what a length prefix in another producer's record can make the reader allocate. A record
 /// with a larger column is unreadable.

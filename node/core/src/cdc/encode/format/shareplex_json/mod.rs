@@ -9,7 +9,7 @@ use crate::cdc::encode::columns::{Columns, quoted};
 use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
 use crate::cdc::encode::text;
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 /// Precomputed JSON fragments for one table.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, RowChange};
-use crate::cdc::schema::Relation;
+use crate::cdc::relation::Relation;
 
 #[derive(Deserialize)]
 struct Record {

@@ -18,7 +18,7 @@ const IDS_MAX: usize = 200_000;
 /// The keys or the values of one topic, which a registry keeps the schemas of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
-    /// Index of the topic in [`crate::cdc::schema::TaskTables::topics`].
+    /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Whether these are the keys.
     pub is_key: bool,

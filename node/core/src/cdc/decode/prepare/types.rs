@@ -6,31 +6,14 @@
 
 use std::collections::HashMap;
 
-use super::{ColumnDetail, RelationColumn};
-use crate::cdc::data_type::{DROPPED_TYPE, LogicalType, built_in, money};
+use crate::cdc::data_type::{DROPPED_TYPE, POLARDB_DATE, built_in, money};
 use crate::cdc::facts::{TableFacts, TypeFacts};
 use crate::cdc::pgoutput::RelationMessageColumn;
+use crate::cdc::relation::{ColumnDetail, RelationColumn};
 
-/// `DATE` of Oracle-compatible PolarDB, which includes a time of day.
-pub(crate) const POLARDB_DATE: u32 = 9002;
 const POLARDB_DATE_ARRAY: u32 = 9008;
 const TIMESTAMP: u32 = 1114;
 const TIMESTAMP_ARRAY: u32 = 1115;
-
-impl RelationColumn {
-    /// Classifies the column's base type.
-    pub(crate) fn logical_type(&self) -> LogicalType {
-        LogicalType::of(self.type_oid, self.type_kind, &self.type_name)
-    }
-
-    /// For an array, returns the innermost element type and the number of array types around it.
-    /// That is more than one for an array of a domain over an array.
-    pub(crate) fn element_type(&self) -> Option<(LogicalType, usize)> {
-        let ColumnDetail { element, element_kind, element_name, inner_arrays, .. } = &self.detail;
-        let oid = if *element == 0 { built_in::element_of(self.type_oid)? } else { *element };
-        Some((LogicalType::of(oid, *element_kind, element_name), 1 + inner_arrays))
-    }
-}
 
 /// The content of a Type message.
 #[derive(Clone, Debug, PartialEq, Eq)]

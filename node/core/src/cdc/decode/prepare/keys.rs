@@ -4,10 +4,10 @@
 //! indexes that are older than the change, and indexes seen earlier, starting with those in the task's
 //! catalog.
 
-use super::POLARDB_ROWID;
 use super::alignment::{Alignment, Position};
-use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::facts::{POLARDB_ROWID, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::visibility::precedes;
 
 /// The keys of a table at the time of a change, with columns named as in the Relation message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,19 +29,6 @@ pub(crate) struct KeyEvidence<'a> {
     pub(crate) history: &'a [Vec<UniqueKey>],
     /// Whether `history` begins before the change was committed.
     pub(crate) history_is_older: bool,
-}
-
-/// Whether transaction ID `left` was assigned before `right`, allowing for wraparound.
-pub(crate) fn precedes(left: u32, right: u32) -> bool {
-    left.wrapping_sub(right).cast_signed() < 0
-}
-
-/// The record key: the primary key, else the replica identity index, else the first UNIQUE NOT NULL
-/// index by name.
-#[must_use]
-pub fn preferred(keys: &[UniqueKey]) -> Option<&UniqueKey> {
-    let usable = keys.iter().filter(|key| key.primary || key.replica_identity || key.not_null);
-    usable.min_by_key(|key| (!key.primary, !key.replica_identity, &key.name))
 }
 
 impl KeyEvidence<'_> {
@@ -84,7 +71,7 @@ impl KeyEvidence<'_> {
 
     /// The transaction that created the table's current record key, if that follows `xid`.
     pub(crate) fn next_change(&self, xid: u32) -> Option<u32> {
-        preferred(&self.table?.unique_keys)?.created_by.filter(|created| precedes(xid, *created))
+        record_key(&self.table?.unique_keys)?.created_by.filter(|created| precedes(xid, *created))
     }
 
     /// Chooses the record key from one catalog snapshot, whose columns `locate` finds.
@@ -133,7 +120,7 @@ impl KeyEvidence<'_> {
         if unique.iter().any(|key| key.replica_identity && Some(&key.name) == named) {
             unique.iter_mut().for_each(|key| key.replica_identity = Some(&key.name) == named);
         }
-        let record = match preferred(&unique) {
+        let record = match record_key(&unique) {
             Some(key) if key.primary || flagged.is_empty() || is_flagged(&key.columns) => {
                 Some(key.columns.clone()).filter(|columns| !columns.is_empty())
             }

@@ -4,8 +4,7 @@
 //! never reorders columns or reuses a number. An *alignment* assigns increasing attribute numbers
 //! to the message's columns. A column's position is known if all possible alignments agree on it.
 
-use super::POLARDB_ROWID;
-use crate::cdc::facts::{ColumnFacts, TableFacts};
+use crate::cdc::facts::{ColumnFacts, POLARDB_ROWID, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
 
 /// Where a catalog column is in a Relation message.

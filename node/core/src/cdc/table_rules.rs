@@ -1,140 +1,14 @@
-//! Table metadata for the encoders, derived once per Relation message: columns and their base
-//! types, the key, the partitioning columns and the topic.
-
-mod alignment;
-pub(crate) mod keys;
-pub(crate) mod types;
-
-pub use keys::preferred as record_key;
-pub use types::StreamType;
+//! The tables of a task, with the topic and the settings that its `objects` give to each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::keys::Keys;
-use self::types::Types;
 use tidewire_shared::spec::{ColumnChoice, Mask, ObjectRule, Operations, Rename, TableName};
 use tidewire_shared::{Fault, FaultKind};
 
-use super::decode::Selection;
-use super::facts::{TableFacts, UniqueKey};
 use super::filter::Condition;
 use super::objects::{self, ListedTable, ResolvedTable};
-use super::pgoutput::RelationMessage;
-use super::transform::{self, ColumnMask, OutboxRoute};
-use crate::cdc::identifier::qualified;
-
-/// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
-/// cannot see it in the source, so it is never a record key.
-pub const POLARDB_ROWID: &str = "polar_sys_rowid_attr";
-
-/// A table as one Relation message describes it, prepared for the encoders.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Relation {
-    /// The table's OID.
-    pub oid: u32,
-    /// The source schema and name, used for partitioning and in errors.
-    pub name: TableName,
-    /// The schema and name written to records.
-    pub out_name: TableName,
-    /// The database name written to records; `None` uses the source's name.
-    pub out_database: Option<String>,
-    /// Index of its topic in [`TaskTables::topics`].
-    pub topic: u16,
-    /// What its rows are.
-    pub purpose: Purpose,
-    /// `pg_class.relreplident`.
-    pub identity: char,
-    /// The columns, in row image order.
-    pub columns: Vec<RelationColumn>,
-    /// Indexes of the key columns, in key order; empty without a key.
-    pub key: Vec<usize>,
-    /// `false` if later DDL has made it impossible to determine the key. `key` is then the replica
-    /// identity index, if there is one.
-    pub key_known: bool,
-    /// Indexes of the partitioning columns under `by_primary_key`; may be empty.
-    pub partition_columns: Vec<usize>,
-    /// The unique keys covered by `columns`: the primary key first, then by name. They use output
-    /// column names.
-    pub unique_keys: Vec<UniqueKey>,
-}
-
-/// What the rows of a [`Relation`] are.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// The rows of a table.
-    Table,
-    /// Events in an outbox table.
-    Outbox(Arc<OutboxRoute>),
-    /// Logical decoding messages.
-    Messages,
-}
-
-/// One column of a [`Relation`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelationColumn {
-    /// The source name, used in errors.
-    pub name: String,
-    /// The name written to records.
-    pub out_name: String,
-    /// The OID of the base type, after resolving domains.
-    pub type_oid: u32,
-    /// `pg_type.typtype` of that type; `?` if it was dropped before it could be looked up.
-    pub type_kind: char,
-    /// Name of that type, `int4[]` for arrays; may be empty for a built-in type.
-    pub type_name: String,
-    /// Whether the column is in the replica identity, so that its old value is known for every
-    /// update and delete.
-    pub in_identity: bool,
-    /// Additional metadata for typed formats.
-    pub detail: ColumnDetail,
-}
-
-/// Column metadata that typed formats need in addition to the type.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ColumnDetail {
-    /// The type modifier, or −1 if none. For a domain, the modifier of its base type. For `money`,
-    /// its decimal places unless they are two.
-    pub type_modifier: i32,
-    /// The type was dropped before it could be looked up. If it was a domain, its modifier is lost.
-    pub type_dropped: bool,
-    /// NOT NULL.
-    pub not_null: bool,
-    /// The element type's OID for an array; otherwise 0.
-    pub element: u32,
-    /// `pg_type.typtype` of the element type.
-    pub element_kind: char,
-    /// Name of the element type.
-    pub element_name: String,
-    /// Array levels between the array and `element`.
-    pub inner_arrays: usize,
-    /// The ordered labels of an enum or an array of enums.
-    pub labels: Vec<String>,
-    /// DEFAULT, as PostgreSQL prints it.
-    pub default: Option<String>,
-    /// Whether the declared type is a domain.
-    pub is_domain: bool,
-    /// The mask that has been applied to its values.
-    pub mask: Option<Arc<ColumnMask>>,
-}
-
-impl Default for ColumnDetail {
-    fn default() -> Self {
-        Self {
-            type_modifier: -1,
-            type_dropped: false,
-            not_null: false,
-            element: 0,
-            element_kind: 'b',
-            element_name: String::new(),
-            inner_arrays: 0,
-            labels: Vec::new(),
-            default: None,
-            is_domain: false,
-            mask: None,
-        }
-    }
-}
+use super::relation::{OutboxRoute, Purpose};
 
 /// The replication settings of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,7 +71,7 @@ impl TableRule {
     }
 
     /// Returns the output name of the source column `name`.
-    fn out_column(&self, name: &str) -> String {
+    pub(crate) fn out_column(&self, name: &str) -> String {
         self.rename.columns.get(name).map_or(name, String::as_str).to_owned()
     }
 
@@ -415,110 +289,5 @@ impl TaskTables {
             None if self.missing_topics.contains(&topic) => Ok(TableMatch::MissingTopic(topic)),
             None => Ok(TableMatch::NewTopic(topic)),
         }
-    }
-}
-
-impl Relation {
-    /// Returns the output name of the source database `database`.
-    #[must_use]
-    pub fn database<'a>(&'a self, database: &'a str) -> &'a str {
-        self.out_database.as_deref().unwrap_or(database)
-    }
-
-    /// Returns the columns that decide a record's key and partition, the key first.
-    #[must_use]
-    pub fn locating_columns(&self) -> Vec<usize> {
-        let others = self.partition_columns.iter().filter(|at| !self.key.contains(at));
-        self.key.iter().chain(others).copied().collect()
-    }
-
-    /// Returns the TRUNCATE statement to write to records, using output names.
-    pub(crate) fn truncate_statement(&self) -> String {
-        format!("TRUNCATE TABLE {}", qualified(&self.out_name))
-    }
-
-    /// Builds a relation from a Relation message, which describes the table at the time of the
-    /// change.
-    ///
-    /// # Errors
-    /// Fails if a `partitionBy` column is unpublished or excluded, a key column is excluded, or the
-    /// condition is invalid for the columns.
-    pub(crate) fn prepare(
-        message: &RelationMessage<'_>,
-        rule: &TableRule,
-        facts: Option<&TableFacts>,
-        types: &Types,
-        keys: Keys,
-    ) -> Result<(Self, Option<Selection>), String> {
-        let sent = message.columns.iter();
-        let sent: Vec<_> =
-            sent.map(|it| types.column(it, rule.out_column(it.name), facts)).collect();
-        let mut columns: Vec<_> =
-            sent.iter().filter(|column| rule.includes_column(&column.name)).cloned().collect();
-        check_unique_names(&columns)?;
-        let index_of = |name: &String| columns.iter().position(|c| c.name == *name);
-        let indexes = |names: &[String]| names.iter().map(index_of).collect::<Option<Vec<_>>>();
-
-        let Keys { record, unique: mut unique_keys, is_guess } = keys;
-        let (key_known, key) = (!is_guess, record.unwrap_or_default());
-        let key = indexes(&key)
-            .ok_or_else(|| format!("one of the key columns is excluded: {}", key.join(", ")))?;
-        let partition_columns = match rule.partition_by.as_slice() {
-            [] => key.clone(),
-            names => indexes(names).ok_or_else(|| {
-                format!(
-                    "one of the partitionBy columns is excluded or not published: {}",
-                    names.join(", ")
-                )
-            })?,
-        };
-        unique_keys.retain(|key| indexes(&key.columns).is_some());
-        for column in unique_keys.iter_mut().flat_map(|key| &mut key.columns) {
-            *column = rule.out_column(column);
-        }
-        if let Purpose::Outbox(route) = &rule.purpose {
-            let is_needed =
-                |name: &&String| route.template.is_some() || **name != route.columns.route;
-            if let Some(name) =
-                route.columns.columns().filter(is_needed).find(|name| index_of(name).is_none())
-            {
-                return Err(format!("the outbox column {name} is missing or excluded"));
-            }
-        }
-        for (index, column) in columns.iter_mut().enumerate() {
-            let Some(mask) = rule.mask(&column.name) else { continue };
-            let locates_rows = key.contains(&index)
-                || partition_columns.contains(&index)
-                || (column.in_identity && message.identity != 'f');
-            column.detail.mask = transform::bind_mask(mask, column, locates_rows)?;
-        }
-        let relation = Self {
-            purpose: rule.purpose.clone(),
-            oid: message.oid,
-            out_name: TableName {
-                schema: rule.rename.schema.as_deref().unwrap_or(message.schema).to_owned(),
-                table: rule.rename.table.as_deref().unwrap_or(message.name).to_owned(),
-            },
-            out_database: rule.rename.database.clone(),
-            name: TableName { schema: message.schema.to_owned(), table: message.name.to_owned() },
-            topic: rule.topic,
-            identity: message.identity,
-            columns,
-            key,
-            key_known,
-            partition_columns,
-            unique_keys,
-        };
-        let selection = Selection::new(sent, &relation.columns, rule.filter.as_ref())?;
-        Ok((relation, selection))
-    }
-}
-
-/// Rejects duplicate output column names caused by `rename`.
-fn check_unique_names(columns: &[RelationColumn]) -> Result<(), String> {
-    let mut names = BTreeSet::new();
-    match columns.iter().find(|column| !names.insert(&column.out_name)) {
-        Some(duplicate) => Err(format!("two columns would be named {}", duplicate.out_name)),
-        None => Ok(()),
     }
 }

@@ -1,6 +1,9 @@
 //! Decides whether a PostgreSQL snapshot sees a committed transaction.
 
-use crate::cdc::schema::keys::precedes;
+/// Whether transaction ID `left` was assigned before `right`, allowing for wraparound.
+pub(crate) fn precedes(left: u32, right: u32) -> bool {
+    left.wrapping_sub(right).cast_signed() < 0
+}
 
 /// A result of `txid_current_snapshot()`.
 ///
