@@ -13,11 +13,21 @@ const MAX_CODE_LINES: usize = 500;
 /// Manifests of the I/O-free crates, which must not depend on the crates in `NOT_IN_CORES`.
 const CORES: [&str; 2] = ["coordinator/core/Cargo.toml", "node/core/Cargo.toml"];
 const NOT_IN_CORES: [&str; 5] = ["tokio", "actix", "tonic", "openraft", "rdkafka"];
-/// The direction of imports: a folder or file, and the modules of its crate that it must not import.
+/// Folders and all their modules, each of which may import only earlier ones. Tests are exempt.
+const LAYERS: &[(&str, &str)] = &[
+    ("coordinator/core/src", "state apply leader"),
+    (
+        "node/core/src/cdc",
+        "identifier hash remedy visibility facts flavor data_type pgoutput change \
+         relation objects filter table_rules \
+         holder publication_mark publish reconnect rewind progress \
+         catalog batch transform snapshot decode encode \
+         verify precheck",
+    ),
+];
+/// Other limits: a folder or file, and the modules of its crate that it must not import.
 /// A folder includes the file of the same name. Tests are exempt.
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
-    ("coordinator/core/src/state", &["apply", "leader"]),
-    ("coordinator/core/src/apply", &["leader"]),
     ("coordinator/src/auth", &["api"]),
     ("node/core/src/cdc", &["copy"]),
     ("node/core/src/copy", &["cdc"]),
@@ -26,6 +36,9 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 ];
 /// Words that are banned from comments, one per line.
 const BANNED: &str = include_str!("../banned-words.txt");
+
+/// The text of each Rust file that is not a test, by path.
+type Sources<'a> = BTreeMap<&'a str, String>;
 
 /// Returns one line per rule violation.
 pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
@@ -36,13 +49,11 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         "--exclude-standard",
     ]))?;
     let mut findings = Vec::new();
+    let mut sources = Sources::new();
     let mut decisions = BTreeMap::<&str, &str>::new();
     for path in listed.lines() {
         // A file that was deleted but not yet committed is still listed.
         let Ok(text) = fs::read_to_string(root.join(path)) else { continue };
-        if path.ends_with(".rs") {
-            check_source(path, &text, &mut findings);
-        }
         if CORES.contains(&path) {
             check_core_manifest(path, &text, &mut findings);
         }
@@ -52,20 +63,19 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         {
             findings.push(format!("{path}: ADR number is already used by {other}"));
         }
+        if path.ends_with(".rs") {
+            check_source(path, &text, &mut findings);
+            if !is_test_file(path) {
+                check_kafka_commands(path, &text, &mut findings);
+                sources.insert(path, text);
+            }
+        }
+    }
+    for (folder, order) in LAYERS {
+        findings.extend(layer_findings(&sources, folder, order)?);
     }
     for (scope, modules) in FORBIDDEN_IMPORTS {
-        let is_in_scope = |path: &&str| {
-            let rest = path.strip_prefix(scope);
-            rest.is_some_and(|rest| matches!(rest, "" | ".rs") || rest.starts_with('/'))
-        };
-        ensure!(listed.lines().any(|path| is_in_scope(&path)), "import rule for missing {scope}");
-        let (package, _) = scope.split_once("/src/").context("import rule outside src")?;
-        let lib = fs::read_to_string(root.join(package).join("src/lib.rs")).unwrap_or_default();
-        for path in listed.lines().filter(is_in_scope).filter(|path| !is_test_file(path)) {
-            let Ok(text) = fs::read_to_string(root.join(path)) else { continue };
-            let imports = forbidden_imports(path, &text, modules, &lib);
-            findings.extend(imports.iter().map(|name| format!("{path}: must not import `{name}`")));
-        }
+        findings.extend(import_findings(&sources, scope, modules)?);
     }
     Ok(findings)
 }
@@ -74,28 +84,80 @@ fn is_test_file(path: &str) -> bool {
     path.ends_with("/tests.rs") || path.split('/').any(|folder| folder == "tests")
 }
 
-/// Returns those of `modules` that a file refers to, and the items of theirs that it reaches
-/// through a re-export in `lib`, the text of the crate root.
-fn forbidden_imports(path: &str, text: &str, modules: &[&str], lib: &str) -> BTreeSet<String> {
-    let is_within = |item: &str, module: &str| {
-        item.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-    };
-    let lib_paths = paths_in(lib);
-    let re_exports = lib_paths
-        .iter()
-        .map(|item| item.trim_start_matches("crate::").trim_start_matches("self::"))
-        .filter(|item| modules.iter().any(|module| is_within(item, module)))
-        .filter_map(|item| item.rsplit("::").next().filter(|name| !name.is_empty()));
-    let imports: Vec<_> = paths_in(text).iter().filter_map(|it| resolve(path, it)).collect();
-    let forbidden = modules.iter().copied().chain(re_exports);
-    let imported = forbidden.filter(|name| imports.iter().any(|item| is_within(item, name)));
-    imported.map(str::to_owned).collect()
+/// Whether a file belongs to the module at `scope`, a path without `.rs`.
+fn is_in_scope(path: &str, scope: &str) -> bool {
+    path.strip_prefix(scope).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
+}
+
+/// Reports the files of `folder` whose module is not in `order`, or imports a later one.
+fn layer_findings(sources: &Sources<'_>, folder: &str, order: &str) -> Result<Vec<String>> {
+    let scopes: Vec<_> = order.split_whitespace().map(|name| format!("{folder}/{name}")).collect();
+    let modules: Vec<_> = scopes.iter().map(|scope| module_of(scope).join("::")).collect();
+    let modules: Vec<_> = modules.iter().map(String::as_str).collect();
+    let mut findings = Vec::new();
+    for (index, scope) in scopes.iter().enumerate() {
+        findings.extend(import_findings(sources, scope, &modules[index + 1..])?);
+    }
+    for path in sources.keys().filter(|path| is_in_scope(path, folder)) {
+        let is_parent = module_of(path) == module_of(folder);
+        if !is_parent && !scopes.iter().any(|scope| is_in_scope(path, scope)) {
+            findings.push(format!("{path}: its module is missing from `LAYERS` in tidy.rs"));
+        }
+    }
+    Ok(findings)
+}
+
+/// Reports the files in `scope` that refer to one of `modules`, directly or through a re-export in
+/// a module that encloses the scope.
+fn import_findings(sources: &Sources<'_>, scope: &str, modules: &[&str]) -> Result<Vec<String>> {
+    ensure!(sources.keys().any(|it| is_in_scope(it, scope)), "import rule for missing {scope}");
+    let (package, _) = scope.split_once("/src/").context("import rule outside src")?;
+    let own = module_of(scope);
+    let mut forbidden: BTreeSet<_> = modules.iter().map(ToString::to_string).collect();
+    for (path, text) in sources.iter().filter(|it| is_in_scope(it.0, &format!("{package}/src"))) {
+        let parent = module_of(path);
+        if own.starts_with(&parent) && own != parent {
+            forbidden.extend(re_exports(path, text, modules));
+        }
+    }
+    let mut findings = Vec::new();
+    for (path, text) in sources.iter().filter(|(path, _)| is_in_scope(path, scope)) {
+        let imports: Vec<_> = paths_in(text).iter().map(|item| resolve(path, item)).collect();
+        for name in &forbidden {
+            if imports.iter().any(|item| is_within(item, name)) {
+                findings.push(format!("{path}: must not import `{name}`"));
+            }
+        }
+    }
+    Ok(findings)
+}
+
+fn is_within(item: &str, module: &str) -> bool {
+    item.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+/// Returns the paths under which a file's module offers items of `modules`.
+fn re_exports(file: &str, text: &str, modules: &[&str]) -> Vec<String> {
+    let mut paths = Vec::new();
+    for item in paths_in(text) {
+        let item = resolve(file, &item);
+        if modules.iter().any(|module| is_within(&item, module))
+            && let Some(name) = item.rsplit("::").next().filter(|name| !name.is_empty())
+        {
+            paths.push(resolve(file, name));
+        }
+    }
+    paths
+}
+
+/// Returns the text before a file's unit tests.
+fn without_unit_tests(text: &str) -> &str {
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
 /// Returns the Rust paths in a file, with `a::{b, c}` expanded. Skips comments and unit tests.
 fn paths_in(text: &str) -> BTreeSet<String> {
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let lines = code.lines().filter_map(|line| line.split("//").next());
+    let lines = without_unit_tests(text).lines().filter_map(|line| line.split("//").next());
     let (mut paths, mut prefixes, mut path) = (BTreeSet::new(), Vec::new(), String::new());
     for letter in lines.flat_map(|line| line.chars().chain(['\n'])) {
         if letter.is_alphanumeric() || matches!(letter, '_' | ':') {
@@ -113,17 +175,41 @@ fn paths_in(text: &str) -> BTreeSet<String> {
     paths
 }
 
-/// Makes a path that starts with `crate` or `super` relative to the root of the file's crate.
-fn resolve(file: &str, path: &str) -> Option<String> {
-    if let Some(path) = path.strip_prefix("crate::") {
-        return Some(path.to_owned());
+/// Returns the module of a file or folder, as segments from the root of its crate.
+fn module_of(path: &str) -> Vec<&str> {
+    let (_, module) = path.trim_end_matches(".rs").split_once("/src/").unwrap_or_default();
+    module.split('/').filter(|segment| !matches!(*segment, "" | "lib" | "mod")).collect()
+}
+
+/// Makes a path in `file` relative to the root of its crate.
+fn resolve(file: &str, path: &str) -> String {
+    let mut segments = module_of(file);
+    for segment in path.split("::") {
+        match segment {
+            "crate" => segments.clear(),
+            "super" => drop(segments.pop()),
+            "self" => {}
+            name => segments.push(name),
+        }
     }
-    let (_, module) = file.strip_suffix(".rs")?.split_once("/src/")?;
-    let mut segments: Vec<&str> = module.trim_end_matches("/mod").split('/').collect();
-    let depth = path.split("::").take_while(|segment| *segment == "super").count();
-    segments.truncate(segments.len().checked_sub(depth)?);
-    segments.extend(path.split("::").skip(depth));
-    (depth > 0).then(|| segments.join("::"))
+    segments.join("::")
+}
+
+/// Requires the brokers in every command of a Kafka tool, so that users can run it as printed.
+fn check_kafka_commands(path: &str, text: &str, findings: &mut Vec<String>) {
+    let lines = without_unit_tests(text).lines();
+    let code: Vec<_> = lines.map(|line| line.strip_suffix(comment(line)).unwrap_or(line)).collect();
+    let code = code.join("\n");
+    for (start, _) in code.match_indices("kafka-") {
+        let (before, command) = code.split_at(start);
+        let rest = command.trim_start_matches(|it: char| it.is_ascii_lowercase() || it == '-');
+        let Some(arguments) = rest.strip_prefix(".sh") else { continue };
+        let arguments = arguments.replace("\\n", " ");
+        if !arguments.trim_start_matches([' ', '\\', '\n']).starts_with("--bootstrap-server") {
+            let line = before.matches('\n').count() + 1;
+            findings.push(format!("{path}:{line}: a Kafka tool needs `--bootstrap-server` first"));
+        }
+    }
 }
 
 fn check_source(path: &str, text: &str, findings: &mut Vec<String>) {
@@ -228,8 +314,53 @@ mod tests {
             ("c/src/low/a.rs", "/// See [`crate::high`].", ""),
             ("c/src/low/a.rs", "#[cfg(test)]\nmod tests {\n    use crate::high;\n}", ""),
         ] {
-            let imports = Vec::from_iter(forbidden_imports(path, text, &["high"], lib));
+            let sources = Sources::from([("c/src/lib.rs", lib.into()), (path, text.into())]);
+            let findings = import_findings(&sources, "c/src/low", &["high"]).unwrap();
+            let imports = Vec::from_iter(findings.iter().filter_map(|it| it.split('`').nth(1)));
             assert_eq!(imports.join(" "), expected, "{path}: {text}");
+        }
+    }
+
+    #[test]
+    fn layers_are_listed_and_import_only_earlier_ones() {
+        let check = |path: &'static str, text: &str| {
+            let mut sources = Sources::from([
+                ("c/src/lib.rs", "pub use f::high::Far;".into()),
+                ("c/src/f.rs", "pub use high::Near;".into()),
+                ("c/src/f/low.rs", String::new()),
+                ("c/src/f/high/mod.rs", "use super::low::Data;".into()),
+            ]);
+            sources.insert(path, text.into());
+            layer_findings(&sources, "c/src/f", "low high").unwrap()
+        };
+        assert_eq!(check("c/src/f/low/a.rs", "use super::high;"), Vec::<String>::new());
+        for (import, name) in [
+            ("crate::f::high::A", "f::high"),
+            ("super::high", "f::high"),
+            ("super::Near", "f::Near"),
+            ("crate::Far", "Far"),
+        ] {
+            let findings = check("c/src/f/low.rs", &format!("use {import};"));
+            assert_eq!(findings, [format!("c/src/f/low.rs: must not import `{name}`")]);
+        }
+        assert_eq!(check("c/src/f/lower.rs", "").len(), 1, "an unlisted module");
+        assert!(layer_findings(&Sources::new(), "c/src/f", "low").is_err(), "a missing module");
+    }
+
+    #[test]
+    fn kafka_commands_start_with_the_brokers() {
+        for (text, expected) in [
+            ("kafka-topics.sh --bootstrap-server {brokers} --list", 0),
+            ("kafka-consumer-groups.sh \\\n    --bootstrap-server b", 0),
+            (r"kafka-acls.sh \\\n  --bootstrap-server b", 0),
+            ("x(); // kafka-topics.sh\n/// kafka-acls.sh", 0),
+            ("#[cfg(test)]\nmod tests {\n kafka-topics.sh", 0),
+            ("kafka-topics.sh --list --bootstrap-server b", 1),
+            ("see https://a and `kafka-configs.sh` or kafka-acls.sh", 2),
+        ] {
+            let mut findings = Vec::new();
+            check_kafka_commands("a.rs", text, &mut findings);
+            assert_eq!(findings.len(), expected, "{text}");
         }
     }
 
