@@ -149,7 +149,8 @@ async fn precheck(
                 origin,
                 &task,
                 &shard,
-                (positions_in, previous.as_ref()),
+                positions_in,
+                previous.as_ref(),
                 context,
             )
             .await?

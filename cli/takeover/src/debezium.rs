@@ -11,7 +11,7 @@ use tidewire_node_core::cdc::facts::{PublicationFacts, SlotFacts};
 use tidewire_postgres::{Source, Sql, publication, quote, slot};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{Delivered, ObjectRule, PostgresTask, SnapshotMode};
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
 use crate::Report;
 use crate::cluster::{Cluster, Log};
@@ -110,13 +110,17 @@ async fn replication(
     }
     if slot.plugin != "pgoutput" {
         let copy = format!("{name:.54}_pgoutput");
-        let remedy = format!(
-            "run CREATE PUBLICATION {} FOR ALL TABLES; let the connector deliver a later change and stop it; \
-             run SELECT pg_copy_logical_replication_slot({}, {}, false, 'pgoutput'); then import again, and drop slot {name}",
-            quote::identifier(publication)?,
+        let create =
+            format!("CREATE PUBLICATION {} FOR ALL TABLES;", quote::identifier(publication)?);
+        let copy_slot = format!(
+            "SELECT pg_copy_logical_replication_slot({}, {}, false, 'pgoutput');",
             quote::literal(name)?,
             quote::literal(&copy)?,
         );
+        let remedy = Remedy::run("create the publication", create)
+            .then("let the connector deliver a later change, and stop it")
+            .then(Remedy::run("copy the slot", copy_slot))
+            .then(format!("import again, and drop slot {name}"));
         let unusable = Fault::new(
             FaultKind::SourceState,
             format!("slot {name}"),

@@ -19,7 +19,7 @@ use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::row::Columns;
-use crate::session::{Host, Login, PIN_FORMATS, Session};
+use crate::session::{Host, Login, PIN_FORMATS, Session, SessionName};
 use crate::transport::Transport;
 use crate::wire::{Purpose, Wire};
 
@@ -31,7 +31,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 pub struct Sql {
     client: Client,
     host: String,
-    session: String,
+    session: SessionName,
     version_num: u32,
     in_recovery: bool,
 }
@@ -164,7 +164,7 @@ impl Sql {
     }
 
     /// Returns the session's name in error messages.
-    pub(crate) fn session(&self) -> &str {
+    pub(crate) fn session(&self) -> &SessionName {
         &self.session
     }
 }

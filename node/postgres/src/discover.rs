@@ -100,7 +100,12 @@ pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault>
     let grant_create = format!("GRANT CREATE ON DATABASE {database} TO {role};");
     let set_wal_level = format!("currently {wal_level}: {}", enable_logical_wal(probe.rds));
     let mut privileges = vec![
-        privilege("REPLICATION", probe.granted == Some(true), "every task", &grant_replication),
+        privilege(
+            "REPLICATION",
+            probe.granted == Some(true),
+            "every task",
+            &grant_replication.to_string(),
+        ),
         privilege("CREATE", create, "a managed publication", &grant_create),
         privilege("wal_level", wal_level == "logical", "every task", &set_wal_level),
     ];

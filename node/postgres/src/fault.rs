@@ -11,8 +11,11 @@ use std::io;
 use postgres_protocol::message::backend::ErrorResponseBody;
 use rustls::AlertDescription;
 use tidewire_node_core::cdc::identifier::identifier;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_node_core::cdc::remedy::rewind_remedy;
+use tidewire_shared::{Fault, FaultKind, Remedy, WalRewindTarget};
 use tokio_postgres::fallible_iterator::FallibleIterator;
+
+use crate::session::SessionName;
 
 /// The remedy for an endpoint that does not pass the replication protocol through.
 pub(crate) const CONNECT_DIRECTLY: &str = "set source.hosts to the primary's own endpoint: connection \
@@ -65,7 +68,7 @@ impl ServerError {
 
     /// Returns the GRANT for a permission error that names an object. Only English messages are
     /// recognized.
-    fn grant(&self) -> Option<String> {
+    fn grant(&self, role: &str) -> Option<Remedy> {
         let refused = self.message.strip_prefix("permission denied for ");
         let (kind, name) = refused.filter(|_| self.code == "42501")?.split_once(' ')?;
         // Only the error for a missing CONNECT privilege quotes the database name.
@@ -76,32 +79,35 @@ impl ServerError {
             ("database", None) => format!("CREATE ON DATABASE {}", identifier(name)),
             _ => return None,
         };
-        Some(format!("GRANT {privilege} TO the task's role"))
+        Some(Remedy::run(
+            "grant the privilege",
+            format!("GRANT {privilege} TO {};", identifier(role)),
+        ))
     }
 
     /// Converts to a `Fault` for `object`. Authentication errors name `session`, the role and host,
     /// instead.
-    pub(crate) fn fault(&self, object: &str, session: &str) -> Fault {
+    pub(crate) fn fault(&self, object: &str, session: &SessionName) -> Fault {
         let (kind, remedy) = if self.waits_for_standby() {
             let remedy =
                 "reconnect the standby, or remove its slot from synchronized_standby_slots";
-            (FaultKind::SourceBusy, remedy.to_owned())
+            (FaultKind::SourceBusy, remedy.into())
         } else if self.is_from_pooler() {
-            (FaultKind::SourceUnreachable, CONNECT_DIRECTLY.to_owned())
+            (FaultKind::SourceUnreachable, CONNECT_DIRECTLY.into())
         } else {
             let (kind, remedy) = classify(&self.code);
-            (kind, self.grant().unwrap_or_else(|| remedy.to_owned()))
+            (kind, self.grant(&session.role).unwrap_or(remedy))
         };
         let denied = self.code.starts_with("28");
-        let object = if denied { session } else { object };
+        let object = if denied { session.to_string() } else { object.to_owned() };
         let message = format!("{} (SQLSTATE {})", self.message, self.code);
         Fault::new(kind, object, message).remedy(remedy)
     }
 }
 
 /// Maps an SQLSTATE to an error kind and remedy.
-fn classify(code: &str) -> (FaultKind, &'static str) {
-    match code {
+fn classify(code: &str) -> (FaultKind, Remedy) {
+    let (kind, prose) = match code {
         "42501" => (
             FaultKind::SourceDenied,
             "give the role REPLICATION, CREATE on the database and ownership of the tables, or \
@@ -120,16 +126,20 @@ fn classify(code: &str) -> (FaultKind, &'static str) {
         "53400" => (FaultKind::SourceBusy, "raise max_replication_slots or drop unused slots"),
         // A WAL segment can be missing briefly after a promotion. If it is gone permanently, the
         // next slot check reports the slot as lost.
-        "58P01" => (
-            FaultKind::SourceBusy,
-            "restore the file from the archive; if that is impossible, skip the lost changes: \
-             `tidewire task rewind <task> --to now --yes`",
-        ),
-        "42704" | "42P01" | "42710" | "55000" => (
-            FaultKind::SourceState,
-            "fix the reported problem; if the WAL cannot be decoded without a dropped object, \
-             skip the affected changes: `tidewire task rewind <task> --to now --yes`",
-        ),
+        "58P01" => {
+            let skip =
+                rewind_remedy("skip the lost changes, if that is impossible", WalRewindTarget::Now);
+            return (
+                FaultKind::SourceBusy,
+                Remedy::from("restore the file from the archive").or(skip),
+            );
+        }
+        "42704" | "42P01" | "42710" | "55000" => {
+            let skip =
+                "skip the affected changes, if the WAL cannot be decoded without a dropped object";
+            let skip = rewind_remedy(skip, WalRewindTarget::Now);
+            return (FaultKind::SourceState, Remedy::from("fix the reported problem").or(skip));
+        }
         "55006" | "55P03" | "57014" | "58030" => (FaultKind::SourceBusy, ""),
         _ => match code.get(..2) {
             Some("28") => (
@@ -140,19 +150,26 @@ fn classify(code: &str) -> (FaultKind, &'static str) {
             Some("40" | "53" | "57" | "XX") => (FaultKind::SourceBusy, ""),
             _ => (FaultKind::SourceState, "fix the problem that PostgreSQL reported"),
         },
-    }
+    };
+    (kind, prose.into())
 }
 
 /// Converts the error of a query on `object`.
-pub(crate) fn query_error(error: &tokio_postgres::Error, object: &str, session: &str) -> Fault {
+pub(crate) fn query_error(
+    error: &tokio_postgres::Error,
+    object: &str,
+    session: &SessionName,
+) -> Fault {
     match error.as_db_error() {
         Some(db) => ServerError::new(db.code().code(), db.message()).fault(object, session),
-        None if error.is_closed() => connection_error(session, "the connection was closed"),
+        None if error.is_closed() => {
+            connection_error(&session.to_string(), "the connection was closed")
+        }
         None => {
             let source = std::error::Error::source(error);
             match source.and_then(|e| e.downcast_ref::<io::Error>()) {
-                Some(error) => io_error(error, session),
-                None => connection_error(session, error),
+                Some(error) => io_error(error, &session.to_string()),
+                None => connection_error(&session.to_string(), error),
             }
         }
     }
@@ -211,29 +228,36 @@ pub(crate) fn protocol_error(host: &str, message: impl std::fmt::Display) -> Fau
 mod tests {
     use super::*;
 
+    fn session() -> SessionName {
+        SessionName { role: "tide".into(), host: "db:5432".into() }
+    }
+
     #[test]
     fn absent_standby_at_shutdown_is_retried() {
         let message = "replication slot \"standby\" specified in parameter \
                        \"synchronized_standby_slots\" does not have active_pid";
-        let kind = |message| ServerError::new("55000", message).fault("slot s", "db:5432").kind;
+        let kind = |message| ServerError::new("55000", message).fault("slot s", &session()).kind;
         assert_eq!(kind(message), FaultKind::SourceBusy);
         assert_eq!(kind("cannot read from logical replication slot"), FaultKind::SourceState);
     }
 
     #[test]
     fn permission_error_suggests_grant() {
-        let remedy = |message| ServerError::new("42501", message).fault("db:5432", "s").remedy;
-        let usage = "GRANT USAGE ON SCHEMA \"Sales\" TO the task's role";
-        assert_eq!(remedy("permission denied for schema Sales"), usage);
-        let connect = "GRANT CONNECT ON DATABASE \"shop\" TO the task's role";
-        assert_eq!(remedy("permission denied for database \"shop\""), connect);
-        let create = "GRANT CREATE ON DATABASE \"shop\" TO the task's role";
-        assert_eq!(remedy("permission denied for database shop"), create);
-        assert!(remedy("must be owner of table t").contains("ownership of the tables"));
+        let remedy =
+            |message| ServerError::new("42501", message).fault("db:5432", &session()).remedy;
+        for (refused, privilege) in [
+            ("permission denied for schema Sales", r#"USAGE ON SCHEMA "Sales""#),
+            (r#"permission denied for database "shop""#, r#"CONNECT ON DATABASE "shop""#),
+            ("permission denied for database shop", r#"CREATE ON DATABASE "shop""#),
+        ] {
+            let grant = format!(r#"GRANT {privilege} TO "tide";"#);
+            assert_eq!(remedy(refused).steps()[0].choices[0].commands, [grant]);
+        }
+        assert!(remedy("must be owner of table t").text().contains("ownership of the tables"));
     }
 
     fn kind(code: &str) -> FaultKind {
-        ServerError::new(code, "m").fault("o", "s").kind
+        ServerError::new(code, "m").fault("o", &session()).kind
     }
 
     #[test]
@@ -250,7 +274,8 @@ mod tests {
 
     #[test]
     fn row_values_are_redacted() {
-        let fault = ServerError::new("22P02", "invalid input: \"4111 1111\"").fault("t", "s");
+        let fault =
+            ServerError::new("22P02", "invalid input: \"4111 1111\"").fault("t", &session());
         assert!(!fault.message.contains("4111"));
     }
 }

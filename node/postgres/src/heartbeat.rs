@@ -130,7 +130,8 @@ pub async fn run(
     source: Source,
     schedule: Schedule,
     heartbeat: HeartbeatMethod,
-    (stream_lsn, feedback): (watch::Receiver<Lsn>, Feedback),
+    stream_lsn: watch::Receiver<Lsn>,
+    feedback: Feedback,
     on_error: impl Fn(&Fault),
 ) {
     let mut reporter = FailureReporter { on_error, failing: false };

@@ -2,7 +2,7 @@
 
 use tidewire_login::{at_source, aws, oauth};
 use tidewire_shared::spec::{PostgresSource, TokenSource};
-use tidewire_shared::{Fault, FaultKind, Secret};
+use tidewire_shared::{Fault, FaultKind, Remedy, Secret};
 
 use crate::session::Host;
 
@@ -51,7 +51,7 @@ impl Password {
                 "grant rds_iam to the role and rds-db:connect to the AWS identity, list the server's own endpoint in hosts, and set rds.iam_auth_for_replication to 1"
             }
         };
-        let remedy = format!("{hint}; otherwise {}", fault.remedy);
+        let remedy = Remedy::from(hint).or(&fault.remedy);
         fault.remedy(remedy)
     }
 }

@@ -4,9 +4,9 @@ use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
-use tidewire_node_core::cdc::remedy::skip_remedy;
+use tidewire_node_core::cdc::remedy::{rewind_remedy, then_repair};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Remedy, WalRewindTarget};
 use tokio_postgres::Row;
 
 use crate::row::Columns;
@@ -333,12 +333,12 @@ pub fn compare(
             "was dropped and created again (oid {} instead of {})",
             current.oid, expected.oid
         ))
-        .remedy(data_loss_remedy("changes in between may be lost")));
+        .remedy(data_loss_remedy("changes in between")));
     }
     if current.via_root != expected.via_root {
-        let remedy = format!("publish_via_partition_root = {}", expected.via_root);
+        let restore = format!("SET (publish_via_partition_root = {})", expected.via_root);
         return Err(state("publish_via_partition_root was changed".into())
-            .remedy(alter(current, &format!("SET ({remedy})"))));
+            .remedy(Remedy::run("restore the option", alter(current, &restore))));
     }
     if let Some(operation) = current.missing(&[expected.operations()]).first() {
         return Err(state(format!("no longer publishes {operation}")).remedy(
@@ -364,16 +364,14 @@ fn compare_table(expected: &PublishedTable, current: &PublicationFacts) -> Resul
         |message: String| Fault::new(FaultKind::SourceState, object(&current.name), message);
     let Some(table) = current.tables.iter().find(|table| table.name == *name) else {
         let add = quote::only(name).unwrap_or_default();
-        return Err(state(format!("no longer includes table {name}")).remedy(format!(
-            "{}; changes of the table until then are lost to this task",
-            alter(current, &format!("ADD TABLE {add}"))
+        return Err(state(format!("no longer includes table {name}")).remedy(Remedy::run(
+            "add the table back; its changes until then are lost to this task",
+            alter(current, &format!("ADD TABLE {add}")),
         )));
     };
     if table.oid != expected.oid {
         let message = format!("table {name} was dropped and created again");
-        return Err(
-            state(message).remedy(data_loss_remedy("its changes until now are lost to this task"))
-        );
+        return Err(state(message).remedy(data_loss_remedy("its changes until now")));
     }
     if table.row_filter.is_some() && table.row_filter != expected.row_filter {
         return Err(state(format!("the row filter of {name} was changed"))
@@ -394,17 +392,20 @@ fn compare_table(expected: &PublishedTable, current: &PublicationFacts) -> Resul
 
 fn alter(publication: &PublicationFacts, change: &str) -> String {
     let name = quote::identifier(&publication.name).unwrap_or_default();
-    format!("ALTER PUBLICATION {name} {change}")
+    format!("ALTER PUBLICATION {name} {change};")
 }
 
 fn dropped_error(name: &str) -> Fault {
     Fault::new(FaultKind::SourceState, object(name), "was dropped or renamed")
-        .remedy(data_loss_remedy("changes since then may be lost"))
+        .remedy(data_loss_remedy("changes since then"))
 }
 
 /// Returns the remedy for continuing without the lost changes.
-fn data_loss_remedy(lost: &str) -> String {
-    format!("{lost}; {}", skip_remedy(WalRewindTarget::Now))
+fn data_loss_remedy(lost: &str) -> Remedy {
+    then_repair(rewind_remedy(
+        format!("continue without {lost}, which may be lost"),
+        WalRewindTarget::Now,
+    ))
 }
 
 #[cfg(test)]

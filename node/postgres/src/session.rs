@@ -71,8 +71,21 @@ pub(crate) struct Login {
 
 impl Login {
     /// Returns the name of a session on `host` in error messages.
-    pub(crate) fn session(&self, host: &Host) -> String {
-        format!("role {} at {host}", self.user)
+    pub(crate) fn session(&self, host: &Host) -> SessionName {
+        SessionName { role: self.user.clone(), host: host.to_string() }
+    }
+}
+
+/// Identifies a session in errors and their remedies.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionName {
+    pub(crate) role: String,
+    pub(crate) host: String,
+}
+
+impl fmt::Display for SessionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "role {} at {}", self.role, self.host)
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::remedy::skip_remedy;
-use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
+use tidewire_node_core::cdc::remedy::{skip_remedy, terminate_remedy};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, WalRewindTarget};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;
 
@@ -174,8 +174,11 @@ async fn create_with(
             "still being created after {} s: the server waits for open transactions {holders}",
             started.elapsed().as_secs()
         );
-        let fault = Fault::new(FaultKind::SourceBusy, object(name), message)
-            .remedy("wait for them, or end them: SELECT pg_terminate_backend(PID), ROLLBACK PREPARED 'NAME'");
+        let fault = Fault::new(FaultKind::SourceBusy, object(name), message).remedy(
+            Remedy::from("wait for them")
+                .or(terminate_remedy("PID"))
+                .or(Remedy::run("roll back a prepared transaction", "ROLLBACK PREPARED 'NAME';")),
+        );
         if !keep_waiting(&fault) {
             // Otherwise the backend would keep waiting and hold the slot name.
             sql.all("SELECT pg_terminate_backend($1)", &[&pid]).await?;
@@ -211,10 +214,8 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
 /// As [`free`]; `SourceState` if the slot does not exist.
 pub async fn acquire(sql: &Sql, name: &str, owner: &Owner) -> Result<SlotFacts, Fault> {
     free(sql, name, owner).await?.ok_or_else(|| {
-        Fault::new(FaultKind::SourceState, object(name), "does not exist").remedy(format!(
-            "the slot was dropped, so its changes are no longer available; {}",
-            skip_remedy(WalRewindTarget::Now)
-        ))
+        Fault::new(FaultKind::SourceState, object(name), "does not exist")
+            .remedy(skip_remedy(WalRewindTarget::Now))
     })
 }
 
@@ -247,7 +248,7 @@ pub async fn free(sql: &Sql, name: &str, owner: &Owner) -> Result<Option<SlotFac
                 "pid {pid} ({holder}) did not release the slot within {EVICTION_TIMEOUT:?}"
             );
             return Err(Fault::new(FaultKind::SourceBusy, object(name), message)
-                .remedy(format!("SELECT pg_terminate_backend({pid})")));
+                .remedy(terminate_remedy(pid)));
         }
         sleep(Duration::from_millis(50)).await;
     }

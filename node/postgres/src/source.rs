@@ -229,9 +229,7 @@ fn combine_errors(mut faults: Vec<Fault>) -> Fault {
     let own = combined.message.clone();
     for other in faults.into_iter().filter(|other| other.message != own) {
         combined.message = format!("{}; {other}", combined.message);
-        if !other.remedy.is_empty() {
-            combined.remedy = combined.remedy.then(&other.remedy);
-        }
+        combined.remedy = combined.remedy.then(other.remedy);
     }
     combined
 }
@@ -271,7 +269,7 @@ mod tests {
             combine_errors(vec![unreachable("db1:5432"), denied.clone(), unreachable("db3:5432")]);
         assert_eq!((combined.kind, &*combined.object), (FaultKind::SourceUnreachable, "db3:5432"));
         assert_eq!(combined.message, "Connection refused; db2:5432: no right (42501)");
-        assert!(combined.remedy.ends_with("; db2:5432: ALTER ROLE"), "{}", combined.remedy);
+        assert_eq!(combined.remedy, unreachable("db3:5432").remedy.then(&denied.remedy));
         assert_eq!(combine_errors(vec![denied.clone()]), denied);
     }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
-use crate::session::{Host, Login, PIN_FORMATS, Session};
+use crate::session::{Host, Login, PIN_FORMATS, Session, SessionName};
 use crate::transport::Transport;
 
 /// Maximum size of a message other than a row.
@@ -54,7 +54,7 @@ pub(crate) struct Wire {
     pub(crate) transport: Transport,
     pub(crate) inbox: BytesMut,
     pub(crate) host: String,
-    pub(crate) session: String,
+    pub(crate) session: SessionName,
     /// The encoding of commands once the server no longer converts text; `None` for UTF-8.
     charset: Option<Charset>,
     /// Whether the server sends text in its own encoding.

@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
 use super::snapshot::TableStatus;
+use super::state::ShardContext;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
-use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
 use crate::runtime::sink::Outgoing;
@@ -40,9 +40,8 @@ pub(crate) struct PostgresWriter {
     stream_lsn: watch::Sender<Lsn>,
     /// The end of the source's WAL at the monitor's last poll.
     source_end: watch::Receiver<WalEnd>,
-    meter: Meter,
+    context: ShardContext,
     tables: TableStatus,
-    kill: KillSwitch,
     pool: Pool<Box<EncodedBatch>>,
     dead_letters: DeadLetterReporter,
     /// Statistics of the uncommitted records.
@@ -80,9 +79,8 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) feedback: Feedback,
     pub(crate) stream_lsn: watch::Sender<Lsn>,
     pub(crate) source_end: watch::Receiver<WalEnd>,
-    pub(crate) meter: Meter,
+    pub(crate) context: ShardContext,
     pub(crate) tables: TableStatus,
-    pub(crate) kill: KillSwitch,
     pub(crate) pool: Pool<Box<EncodedBatch>>,
     pub(crate) dead_letters: DeadLetterReporter,
     pub(crate) atomic: bool,
@@ -105,9 +103,8 @@ impl PostgresWriter {
             feedback: parts.feedback,
             stream_lsn: parts.stream_lsn,
             source_end: parts.source_end,
-            meter: parts.meter,
+            context: parts.context,
             tables: parts.tables,
-            kill: parts.kill,
             pool: parts.pool,
             dead_letters: parts.dead_letters,
             pending: Pending::default(),
@@ -162,20 +159,20 @@ impl PostgresWriter {
         let has_output = records > 0 || batch.tables.is_some();
         // Output counts as progress only once it is committed.
         if has_advanced && !has_output && writer.is_committed() {
-            self.meter.mark_progress();
+            self.context.meter.mark_progress();
         }
         if !has_output && end.inside.is_some() && end.inside == inside_before {
             return Ok(false);
         }
         if !has_output && end.inside.is_none() && inside_before.is_none() {
-            self.meter.update(|report| {
+            self.context.meter.update(|report| {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
             });
             // A batch that only repeats the time, as after a catalog comparison, is no progress.
             if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
                 self.complete_until_us = end.last_commit_time_us;
-                self.meter.complete_until(end.last_commit_time_us / 1_000);
+                self.context.meter.complete_until(end.last_commit_time_us / 1_000);
             }
             return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));
         }
@@ -210,7 +207,7 @@ impl PostgresWriter {
 
     fn log_dead_letters(&mut self) {
         if let Some(line) = self.dead_letters.take_summary(Instant::now()) {
-            self.meter.log().notice(line);
+            self.context.meter.log().notice(line);
         }
     }
 
@@ -224,7 +221,7 @@ impl PostgresWriter {
         }
         let confirmed = self.progress.confirm(self.persisted)?.lsn();
         self.feedback.report(confirmed);
-        self.meter.update(|report| report.confirmed_lsn = confirmed);
+        self.context.meter.update(|report| report.confirmed_lsn = confirmed);
         Ok(())
     }
 
@@ -237,9 +234,9 @@ impl PostgresWriter {
         let caught_up = is_fresh && writer.is_committed() && !inside && self.received >= source_end;
         let newest = source_end.max(self.server_end);
         if caught_up {
-            self.meter.complete_until(at_ms);
+            self.context.meter.complete_until(at_ms);
         }
-        self.meter.update(|report| {
+        self.context.meter.update(|report| {
             report.caught_up = caught_up;
             report.source_lsn = newest;
         });
@@ -286,7 +283,7 @@ impl RouteWriter for PostgresWriter {
     }
 
     fn meter(&self) -> &Meter {
-        &self.meter
+        &self.context.meter
     }
 
     fn backlog(&self) -> Backlog {
@@ -305,7 +302,7 @@ impl RouteWriter for PostgresWriter {
     fn split_transaction(&mut self) {
         let Some(inside) = self.progress.accepted().position().inside else { return };
         self.split_lsn = Some(inside.final_lsn);
-        self.meter.log().notice(format!(
+        self.context.meter.log().notice(format!(
             "transaction {} (commit at {}) is taking longer than {} s to write; consumers will \
              receive it in parts",
             inside.xid,
@@ -323,7 +320,7 @@ impl RouteWriter for PostgresWriter {
         let position = self.progress.committed(writer.elapsed())?.position();
         self.tables.committed(position);
         if awaits_reconnect(position) {
-            self.kill.rebuild();
+            self.context.kill.rebuild();
         }
         let lsn = position.lsn;
         let last_commit_ms =
@@ -334,8 +331,8 @@ impl RouteWriter for PostgresWriter {
             counters: pending.counters,
             duration: writer.commit_duration(),
         };
-        self.meter.add_table_activity(pending.activity);
-        self.meter.record_commit(&durable, |report| report.durable_lsn = lsn);
+        self.context.meter.add_table_activity(pending.activity);
+        self.context.meter.record_commit(&durable, |report| report.durable_lsn = lsn);
         self.dead_letters.record(pending.counters.dead_letters, pending.first_error);
         self.log_dead_letters();
         self.unpersisted.push_back((self.progress.serial(), lsn));

@@ -27,11 +27,10 @@ use tokio::sync::{Notify, watch};
 use self::catalog::CatalogMonitor;
 use super::publication::SourceObjects;
 use super::snapshot::{MergerLink, TableStatus};
+use super::state::ShardContext;
 use super::wal;
 use crate::clock::now_ms;
 use crate::fault_point;
-use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::target::blocking;
 
 /// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
@@ -83,15 +82,14 @@ pub(crate) struct SourceMonitor {
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
     pub(crate) heartbeat_request: Option<Arc<Notify>>,
-    pub(crate) meter: Meter,
-    pub(crate) kill: KillSwitch,
+    pub(crate) context: ShardContext,
 }
 
 impl SourceMonitor {
     /// Polls until the pipeline stops. Reconnects after connection errors, because the
     /// replication stream detects a source outage itself.
     pub(crate) async fn run(self, link: MergerLink) {
-        let kill = self.kill.clone();
+        let kill = self.context.kill.clone();
         let _guard = kill.guard("watch-source");
         let mut tracker = WalTracker {
             wal: WalState::Ok,
@@ -113,13 +111,13 @@ impl SourceMonitor {
 
     async fn monitor_wal(&self, tracker: &mut WalTracker) {
         let (mut sql, mut polled_at) = (None, Instant::now());
-        self.meter.set_obstacle(Side::Source, None);
+        self.context.meter.set_obstacle(Side::Source, None);
         loop {
             let result = self.report_if_slow(self.poll_wal(&mut sql, tracker)).await;
             match &result {
                 Ok(obstacle) => {
                     polled_at = Instant::now();
-                    self.meter.set_obstacle(Side::Source, obstacle.clone());
+                    self.context.meter.set_obstacle(Side::Source, obstacle.clone());
                 }
                 Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
                     self.report_poll_failure(fault.clone());
@@ -131,7 +129,7 @@ impl SourceMonitor {
             if result.is_err()
                 && let Err(fault) = self.source.check_not_stopping().await
             {
-                return self.kill.trip(fault);
+                return self.context.kill.trip(fault);
             }
             if self.trip_if_permanent(result.map(drop), &mut sql) {
                 return;
@@ -155,7 +153,7 @@ impl SourceMonitor {
 
     fn report_poll_failure(&self, fault: Fault) {
         let message = format!("cannot read the end of the WAL: {}", fault.message);
-        self.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
+        self.context.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
     }
 
     /// Polls the publication and tables on a separate connection, so that table locks cannot delay
@@ -186,7 +184,7 @@ impl SourceMonitor {
         let Err(fault) = result else { return false };
         let permanent = fault.retry_class() == RetryClass::Permanent;
         if permanent {
-            self.kill.trip(fault);
+            self.context.kill.trip(fault);
         } else {
             tracing::debug!(%fault, "could not poll the source");
             *sql = None;
@@ -221,7 +219,7 @@ impl SourceMonitor {
         }
         self.check_stall(end, tracker);
         self.flush_partial_record(end).await;
-        if self.meter.quiet_time() < IDLE_THRESHOLD {
+        if self.context.meter.quiet_time() < IDLE_THRESHOLD {
             return Ok(None);
         }
         self.explain_silence(sql, tracker).await
@@ -253,7 +251,7 @@ impl SourceMonitor {
         let end = server::facts(sql).await?.flush_lsn;
         let published: Vec<u32> = self.objects.published().into_keys().collect();
         if let Some(fault) = self.objects.detect_external_filter(sql, &published).await? {
-            self.kill.trip(fault);
+            self.context.kill.trip(fault);
             return Ok(());
         }
         let departed = self.objects.compare(sql, tracker.published, end).await?;
@@ -281,7 +279,7 @@ impl SourceMonitor {
         ] {
             if !tables.is_empty() && tracker.may_rebuild {
                 tracing::info!(?tables, "{reason}");
-                self.kill.rebuild();
+                self.context.kill.rebuild();
             }
         }
         Ok(())
@@ -320,7 +318,7 @@ impl SourceMonitor {
         for UnpublishedTable { fault, .. } in
             waiting.iter().filter(|it| !tracker.waiting.contains(it))
         {
-            self.meter.log().notice(format!(
+            self.context.meter.log().notice(format!(
                 "{fault}; the table waits until this is fixed, and its changes in the meantime are \
                  not replicated: {}",
                 fault.remedy
@@ -339,7 +337,7 @@ impl SourceMonitor {
         let warnings = [child_table_warning(&children), synchronous_standby_warning(&standbys)];
         let warnings: BTreeSet<_> = warnings.into_iter().flatten().collect();
         for warning in warnings.difference(&tracker.warnings) {
-            self.meter.log().notice(warning.clone());
+            self.context.meter.log().notice(warning.clone());
         }
         tracker.warnings = warnings;
         Ok(())
@@ -355,7 +353,7 @@ impl SourceMonitor {
     ) -> Result<(), Fault> {
         for table in dropped {
             if tracker.dropped.insert(table.clone()) {
-                self.meter.log().notice(format!(
+                self.context.meter.log().notice(format!(
                     "table {table} was dropped; the task delivers the changes made while it was \
                      published and continues without it"
                 ));
@@ -365,7 +363,7 @@ impl SourceMonitor {
             if tracker.identity_warned.insert(partition.name.clone()) {
                 let (MismatchedPartition { name, root, .. }, repair) =
                     (&partition, match_root_identity_sql(&partition));
-                self.meter.log().notice(format!(
+                self.context.meter.log().notice(format!(
                     "partition {name} has a different replica identity than {root}, so its old \
                      rows differ from those of other partitions, and UPDATE and DELETE fail if \
                      the identity is unusable; to fix it: {repair}"
@@ -374,7 +372,7 @@ impl SourceMonitor {
         }
         for (table, repair) in self.objects.tables_without_identity(sql).await? {
             if tracker.identity_warned.insert(table.clone()) {
-                self.meter.log().notice(format!(
+                self.context.meter.log().notice(format!(
                     "table {table} no longer has a usable replica identity, so the application's \
                      UPDATE and DELETE fail while it is published; to fix it: {repair}"
                 ));
@@ -382,7 +380,7 @@ impl SourceMonitor {
         }
         for partition in self.objects.shifted_partitions(sql).await? {
             if tracker.shifted.insert(partition.clone()) {
-                self.meter.log().notice(format!(
+                self.context.meter.log().notice(format!(
                     "partition {partition} has different column positions than its root table: \
                      {SHIFTED_COLUMNS_WARNING}"
                 ));
@@ -400,20 +398,20 @@ impl SourceMonitor {
         tracker: &mut WalTracker,
     ) -> Result<(), Fault> {
         let retained = wal::retained(slot, end);
-        self.meter.update(|report| {
+        self.context.meter.update(|report| {
             report.wal_retained_bytes = retained;
             report.predicted_failover_ms = TAKEOVER_MS + retained / DECODE_BYTES_PER_MS;
         });
         let state = self.budget.state(retained);
-        wal::log_state_change(&slot.name, (tracker.wal, state), retained, self.meter.log());
+        wal::log_state_change(&slot.name, tracker.wal, state, retained, self.context.meter.log());
         tracker.wal = state;
         if let Some(line) =
             wal::invalidation_warning(slot, retained).filter(|_| !tracker.wal_at_risk)
         {
-            self.meter.log().notice(line);
+            self.context.meter.log().notice(line);
         }
         tracker.wal_at_risk = wal::invalidation_warning(slot, retained).is_some();
-        let durable = self.meter.report().durable_lsn;
+        let durable = self.context.meter.report().durable_lsn;
         let durable = durable.max(slot.confirmed_flush.unwrap_or_default());
         wal::slot_drop_reason(slot, &self.budget, retained, durable).map_or(Ok(()), Err)
     }
@@ -432,7 +430,7 @@ impl SourceMonitor {
         match slot::walsender(sql, &self.slot).await? {
             Walsender::Decoding if self.feedback.waits_at().is_some() => {
                 self.feedback.mark_server_busy();
-                self.meter.mark_progress();
+                self.context.meter.mark_progress();
                 return Ok(None);
             }
             Walsender::Locked => {
@@ -475,7 +473,7 @@ impl SourceMonitor {
                 "has been stalled at {} for {STALL_TIMEOUT:?} while the WAL advanced to {end}",
                 tracker.reached
             );
-            self.kill.trip(
+            self.context.kill.trip(
                 Fault::new(FaultKind::SourceBusy, format!("stream of slot {}", self.slot), message)
                     .remedy(
                         "check pg_stat_activity and the server log for long-running decoding; \

@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::snapshot::{MergerLink, Snapshots};
-use super::state::CdcState;
+use super::state::ShardContext;
 use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
@@ -50,7 +50,7 @@ const CHANNEL_CAPACITY: usize = 1;
 /// The components of a PostgreSQL pipeline.
 pub(crate) struct PostgresParts {
     pub(crate) source: Source,
-    pub(crate) state: CdcState,
+    pub(crate) context: ShardContext,
     pub(crate) reader: StreamReader,
     pub(crate) snapshots: Snapshots,
     pub(crate) decoder: Decoder,
@@ -74,10 +74,10 @@ pub(crate) fn build_postgres(
     source: &ArbiterHandle,
     codec: &ArbiterHandle,
 ) -> Result<Pipeline, Fault> {
-    let kill = parts.delivery.kill.clone();
+    let context = parts.context;
+    let kill = context.kill.clone();
     let changes = Pool::new();
-    let log = parts.source_monitor.meter.log().clone();
-    let catalog = (parts.source, parts.source_monitor.objects.clone());
+    let objects = parts.source_monitor.objects.clone();
     let (sender, batches) = mpsc::channel(CHANNEL_CAPACITY);
     let delivery_done = spawn_delivery(parts.delivery, batches)?;
     spawn_thread("watch-target", move || parts.target_monitor.run())?;
@@ -85,21 +85,18 @@ pub(crate) fn build_postgres(
     let produce = StageActor::start("produce", source, &kill, ProduceStage { delivery: sender });
     let encode = EncodeStage {
         encoding: parts.encoding,
-        log: log.clone(),
-        state: parts.state.clone(),
-        kill: kill.clone(),
+        context: context.clone(),
         input_pool: changes.clone(),
         output_pool: parts.pool,
         next: produce,
     };
     let encode = StageActor::start("encode", codec, &kill, encode);
-    let decode =
-        DecodeStage::new(parts.decoder, catalog, changes, encode, (log, parts.state, kill.clone()));
+    let decode = DecodeStage::new(parts.decoder, parts.source, objects, changes, encode, context);
     let view = decode.merger_view();
     let decode = StageActor::start("decode", codec, &kill, decode);
     let link = MergerLink { events: decode.clone(), view };
     actix_rt::spawn(parts.source_monitor.run(link.clone()));
-    source.spawn(parts.snapshots.run(link, kill.clone()));
+    source.spawn(parts.snapshots.run(link));
     if let Some(interval) = parts.tick {
         source.spawn(tick(interval, decode.clone(), kill.clone()));
     }

@@ -346,7 +346,7 @@ impl SourceObjects {
                 expected.verify(Some(self.start_lsn()))?;
             }
         }
-        let fault = rows.fault(&gap, (self.start_lsn(), server.flush_lsn));
+        let fault = rows.fault(&gap, self.start_lsn(), server.flush_lsn);
         let named = self.publications.iter().find(|it| it.name == rows.publication);
         Err(self.with_ongoing_omissions(fault, named.and_then(|it| it.observed.as_ref())))
     }

@@ -25,9 +25,7 @@ pub(crate) use status::TableStatus;
 
 use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
-use super::state::{CdcState, Neighbours};
-use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
+use super::state::{Neighbours, ShardContext};
 use crate::runtime::stage::{Batch, forward};
 
 /// How often a condition at the source is checked while a table waits for it.
@@ -43,9 +41,8 @@ pub(crate) struct Snapshots {
     pub(crate) objects: SourceObjects,
     pub(crate) task: PostgresTask,
     pub(crate) target: Settings,
-    pub(crate) state: CdcState,
+    pub(crate) context: ShardContext,
     pub(crate) neighbours: Neighbours,
-    pub(crate) meter: Meter,
     pub(crate) owner: Owner,
     /// The rates at which rows are read.
     pub(crate) limits: Limits,
@@ -95,7 +92,8 @@ impl MergerLink {
 
 impl Snapshots {
     /// Works until the pipeline stops.
-    pub(crate) async fn run(self, link: MergerLink, kill: KillSwitch) {
+    pub(crate) async fn run(self, link: MergerLink) {
+        let kill = &self.context.kill;
         let _guard = kill.guard("snapshot");
         let work = async {
             tokio::join!(join::run(&self, &link), Box::pin(read::run(&self, link.clone())))

@@ -15,9 +15,10 @@ use tidewire_shared::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
 
 use super::pipeline::PostgresParts;
-use super::state::{CdcState, Neighbours};
+use super::state::{CdcState, Neighbours, ShardContext};
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::TargetSide;
@@ -45,7 +46,8 @@ impl<'a> PostgresStartup<'a> {
     pub(crate) fn new(
         task: &'a PostgresTask,
         assignment: &Assignment,
-        (cluster, node): (&ClusterId, &NodeName),
+        cluster: &ClusterId,
+        node: &NodeName,
         state: CdcState,
         neighbours: Neighbours,
     ) -> Result<Self, Fault> {
@@ -165,7 +167,8 @@ impl RouteStartup for PostgresStartup<'_> {
         let stream = source.stream(&start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
-        let parts = PipelineBuilder { task, tables, start, meter, state, neighbours }
+        let context = ShardContext { meter: meter.clone(), kill: KillSwitch::new(), state };
+        let parts = PipelineBuilder { task, tables, start, context, neighbours }
             .build(target, stream, lease)
             .await?;
         let suffix = match incarnation {

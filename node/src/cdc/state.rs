@@ -1,4 +1,4 @@
-//! What a CDC shard keeps from one pipeline to the next on the same node.
+//! What the parts of a CDC pipeline share, and what a shard keeps from one pipeline to the next.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,8 +8,21 @@ use tidewire_shared::Fault;
 
 use super::verify::RepairComparison;
 use crate::leader::Leader;
+use crate::runtime::kill::KillSwitch;
+use crate::runtime::meter::Meter;
 
-/// A shared handle to that state. Another owner finds all of it again by itself.
+/// The handles through which the stages and monitors of a pipeline reach their shard.
+#[derive(Clone)]
+pub(crate) struct ShardContext {
+    /// The shard's report and its task log.
+    pub(crate) meter: Meter,
+    /// Stops this pipeline. The next one has its own.
+    pub(crate) kill: KillSwitch,
+    pub(crate) state: CdcState,
+}
+
+/// A shared handle to the state that outlives a pipeline on the same node. Another owner finds all
+/// of it again by itself.
 #[derive(Clone, Default)]
 pub(crate) struct CdcState(Arc<Mutex<State>>);
 

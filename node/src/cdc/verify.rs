@@ -32,9 +32,8 @@ use tidewire_postgres::{Source, Sql, Writable, catalog, slot};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::Remedy;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId};
 
 use super::publication::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
@@ -154,9 +153,9 @@ impl Run<'_> {
         let (tables, requested) = (self.objects.tables(), &self.request.tables);
         let known: HashSet<_> = tables.names().map(ToString::to_string).collect();
         if let Some(name) = requested.iter().find(|name| !known.contains(*name)) {
-            let (object, message) = (format!("table {name}"), "was dropped or renamed");
-            return Err(Fault::new(FaultKind::Configuration, object, message)
-                .remedy("see `tidewire task get <task>` for the task's tables"));
+            let object = format!("table {name}");
+            return Err(Fault::new(FaultKind::Configuration, object, "was dropped or renamed")
+                .remedy(Remedy::run("list the task's tables", "tidewire task get <task>")));
         }
         let oids: HashMap<_, _> =
             self.objects.published().into_iter().map(|(oid, name)| (name, oid)).collect();
@@ -172,15 +171,17 @@ impl Run<'_> {
     }
 
     fn table(&self, name: &TableName, rule: &TableRule, topic: &str, oid: Option<u32>) -> Table {
-        let later = "verify again when `tidewire task get <task>` shows the table as streaming";
+        let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
+            .then("verify again");
         let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
         let has_namesake = tables.any(|(other, its)| {
             other != name && output_name(other, its) == output_name(name, rule)
         });
         let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
         let is_exclusive = tables.nth(1).is_none() && !self.has_other_task(topic);
-        let obstacle =
-            format_obstacle(&self.task.format, rule, is_exclusive).or_else(|| match oid {
+        let obstacle = format_obstacle(&self.task.format, rule, is_exclusive)
+            .map(|(why, remedy)| (why, remedy.into()))
+            .or_else(|| match oid {
                 None => Some(("the table is not published", later)),
                 Some(oid) if self.order.pending_tables.contains(&oid) => {
                     Some(("the table is waiting, or its snapshot has not finished", later))
@@ -318,19 +319,15 @@ impl Run<'_> {
     }
 
     fn result(&self, topic: &str, table: Table, tally: Option<Tally>) -> pb::Comparison {
-        let reason = |(message, remedy): (&str, &str)| pb::InconclusiveReason {
+        let reason = |message: &str, remedy: &Remedy| pb::InconclusiveReason {
             message: message.to_owned(),
-            remedy: Remedy::from_text(remedy).of_task(&self.task.name).into(),
+            remedy: remedy.of_task(&self.task.name).text().to_owned(),
         };
         let mut result = pb::Comparison {
             source: table.name.to_string(),
             topic: topic.to_owned(),
             verdict: pb::Verdict::Inconclusive.into(),
-            reasons: table
-                .obstacle
-                .iter()
-                .map(|it| reason((&it.to_string(), &it.remedy)))
-                .collect(),
+            reasons: table.obstacle.iter().map(|it| reason(&it.to_string(), &it.remedy)).collect(),
             ..pb::Comparison::default()
         };
         let Some(mut tally) = tally.filter(|_| table.obstacle.is_none()) else { return result };
@@ -349,8 +346,12 @@ impl Run<'_> {
             different,
             unverified,
             columns: columns.into_iter().collect(),
-            keys: keys.into_iter().map(mismatched_key).collect(),
-            reasons: reasons.into_iter().map(|caveat| reason(caveat.explain())).collect(),
+            keys: keys.into_iter().map(|(mismatch, key)| mismatched_key(mismatch, key)).collect(),
+            reasons: reasons
+                .into_iter()
+                .map(Caveat::explain)
+                .map(|(why, remedy)| reason(why, &remedy))
+                .collect(),
             ..result
         }
     }
@@ -362,7 +363,7 @@ fn output_name<'a>(name: &'a TableName, rule: &'a TableRule) -> [&'a String; 2] 
     [rename.schema.as_ref().unwrap_or(&name.schema), rename.table.as_ref().unwrap_or(&name.table)]
 }
 
-fn mismatched_key((mismatch, key): (Mismatch, String)) -> pb::MismatchedKey {
+fn mismatched_key(mismatch: Mismatch, key: String) -> pb::MismatchedKey {
     let kind = match mismatch {
         Mismatch::Missing => "missing",
         Mismatch::Extra => "extra",

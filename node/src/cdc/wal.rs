@@ -46,7 +46,8 @@ pub(crate) fn slot_drop_reason(
 /// Writes to the node log and the task log when retained WAL crosses a budget threshold.
 pub(crate) fn log_state_change(
     slot: &str,
-    (before, now): (WalState, WalState),
+    before: WalState,
+    now: WalState,
     retained: u64,
     log: &ShardLog,
 ) {

@@ -24,7 +24,7 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, ShardId, TaskSpec};
+use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, Remedy, ShardId, TaskSpec};
 
 use super::publication::SourceObjects;
 use super::startup;
@@ -71,10 +71,12 @@ pub(crate) async fn precheck(
     origin: TaskOrigin<'_>,
     spec: &PostgresTask,
     shard: &ShardId,
-    (positions_in, previous): (Option<TopicId>, Option<&PostgresTask>),
+    positions_in: Option<TopicId>,
+    previous: Option<&PostgresTask>,
     context: ClusterContext<'_>,
 ) -> Result<(Vec<CheckItem>, ClusterIds), Fault> {
-    let (cluster, names) = (origin.cluster, SourceNames::new(spec, shard));
+    let cluster = origin.cluster;
+    let names = SourceNames::new(spec, shard);
     let running = positions_in.map(|_| previous.unwrap_or(spec));
     let listed = list_tables(cluster, spec, shard, running).await;
     let mut tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
@@ -90,7 +92,8 @@ pub(crate) async fn precheck(
         let source = source(cluster, spec, shard)?;
         tidewire_postgres::precheck::precheck(&source, task_objects).await
     };
-    let (target_spec, topics) = (spec.clone(), topics(spec, &tables));
+    let target_spec = spec.clone();
+    let topics = topics(spec, &tables);
     let target_facts = blocking(move || {
         let settings = Settings::new(&target_spec.target, target_spec.limits.record_bytes)?;
         let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
@@ -102,7 +105,7 @@ pub(crate) async fn precheck(
     let (source_facts, target_facts) = tokio::join!(source_facts, target_facts);
     let mut target_facts = target_facts?;
     if let Ok(source) = &source_facts {
-        omit_irrelevant_tables(&mut tables, (spec, running), source, &mut target_facts);
+        omit_irrelevant_tables(&mut tables, spec, running, source, &mut target_facts);
     }
     let mut items = check_source(&SourceInput {
         spec,
@@ -141,7 +144,7 @@ pub(crate) async fn rewind(
     let shard = order.shard.ok_or_else(|| invalid("has no shard"))?;
     let shard = stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
     let target = required("at", order.at).map_err(invalid)?;
-    let done = startup::rewind(&spec, &shard, (cluster, node), target, order.look_only).await?;
+    let done = startup::rewind(&spec, &shard, cluster, node, target, order.look_only).await?;
     if !order.look_only {
         log_rewind(log, &shard, &done.moved);
     }
@@ -185,7 +188,8 @@ async fn list_tables(
 /// published them without a replica identity.
 fn omit_irrelevant_tables(
     tables: &mut Vec<ResolvedTable>,
-    (spec, running): (&PostgresTask, Option<&PostgresTask>),
+    spec: &PostgresTask,
+    running: Option<&PostgresTask>,
     source: &SourcePrecheck,
     target: &mut TargetPrecheck,
 ) {
@@ -338,7 +342,10 @@ pub(crate) fn parse_postgres(
         TaskSpec::KafkaToKafka(task) => {
             let message = "does not read from PostgreSQL, so it has no WAL position";
             Err(Fault::new(FaultKind::Configuration, format!("task {}", task.name), message)
-                .remedy("list its positions with `tidewire positions show`"))
+                .remedy(Remedy::run(
+                    "list its positions",
+                    format!("tidewire positions show {}", task.name),
+                )))
         }
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn start(
                 request: ownership_request(assignment, context),
             };
             let route =
-                PostgresStartup::new(task, assignment, (&cluster, node), cdc.clone(), neighbours)?;
+                PostgresStartup::new(task, assignment, &cluster, node, cdc.clone(), neighbours)?;
             let driver = StartupDriver { assignment, context, lease, route };
             Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Postgres)
         }

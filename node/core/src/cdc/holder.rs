@@ -4,9 +4,10 @@
 //! owner puts its epoch in `application_name`, so that a new owner can distinguish predecessors
 //! from successors.
 
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, ShardId};
+use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, ShardId};
 
 use super::facts::SlotFacts;
+use super::remedy::terminate_remedy;
 
 /// A shard owner, as identified in its PostgreSQL sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +72,7 @@ impl Owner {
                     object,
                     format!("is held by another client, backend {pid}"),
                 )
-                .remedy(format!("stop that client, or SELECT pg_terminate_backend({pid});")),
+                .remedy(Remedy::from("stop that client").or(terminate_remedy(pid))),
             ),
         }
     }

@@ -132,13 +132,13 @@ impl Comparison<'_> {
 
     /// Builds the error for a gap between two LSNs.
     #[must_use]
-    pub fn fault(&self, gap: &PublicationGap, (from, to): (Lsn, Lsn)) -> Fault {
+    pub fn fault(&self, gap: &PublicationGap, from: Lsn, to: Lsn) -> Fault {
         let remedy = format!(
             "changes that were not published between {from} and {to} are missing from the target; \
              resuming accepts the gap"
         );
         Fault::new(FaultKind::SourceState, format!("publication {}", self.publication), gap)
-            .remedy(then_repair(&remedy))
+            .remedy(then_repair(remedy))
             .acknowledged_by(Acknowledgement::PublicationGap(gap.clone()))
     }
 }

@@ -487,10 +487,9 @@ fn parse_comment(recorded: Option<&str>) -> Vec<(u32, u32, &str)> {
 /// the task's `position`, which keeps the pending changes of its other tables.
 pub(crate) fn unpublished(publication: &str, table: &TableName, position: Option<Lsn>) -> Fault {
     let text = format!("no longer publishes {table}: the table's unpublished changes are lost");
-    let rewind = rewind_remedy(position.map_or(WalRewindTarget::Now, WalRewindTarget::Lsn));
-    Fault::new(FaultKind::SourceState, format!("publication {publication}"), text).remedy(format!(
-        "to add the table back and continue without its lost changes, run {rewind}"
-    ))
+    let target = position.map_or(WalRewindTarget::Now, WalRewindTarget::Lsn);
+    Fault::new(FaultKind::SourceState, format!("publication {publication}"), text)
+        .remedy(rewind_remedy("add the table back and continue without its lost changes", target))
 }
 
 /// Returns the error for a published table that was renamed.

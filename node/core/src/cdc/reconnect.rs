@@ -17,7 +17,7 @@ pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, re
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{Managed, PostgresSource, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, WalRewindTarget};
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
 use super::publish::{PublicationPlan, PublishTable};
@@ -125,10 +125,8 @@ impl ResumeCheck<'_> {
             Err(_) => ("without its earlier changes", WalRewindTarget::Now),
         };
         let remedy = |preferred: &str| {
-            format!(
-                "{preferred}; or, to continue on this server {continuation}, run {}",
-                rewind_remedy(target)
-            )
+            let purpose = format!("continue on this server {continuation}");
+            Remedy::from(preferred).or(rewind_remedy(purpose, target))
         };
         match Lineage::of(position, server, self.history) {
             Lineage::Foreign => Err(history(format!(
@@ -153,13 +151,15 @@ impl ResumeCheck<'_> {
             ))
             // The position also advances over WAL with no changes for the task, so the range may
             // contain no records.
-            .remedy(format!(
+            .remedy(Remedy::from(format!(
                 "correct any target records whose commit LSN is {switch} or higher; if there are \
-                 none, no replicated data was lost. To continue from the timeline switch, run {}",
+                 none, no replicated data was lost"
+            )).then(rewind_remedy(
+                "continue from the timeline switch",
                 // If the task stopped inside a transaction, undelivered changes may precede the
                 // switch.
-                rewind_remedy(WalRewindTarget::Lsn(switch.min(position.lsn)))
-            ))),
+                WalRewindTarget::Lsn(switch.min(position.lsn)),
+            )))),
             Lineage::Truncated(end) => Err(history(format!(
                 "lost part of its WAL: the WAL ends at {end}, but the task had already read up \
                  to {reached}"
@@ -184,11 +184,15 @@ impl ResumeCheck<'_> {
                  inside a transaction, so the changes already delivered from it cannot be \
                  identified",
             )
-            .remedy(format!(
-                "use the previous version and options until the transaction is delivered; or, to \
-                 deliver it again from its start, run {}",
-                rewind_remedy(WalRewindTarget::Lsn(self.position.lsn))
-            )));
+            .remedy(
+                Remedy::from(
+                    "use the previous version and options until the transaction is delivered",
+                )
+                .or(rewind_remedy(
+                    "deliver it again from its start",
+                    WalRewindTarget::Lsn(self.position.lsn),
+                )),
+            ));
         }
         Ok(())
     }
@@ -206,7 +210,10 @@ impl ExpectedPublication<'_> {
             let name = identifier(self.name);
             return self.stop(
                 &format!("does not publish all of {names}"),
-                &format!("ALTER PUBLICATION {name} SET (publish = '{names}');"),
+                Remedy::run(
+                    "publish these operations",
+                    format!("ALTER PUBLICATION {name} SET (publish = '{names}');"),
+                ),
             );
         }
         Ok(())
@@ -217,12 +224,11 @@ impl ExpectedPublication<'_> {
     /// # Errors
     /// [`FaultKind::SourceState`] if it publishes less than planned, or was dropped or recreated.
     pub fn verify(&self, position: Option<Lsn>) -> Result<(), Fault> {
-        let skip_remedy = skip_remedy(WalRewindTarget::Now);
         let Some(actual) = self.actual else {
             let text =
                 "does not exist any more: changes made since it was dropped cannot be decoded";
-            let create = if self.managed { "" } else { "create the publication; then, " };
-            return self.stop(text, &format!("{create}{skip_remedy}"));
+            let create = if self.managed { "" } else { "create the publication" };
+            return self.stop(text, Remedy::from(create).then(skip_remedy(WalRewindTarget::Now)));
         };
         self.verify_operations()?;
         let by_name: BTreeMap<_, _> =
@@ -263,7 +269,7 @@ impl ExpectedPublication<'_> {
                          publication was altered are incomplete",
                         table.name
                     );
-                    return self.stop(&text, &unfilter_remedy(position));
+                    return self.stop(&text, unfilter_remedy(position));
                 }
                 Some(_) => {}
             }
@@ -271,7 +277,7 @@ impl ExpectedPublication<'_> {
         Ok(())
     }
 
-    fn stop(&self, text: &str, remedy: &str) -> Result<(), Fault> {
+    fn stop(&self, text: &str, remedy: impl Into<Remedy>) -> Result<(), Fault> {
         let object = format!("publication {}", self.name);
         Err(Fault::new(FaultKind::SourceState, object, text).remedy(remedy))
     }
@@ -279,13 +285,16 @@ impl ExpectedPublication<'_> {
 
 /// Returns the remedy for a table with an unplanned row filter or column list. Changes written in
 /// the meantime stay filtered.
-fn unfilter_remedy(position: Option<Lsn>) -> String {
-    format!(
-        "to publish the whole table again, run {}. Changes made in the meantime are delivered \
-         without the omitted rows and columns, so backfill those in the target; or use `--to \
-         now` to skip all changes from that period",
-        rewind_remedy(position.map_or(WalRewindTarget::Now, WalRewindTarget::Lsn))
-    )
+fn unfilter_remedy(position: Option<Lsn>) -> Remedy {
+    let publish = "publish the whole table again";
+    let skip = format!("{publish} and skip all changes made in the meantime");
+    let skip = rewind_remedy(skip, WalRewindTarget::Now);
+    let Some(position) = position else { return skip };
+    let keep = format!(
+        "{publish}; changes made in the meantime are delivered without the omitted rows and \
+         columns, so backfill those in the target"
+    );
+    rewind_remedy(keep, WalRewindTarget::Lsn(position)).or(skip)
 }
 
 impl PublicationPlan {
@@ -325,12 +334,11 @@ fn standby_error() -> Fault {
 }
 
 /// Returns the remedy for a server that was restored to an earlier state.
-fn restore_remedy() -> String {
-    format!(
-        "find out what was restored and correct the target; to continue from the slot's position \
-         and deliver later changes again, run {}",
-        rewind_remedy(WalRewindTarget::Slot)
-    )
+fn restore_remedy() -> Remedy {
+    Remedy::from("find out what was restored and correct the target").then(rewind_remedy(
+        "continue from the slot's position and deliver later changes again",
+        WalRewindTarget::Slot,
+    ))
 }
 
 fn history(message: impl std::fmt::Display) -> Fault {

@@ -2,16 +2,22 @@
 
 use tidewire_shared::{Remedy, WalRewindTarget};
 
-/// Returns the command that rewinds a task to `target`.
+/// Returns the step that rewinds a task to `target`, which achieves `purpose`.
 #[must_use]
-pub fn rewind_remedy(target: WalRewindTarget) -> String {
-    format!("`tidewire task rewind <task> --to {target} --yes`")
+pub fn rewind_remedy(purpose: impl Into<Remedy>, target: WalRewindTarget) -> Remedy {
+    Remedy::run(purpose, format!("tidewire task rewind <task> --to {target} --yes"))
 }
 
 /// Returns the remedy for changes that can no longer be decoded.
 #[must_use]
 pub fn skip_remedy(target: WalRewindTarget) -> Remedy {
-    then_repair(format!("to continue without those changes, run {}", rewind_remedy(target)))
+    then_repair(rewind_remedy("continue without the lost changes", target))
+}
+
+/// Returns the step that ends the session of backend `pid`.
+#[must_use]
+pub fn terminate_remedy(pid: impl std::fmt::Display) -> Remedy {
+    Remedy::run("end the session", format!("SELECT pg_terminate_backend({pid});"))
 }
 
 /// Appends the step that repairs the target after changes were lost.

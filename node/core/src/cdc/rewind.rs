@@ -8,7 +8,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TablePositions};
+use tidewire_shared::{
+    Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, Remedy, TablePositions,
+};
 
 use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
@@ -144,10 +146,11 @@ impl Rewind<'_> {
         };
         let text = format!("cannot be read from {}: {reason}", self.to);
         Fault::new(FaultKind::SourceHistory, format!("slot {}", self.slot_name), text).remedy(
-            format!(
-                "specify slot, now or an LSN from {confirmed} to {end}; to recover earlier \
-                 changes, run `tidewire task verify <task> --repair` once the task runs again"
-            ),
+            Remedy::from(format!("specify slot, now or an LSN from {confirmed} to {end}"))
+                .afterwards(
+                    "once the task runs again, recover earlier changes",
+                    "tidewire task verify <task> --repair",
+                ),
         )
     }
 
@@ -352,7 +355,7 @@ mod tests {
             let fault = rewind_to(&newest(), &server(1), None, to).expect_err("out of range");
             assert_eq!(fault.kind, FaultKind::SourceHistory);
             assert!(fault.message.contains(reason), "{fault}");
-            assert!(fault.remedy.contains("from 0/64 to 0/1F4"), "{}", fault.remedy);
+            assert!(fault.remedy.text().contains("from 0/64 to 0/1F4"), "{}", fault.remedy);
         }
     }
 

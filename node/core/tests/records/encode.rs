@@ -521,7 +521,7 @@ fn oversized_record_error_identifies_row_by_hash() {
     let fault = Fault::from(error);
     assert_eq!(fault.kind, FaultKind::Encode);
     assert_eq!(fault.object, "table public.orders at 0/16B3748 change 2 key hash 0000067e");
-    assert!(fault.remedy.contains("recordBytes"));
+    assert!(fault.remedy.text().contains("recordBytes"));
     assert!(!format!("{fault:?}").contains("secret"));
 }
 

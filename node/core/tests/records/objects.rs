@@ -306,7 +306,7 @@ fn a_condition_whose_column_was_not_sent_stops_the_task() {
     stream.delete(OID, b'K', &[text("7"), Cell::Null, Cell::Null]);
     let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
     assert!(error.message.contains("amount"), "{error}");
-    assert!(error.remedy.contains("remove the table's `where`"), "{}", error.remedy);
+    assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn filter_fails_without_old_value() {
     stream.update(OID, None, &row("7", "1", "a"));
     let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
     assert!(error.message.contains("old value of column amount"), "{error}");
-    assert!(error.remedy.contains("remove the table's `where`"), "{}", error.remedy);
+    assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn filter_fails_without_old_row_under_full_identity() {
         stream.update(OID, None, &row("7", "1", "a"));
         let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
         assert!(error.message.contains("the `where` condition"), "{error}");
-        assert!(error.remedy.contains("remove the table's `where`"), "{}", error.remedy);
+        assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
     }
 }
 

@@ -14,6 +14,7 @@ use super::feedback::{Feedback, Progress, WriteHalf, send_status_updates};
 use super::frames::scan_frames;
 use super::read_half::ReadHalf;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
+use crate::session::SessionName;
 use crate::transport::{Transport, check_isolation};
 use crate::wire::Wire;
 
@@ -46,7 +47,7 @@ pub struct StreamReader {
     progress: Arc<Progress>,
     reporter: JoinHandle<()>,
     host: String,
-    session: String,
+    session: SessionName,
     /// Maximum time without any data from the server.
     idle_timeout: Duration,
 }

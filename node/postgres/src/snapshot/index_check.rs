@@ -5,7 +5,7 @@
 
 use tidewire_node_core::cdc::identifier::qualified;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::activity::unreadable;
 use super::key_range::KeyRange;
@@ -56,7 +56,8 @@ pub(super) async fn check_pages(
              differently since an operating system change"
         );
         let fault = Fault::new(FaultKind::SourceState, format!("table {}", facts.name), message);
-        return Err(fault.remedy(format!("REINDEX INDEX {index};")).into());
+        let remedy = Remedy::run("rebuild the index", format!("REINDEX INDEX {index};"));
+        return Err(fault.remedy(remedy).into());
     }
     Ok(if result.0[1] == b"t" { CHECKED } else { pages.end_page() })
 }

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::precheck::{read_remedy, select_grant};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
 use tidewire_node_core::cdc::table_rules::TableRule;
-use tidewire_shared::{Fault, FaultKind, RowKey, Scan};
+use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan};
 use tokio::time::timeout;
 
 use super::activity::{lock_faults, unreadable};
@@ -19,6 +19,7 @@ use super::page_range::{self, PageRange};
 use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, Response, run};
 use crate::fault::connection_error;
+use crate::session::SessionName;
 use crate::wire::Wire;
 use crate::{Source, Sql, catalog};
 
@@ -373,7 +374,7 @@ impl TableReader {
         Ok((response, is_complete && pages.is_none_or(|pages| pages.is_last)))
     }
 
-    async fn explain(&self, failure: Failure, plan: &ScanPlan, session: &str) -> Fault {
+    async fn explain(&self, failure: Failure, plan: &ScanPlan, session: &SessionName) -> Fault {
         let facts = &plan.shape.facts;
         let object = format!("table {}", facts.name);
         let error = match failure {
@@ -391,7 +392,8 @@ impl TableReader {
         {
             return fault;
         }
-        let (fault, role) = (error.fault(&object, session), &self.source.login.user);
+        let fault = error.fault(&object, session);
+        let role = &session.role;
         // Without `ctid`, an index must be checked in a single statement.
         let needs_ctid = error.code == QUERY_CANCELED && !facts.may_read("ctid");
         if !(error.code == INSUFFICIENT_PRIVILEGE || needs_ctid) || !facts.reachable {
@@ -399,6 +401,9 @@ impl TableReader {
         }
         let grant =
             select_grant(facts, |column| self.scope.needs_column(column), &identifier(role));
-        fault.remedy(grant.unwrap_or_else(|| read_remedy(facts, role)))
+        match grant {
+            Some(grant) => fault.remedy(Remedy::run("grant the privilege", grant)),
+            None => fault.remedy(read_remedy(facts, role)),
+        }
     }
 }

@@ -167,7 +167,7 @@ fn password<'a>(wire: &Wire, secret: Option<&'a Secret>) -> Result<&'a str, Faul
 }
 
 fn denied(wire: &Wire, message: &str, remedy: &str) -> Fault {
-    Fault::new(FaultKind::SourceLogin, &wire.session, message).remedy(remedy)
+    Fault::new(FaultKind::SourceLogin, wire.session.to_string(), message).remedy(remedy)
 }
 
 fn unexpected(wire: &Wire) -> Fault {

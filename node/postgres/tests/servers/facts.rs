@@ -133,11 +133,10 @@ async fn recreated_publication_is_detected() {
         sql(&server, "ALTER PUBLICATION \"it's\" DROP TABLE t").await;
         let fault = watch().await.expect_err("narrower");
         assert!(
-            fault.message.contains("public.t") && fault.remedy.contains("ADD TABLE"),
+            fault.message.contains("public.t") && fault.remedy.text().contains("ADD TABLE"),
             "{fault}"
         );
-        let (repair, _) = fault.remedy.split_once("; ").expect("what is lost comes after it");
-        sql(&server, repair).await;
+        sql(&server, &fault.remedy.steps()[0].choices[0].commands[0]).await;
         watch().await.expect("the remedy repairs it");
 
         publication::drop(&connection, "it's").await.expect("drop");

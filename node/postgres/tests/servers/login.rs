@@ -153,7 +153,7 @@ fn assert_rejected(result: Result<(), Fault>, kind: FaultKind, what: &str, remed
     let fault = result.expect_err(what);
     assert_eq!(fault.kind, kind, "{fault:?}");
     assert!(fault.message.contains(what), "{fault:?}");
-    assert!(fault.remedy.contains(remedy), "{fault:?}");
+    assert!(fault.remedy.text().contains(remedy), "{fault:?}");
     assert!(fault.object.contains("127.0.0.1") || fault.object.contains("localhost"), "{fault:?}");
 }
 

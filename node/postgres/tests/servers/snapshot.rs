@@ -281,16 +281,15 @@ async fn unreadable_table_names_the_cause(server: &Postgres) {
     let mut scanner =
         Scanner::with(server, &Source::new(&role, "test").expect("source"), FORTY).await;
     let fault = scanner.next().await.expect_err("no privilege");
-    assert_eq!(
-        (fault.kind, &*fault.remedy),
-        (FaultKind::SourceDenied, r#"GRANT SELECT ON "public"."t" TO "reader";"#)
-    );
+    let commands = |fault: Fault| fault.remedy.steps()[0].choices[0].commands.clone();
+    assert_eq!(fault.kind, FaultKind::SourceDenied);
+    assert_eq!(commands(fault), [r#"GRANT SELECT ON "public"."t" TO "reader";"#]);
     let policy = "GRANT SELECT ON t TO reader; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
          CREATE POLICY half ON t USING (id <= 20)";
     sql(server, policy).await;
     assert_eq!(
-        scanner.next().await.expect_err("hidden rows").remedy,
-        r#"ALTER ROLE "reader" BYPASSRLS;"#
+        commands(scanner.next().await.expect_err("hidden rows")),
+        [r#"ALTER ROLE "reader" BYPASSRLS;"#]
     );
     sql(server, "ALTER ROLE reader BYPASSRLS").await;
     let mut lock = session(server, "SET application_name = migration; BEGIN; LOCK TABLE t");

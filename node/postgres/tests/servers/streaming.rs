@@ -64,7 +64,7 @@ async fn login_error_names_role_and_omits_password() {
     for fault in [source.connect().await.err(), source.replicate().await.err()] {
         let fault = fault.expect("refused");
         assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault}");
-        assert!(fault.remedy.contains("source.password"), "{fault:?}");
+        assert!(fault.remedy.text().contains("source.password"), "{fault:?}");
     }
 }
 

@@ -63,6 +63,7 @@ impl<'a> CatalogMonitor<'a> {
         let error = result.await.err().filter(|it| it.retry_class() != RetryClass::Connection);
         if let Some(fault) = error.as_ref().filter(|_| error != self.last_error) {
             self.monitor
+                .context
                 .meter
                 .log()
                 .warn(fault, "could not check the tables for changes that the WAL does not carry");
@@ -129,7 +130,7 @@ impl<'a> CatalogMonitor<'a> {
                 }
                 Some(Description::Table(table)) if table.matches(entry) => {}
                 Some(Description::Table(table)) => {
-                    match self.probe(sql, (*oid, entry), table, catalog_xmin).await? {
+                    match self.probe(sql, *oid, entry, table, catalog_xmin).await? {
                         Some(probed) => drop(observation.changed.insert(*oid, probed)),
                         None => observation.is_complete = false,
                     }
@@ -175,7 +176,8 @@ impl<'a> CatalogMonitor<'a> {
     async fn probe(
         &self,
         sql: &Sql,
-        (oid, entry): (u32, &Arc<CatalogEntry>),
+        oid: u32,
+        entry: &Arc<CatalogEntry>,
         table: &ObservedTable,
         catalog_xmin: u32,
     ) -> Result<Option<ObservedTable>, Fault> {

@@ -13,11 +13,9 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
 use crate::cdc::publication::SourceObjects;
-use crate::cdc::state::CdcState;
-use crate::runtime::kill::KillSwitch;
+use crate::cdc::state::ShardContext;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
-use crate::task_log::ShardLog;
 
 /// The inputs of the decode stage.
 pub(crate) enum DecodeInput {
@@ -37,32 +35,28 @@ pub(super) struct DecodeStage {
     objects: SourceObjects,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
-    log: ShardLog,
-    state: CdcState,
-    kill: KillSwitch,
+    context: ShardContext,
 }
 
 impl DecodeStage {
     pub(super) fn new(
         mut decoder: Decoder,
-        (source, objects): (Source, SourceObjects),
+        source: Source,
+        objects: SourceObjects,
         pool: Pool<Box<ChangeBatch>>,
         next: Recipient<Batch<Box<ChangeBatch>>>,
-        (log, state, kill): (ShardLog, CdcState, KillSwitch),
+        context: ShardContext,
     ) -> Self {
-        let (merger_view, batch) = (watch::Sender::new(decoder.merger().view()), Box::default());
         Self {
+            merger_view: watch::Sender::new(decoder.merger().view()),
             decoder,
-            merger_view,
-            batch,
+            batch: Box::default(),
             pool,
             next,
             source,
             objects,
             catalog: None,
-            log,
-            state,
-            kill,
+            context,
         }
     }
 
@@ -119,17 +113,17 @@ impl Stage for DecodeStage {
         loop {
             let fed = match self.decoder.feed(&bytes, &mut self.batch) {
                 Err(DecodeError { new_topic: Some(topic), .. })
-                    if self.state.lock().streamed_topics.insert(topic.clone()) =>
+                    if self.context.state.lock().streamed_topics.insert(topic.clone()) =>
                 {
                     // Only startup resolves topics. The kill switch cancels this stage.
-                    self.kill.rebuild();
+                    self.context.kill.rebuild();
                     return std::future::pending().await;
                 }
                 fed => fed?,
             };
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {
-                self.log.notice(warning);
+                self.context.meter.log().notice(warning);
             }
             self.publish_merger_view();
             if let Some(need) = &fed.need {

@@ -9,13 +9,11 @@ use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Encoder, Need, 
 use tidewire_registry::Registry;
 use tidewire_shared::Fault;
 
-use crate::cdc::state::CdcState;
+use crate::cdc::state::ShardContext;
 use crate::clock::now_us;
-use crate::runtime::kill::KillSwitch;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::runtime::target::blocking;
-use crate::task_log::ShardLog;
 
 /// An encoder with what answers its requests.
 pub(crate) struct Encoding {
@@ -31,9 +29,7 @@ pub(super) struct EncodeStage {
     pub(super) input_pool: Pool<Box<ChangeBatch>>,
     pub(super) output_pool: Pool<Box<EncodedBatch>>,
     pub(super) next: Recipient<Batch<Box<EncodedBatch>>>,
-    pub(super) log: ShardLog,
-    pub(super) state: CdcState,
-    pub(super) kill: KillSwitch,
+    pub(super) context: ShardContext,
 }
 
 impl Stage for EncodeStage {
@@ -45,20 +41,18 @@ impl Stage for EncodeStage {
             match error.need.as_deref() {
                 Some(Need::Schema(request)) => self.provide_schema(request, &error).await?,
                 Some(Need::Topic(topic))
-                    if self.state.lock().routed_topics.insert(topic.clone()) =>
+                    if self.context.state.lock().routed_topics.insert(topic.clone()) =>
                 {
                     // Only startup resolves topics. The kill switch cancels this stage.
-                    self.kill.rebuild();
+                    self.context.kill.rebuild();
                     return std::future::pending().await;
                 }
                 _ => return Err(error.into()),
             }
         }
-        self.encoding
-            .encoder
-            .take_warnings()
-            .into_iter()
-            .for_each(|warning| self.log.notice(warning));
+        for warning in self.encoding.encoder.take_warnings() {
+            self.context.meter.log().notice(warning);
+        }
         changes.clear();
         self.input_pool.put(changes);
         forward(&self.next, encoded).await;
@@ -74,18 +68,19 @@ impl EncodeStage {
         change: &EncodeError,
     ) -> Result<(), Fault> {
         let Encoding { encoder, registry, topics } = &mut self.encoding;
-        let (topic, is_key) =
-            (topics.get(usize::from(request.subject.topic)), request.subject.is_key);
+        let topic = topics.get(usize::from(request.subject.topic));
+        let is_key = request.subject.is_key;
         let (registry, topic) = registry.clone().zip(topic).ok_or_else(|| change.clone())?;
-        let (subject, schema) = (
-            format!("{topic}-{}", if is_key { "key" } else { "value" }),
-            request.schema.to_string(),
-        );
+        let subject = format!("{topic}-{}", if is_key { "key" } else { "value" });
+        let schema = request.schema.to_string();
         let schema = blocking(move || registry.id(&subject, &schema))
             .await
             .map_err(|fault| change.explain(fault))?;
         if is_key && schema.is_new_version {
-            self.log.notice(format!("the keys of topic {topic} have a new schema, whose ID is part of the key: rows can move to other partitions, and compaction keeps their earlier keys"));
+            self.context.meter.log().notice(format!(
+                "the keys of topic {topic} have a new schema, whose ID is part of the key: rows \
+                 can move to other partitions, and compaction keeps their earlier keys"
+            ));
         }
         encoder.provide_schema(request, schema.id);
         Ok(())

@@ -25,7 +25,8 @@ impl SourceActor {
         reader: StreamReader,
         next: Recipient<Batch<DecodeInput>>,
     ) {
-        let (kill, guard) = (kill.clone(), kill.guard("source"));
+        let guard = kill.guard("source");
+        let kill = kill.clone();
         Self::start_in_arbiter(arbiter, move |_| Self {
             reader: Some(reader),
             next,

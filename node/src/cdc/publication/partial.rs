@@ -4,7 +4,7 @@
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::reconnect::ExpectedPublication;
 use tidewire_postgres::{Sql, publication};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::SourceObjects;
 
@@ -47,11 +47,12 @@ impl SourceObjects {
         if let Some(Err(omission)) =
             expected.map(|it| ExpectedPublication { actual: current, ..it }.verify_operations())
         {
-            let remedy = format!(
-                "the publication {}, so the gap is still growing; fix that first: {} the next \
-                 start then reports the whole gap. So far, {}",
-                omission.message, omission.remedy, fault.remedy
+            let growing = format!(
+                "note that the publication {}, so the gap is still growing; once that is fixed, \
+                 the next start reports the whole gap",
+                omission.message
             );
+            let remedy = Remedy::from(growing).then(omission.remedy).then(&fault.remedy);
             return fault.remedy(remedy);
         }
         let tables = current.filter(|_| !self.managed).map_or(&[][..], |current| &current.tables);
@@ -61,12 +62,12 @@ impl SourceObjects {
         if names.is_empty() {
             return fault;
         }
-        let remedy = format!(
+        let remedy = Remedy::from(format!(
             "the publication still includes only some rows or columns of {}; to replicate \
-             everything, remove the row filter or column list first; {}",
-            names.join(", "),
-            fault.remedy
-        );
+             everything, remove the row filter or column list first",
+            names.join(", ")
+        ))
+        .then(&fault.remedy);
         fault.remedy(remedy)
     }
 }

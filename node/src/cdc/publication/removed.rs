@@ -39,7 +39,7 @@ impl SourceObjects {
             if let Some((snapshot, before)) = snapshot.as_ref().zip(mark.as_ref()) {
                 let comparison = Comparison { publication: name, before, now: snapshot };
                 if let Some(gap) = comparison.gap() {
-                    let fault = comparison.fault(&gap, (from, to));
+                    let fault = comparison.fault(&gap, from, to);
                     return Err(self.with_ongoing_omissions(fault, current.as_ref()));
                 }
             }

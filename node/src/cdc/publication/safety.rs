@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::publish::{self, PublishTable};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, precheck, server, snapshot};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// Returns the tables that are locked or that the role may not publish, each with the reason.
 pub(super) async fn find_blocked_tables(
@@ -32,7 +32,11 @@ pub(super) async fn find_blocked_tables(
                 format!("table {}", table.name),
                 missing.join(", "),
             )
-            .remedy(format!("{} or exclude the table in objects", grants.join(" ")));
+            .remedy(
+                Remedy::from("grant the privileges")
+                    .commands(grants)
+                    .or("exclude the table in objects"),
+            );
             faults.push((table.name, fault));
         }
     }
@@ -65,21 +69,23 @@ pub(super) async fn find_unsafe_tables(
                 "has generated column {column} in its replica identity, which is not published: the \
                  application's UPDATE and DELETE would fail"
             );
-            let fault = table_fault(&table.name, message)
-                .remedy(replica_identity_remedy(&table, version_num));
+            let fault = table_fault(&table.name, message).remedy(Remedy::run(
+                "change the replica identity",
+                replica_identity_remedy(&table, version_num),
+            ));
             unsafe_tables.push((table.name.clone(), fault));
         } else if let Some(column) = unavailable.and_then(|columns| columns.first().copied()) {
             let (message, remedy) = if table.columns.iter().any(|it| it.name == column) {
                 (
                     "is not in its replica identity, so updates cannot be filtered",
-                    format!(
-                        "ALTER TABLE {} REPLICA IDENTITY FULL; or remove the table or its \
-                         `where` from objects",
-                        qualified(&table.name)
-                    ),
+                    Remedy::run(
+                        "put every column in the replica identity",
+                        format!("ALTER TABLE {} REPLICA IDENTITY FULL;", qualified(&table.name)),
+                    )
+                    .or("remove the table or its `where` from objects"),
                 )
             } else {
-                ("does not exist", "correct `where` in objects, or add the column".to_owned())
+                ("does not exist", "correct `where` in objects, or add the column".into())
             };
             let message = format!("its `where` condition needs column {column}, which {message}");
             unsafe_tables
@@ -120,7 +126,8 @@ fn table_fault(table: &TableName, message: impl Into<String>) -> Fault {
 fn no_replica_identity(table: &TableFacts, version_num: u32) -> Fault {
     let message = "has no usable replica identity: publishing it would make the application's UPDATE and \
                 DELETE fail";
-    let identity = replica_identity_remedy(table, version_num);
-    table_fault(&table.name, message)
-        .remedy(format!("{identity} or add a primary key, or remove the table from objects"))
+    let remedy = Remedy::run("set a replica identity", replica_identity_remedy(table, version_num))
+        .or("add a primary key")
+        .or("remove the table from objects");
+    table_fault(&table.name, message).remedy(remedy)
 }

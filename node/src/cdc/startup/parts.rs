@@ -25,11 +25,9 @@ use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
 use crate::cdc::pipeline::{Encoding, PostgresParts};
 use crate::cdc::snapshot::{Snapshots, TableStatus};
-use crate::cdc::state::{CdcState, Neighbours};
+use crate::cdc::state::{Neighbours, ShardContext};
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryThread;
-use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::pool::Pool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
 
@@ -38,8 +36,7 @@ pub(super) struct PipelineBuilder<'a> {
     pub(super) task: &'a PostgresTask,
     pub(super) tables: TaskTables,
     pub(super) start: Start<PgPosition>,
-    pub(super) meter: &'a Meter,
-    pub(super) state: CdcState,
+    pub(super) context: ShardContext,
     pub(super) neighbours: Neighbours,
 }
 
@@ -51,16 +48,18 @@ impl PipelineBuilder<'_> {
         stream: OpenStream,
         lease: Lease,
     ) -> Result<PostgresParts, Fault> {
-        let (task, start, meter) = (self.task, &self.start, self.meter);
-        let (kill, pool) = (KillSwitch::new(), Pool::new());
+        let Self { task, start, context, .. } = &self;
+        let ShardContext { meter, kill, .. } = context;
+        let pool = Pool::new();
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
         let (target_monitor_guard, ended) = std::sync::mpsc::sync_channel(1);
-        let (feedback, confirmed) = (stream.feedback.clone(), stream.confirmed);
+        let feedback = stream.feedback.clone();
+        let confirmed = stream.confirmed;
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
         let sink =
-            target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, &kill)).await?;
+            target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, kill)).await?;
         let (table_positions, tables) = self.table_state(&stream);
         let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
             .with_publications(stream.objects.marks())
@@ -71,9 +70,9 @@ impl PipelineBuilder<'_> {
         let encoder = self.encoder(stream.server_version.clone())?;
 
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
-        let monitor_context = (meter, &kill, ended);
+        let monitor_context = (meter, kill, ended);
         Ok(PostgresParts {
-            state: self.state.clone(),
+            context: context.clone(),
             decoder: self.decoder(&stream, &encoder, table_positions),
             snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: stream.reader,
@@ -91,8 +90,7 @@ impl PipelineBuilder<'_> {
                 tables: tables.clone(),
                 end: source_end,
                 heartbeat_request,
-                meter: meter.clone(),
-                kill: kill.clone(),
+                context: context.clone(),
             },
             target_monitor: target.monitor(&start.claim, &topics, policy(task), monitor_context)?,
             target_monitor_guard,
@@ -104,9 +102,8 @@ impl PipelineBuilder<'_> {
                     feedback,
                     stream_lsn,
                     source_end: source_end_rx,
-                    meter: meter.clone(),
+                    context: context.clone(),
                     tables,
-                    kill: kill.clone(),
                     pool,
                     dead_letters: DeadLetterReporter::new(&task.on_bad_record),
                     atomic: task.atomic,
@@ -114,7 +111,7 @@ impl PipelineBuilder<'_> {
                     schema_topic,
                 }),
                 sink,
-                kill,
+                kill: kill.clone(),
                 throttle: Throttle::new(&task.limits, 1),
             },
             source: stream.source,
@@ -131,7 +128,7 @@ impl PipelineBuilder<'_> {
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.can_repair = self.task.delivery == Delivery::ExactlyOnce;
-        (positions, TableStatus::new(board, claim, self.meter.clone()))
+        (positions, TableStatus::new(board, claim, self.context.meter.clone()))
     }
 
     fn snapshots(
@@ -149,9 +146,8 @@ impl PipelineBuilder<'_> {
             objects: stream.objects.clone(),
             task: task.clone(),
             target: target.settings.clone(),
-            state: self.state.clone(),
+            context: self.context.clone(),
             neighbours: self.neighbours.clone(),
-            meter: self.meter.clone(),
             owner: stream.owner.clone(),
             limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
             must_reconnect: stream.must_reconnect,
@@ -288,13 +284,14 @@ impl PipelineBuilder<'_> {
         let requested = Arc::new(Notify::new());
         let schedule =
             Schedule { interval: config.interval.duration(), requested: Arc::clone(&requested) };
-        let (feedback, log) = (stream.feedback.clone(), self.meter.log().clone());
+        let log = self.context.meter.log().clone();
         let on_error = move |fault: &Fault| log.warn(fault, "could not write the heartbeat");
         let heartbeats = heartbeat::run(
             stream.source.clone(),
             schedule,
             heartbeat_writer,
-            (stream_lsn, feedback),
+            stream_lsn,
+            stream.feedback.clone(),
             on_error,
         );
         Some((AbortOnDropHandle::new(actix_rt::spawn(heartbeats)), requested))

@@ -30,7 +30,8 @@ const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) async fn rewind(
     spec: &PostgresTask,
     assignment: &Assignment,
-    (cluster, node): (&ClusterId, &NodeName),
+    cluster: &ClusterId,
+    node: &NodeName,
     destination: WalRewindTarget,
     dry_run: bool,
 ) -> Result<pb::RewindDone, Fault> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{ServerFacts, TypeFacts};
 use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::reconnect::{
     ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost,
 };
@@ -22,7 +23,7 @@ use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
 };
 use tidewire_shared::{
-    ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest, TablePositions,
+    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TablePositions,
 };
 
 use super::primary::Primary;
@@ -272,11 +273,11 @@ impl SourceSide {
         match setting {
             SlotFailover::On => {
                 let message = "is not a failover slot, which slot.failover: on requires";
-                Err(Fault::new(FaultKind::SourceState, format!("slot {}", existing.name), message)
-                    .remedy(
-                        "run ALTER_REPLICATION_SLOT … (FAILOVER) over a replication connection, \
-                         or set slot.failover to auto",
-                    ))
+                let alter = format!("ALTER_REPLICATION_SLOT {} (FAILOVER);", identifier(&name));
+                let remedy = Remedy::run("enable failover over a replication connection", alter)
+                    .or("set slot.failover to auto");
+                Err(Fault::new(FaultKind::SourceState, format!("slot {name}"), message)
+                    .remedy(remedy))
             }
             SlotFailover::Auto | SlotFailover::Off => Ok(()),
         }
@@ -297,11 +298,14 @@ impl SourceSide {
             return publication::add_table(sql, &name, &table).await;
         }
         let message = format!("does not publish the heartbeat table {table}");
-        Err(Fault::new(FaultKind::SourceState, format!("publication {name}"), message).remedy(
-            format!(
-                "ALTER PUBLICATION … ADD TABLE ONLY {table}, or set source.heartbeat.mode to auto"
-            ),
-        ))
+        let add = format!(
+            "ALTER PUBLICATION {} ADD TABLE ONLY {};",
+            identifier(&name),
+            qualified(&table)
+        );
+        let remedy = Remedy::run("publish the table", add).or("set source.heartbeat.mode to auto");
+        Err(Fault::new(FaultKind::SourceState, format!("publication {name}"), message)
+            .remedy(remedy))
     }
 
     /// Reads the server, slot and publication state and evaluates whether streaming can resume at

@@ -7,8 +7,9 @@ use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{PostgresTask, TopicChange};
-use tidewire_shared::{Fault, FaultKind, RetryClass, topic_name};
+use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass, topic_name};
 
 use super::policy;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
@@ -39,7 +40,7 @@ pub(super) async fn resolve(
     for topic in streamed {
         match topic_name::check_target(&topic) {
             Ok(()) => tables.add_topic(&topic)?,
-            Err(_) => drop(missing.insert(topic.clone(), not_found(&topic))),
+            Err(_) => drop(missing.insert(topic.clone(), not_found(task, &topic))),
         }
     }
     let pins: BTreeMap<_, _> = target.pins.iter().map(|pin| (pin.name.as_str(), pin)).collect();
@@ -54,8 +55,8 @@ pub(super) async fn resolve(
         optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
         pins: target.pins.clone(),
     };
-    let (needed, optional) =
-        (BTreeSet::from_iter(request.needed.clone()), request.optional.clone());
+    let needed = BTreeSet::from_iter(request.needed.clone());
+    let optional = request.optional.clone();
     let settings = target.settings.clone();
     let mut described = Vec::new();
     for (name, response) in blocking(move || request.run(&settings)).await? {
@@ -67,7 +68,7 @@ pub(super) async fn resolve(
         };
         match response {
             Ok(None) if optional.contains(&name) => {
-                drop(missing.insert(name.clone(), not_found(&name)))
+                drop(missing.insert(name.clone(), not_found(task, &name)))
             }
             Err(fault) if optional.contains(&name) && is_permanent(&fault) => {
                 drop(missing.insert(name, fault))
@@ -146,11 +147,16 @@ fn is_permanent(fault: &Fault) -> bool {
     fault.retry_class() == RetryClass::Permanent
 }
 
-fn not_found(topic: &str) -> Fault {
-    Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(format!(
-        "kafka-topics.sh --create --topic {topic} --partitions N, or set target.createTopics, or \
-         exclude the table in objects"
-    ))
+fn not_found(task: &PostgresTask, topic: &str) -> Fault {
+    let create = format!(
+        "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions N",
+        shell_word(&task.target.brokers.join(",")),
+        shell_word(topic)
+    );
+    let remedy = Remedy::run("create the topic", create)
+        .or("set target.createTopics")
+        .or("exclude the table in objects");
+    Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(remedy)
 }
 
 /// A topic name and the broker's description of that topic.

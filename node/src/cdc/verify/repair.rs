@@ -14,7 +14,7 @@ use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::spill::{self, IN_MEMORY_BYTES};
@@ -126,7 +126,7 @@ struct Collected {
     file: BufWriter<SpooledTempFile>,
     count: usize,
     /// Why an extra row was left out, and the remedy.
-    kept_extra: Option<(&'static str, &'static str)>,
+    kept_extra: Option<(&'static str, Remedy)>,
 }
 
 impl Default for Collected {
@@ -158,7 +158,7 @@ impl Collected {
             let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
                 self.kept_extra = Some((
                     "the format does not preserve the values of its key",
-                    "delete them in the consumer",
+                    "delete them in the consumer".into(),
                 ));
                 return Ok(());
             };
@@ -176,7 +176,7 @@ impl Collected {
         table: Table,
         tally: Option<&Tally>,
     ) -> Result<Differences, Fault> {
-        let refusal = |message: &str, remedy: &str| {
+        let refusal = |message: &str, remedy: Remedy| {
             Fault::new(FaultKind::SourceState, format!("table {}", table.name), message)
                 .remedy(remedy)
         };
@@ -189,7 +189,7 @@ impl Collected {
                 "has {} rows that cannot be encoded, or that the format does not tell apart",
                 tally.unverified
             );
-            refusal(&message, "correct those rows, or raise limits.recordBytes")
+            refusal(&message, "correct those rows, or raise limits.recordBytes".into())
         });
         if let Some(fault) = unencodable.clone().filter(|_| task.on_bad_record == BadRecord::Stop) {
             return Err(fault);

@@ -1,7 +1,11 @@
 //! Errors from decoding the replication stream.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+
+/// Applies a document that names columns which no longer exist.
+pub(super) const APPLY_WITH_OLD_COLUMNS: &str =
+    "tidewire task apply -f FILE --override column_types";
 
 /// A decoding error with its LSN and table. It never contains row values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +20,7 @@ pub struct DecodeError {
     /// The error message, without the object.
     pub message: String,
     /// How to fix the error; may be empty.
-    pub remedy: String,
+    pub remedy: Remedy,
     /// The topic that the task must resolve before it can decode further.
     pub new_topic: Option<String>,
 }
@@ -31,7 +35,7 @@ impl DecodeError {
             message: message.into(),
             remedy: "check that no proxy between the node and PostgreSQL alters the replication \
                  stream"
-                .to_owned(),
+                .into(),
         }
     }
 
@@ -44,19 +48,17 @@ impl DecodeError {
             message: message.into(),
             remedy: "check whether the slot was moved or the publication was changed; continuing \
                  would lose or duplicate changes"
-                .to_owned(),
+                .into(),
         }
     }
 
     /// Reports a table that cannot be replicated as the task's `objects` specify.
     pub(super) fn configuration(lsn: Lsn, table: &TableName, message: String) -> Self {
+        let edit = "edit objects so that the columns it names are published and compatible";
+        let renamed = "use the old name of a renamed column until the older rows are delivered";
         Self { kind: FaultKind::Configuration, ..Self::malformed(lsn, message) }
             .with_table(table)
-            .remedy(
-                "edit objects so that the columns it names are published and compatible; if a \
-                 column has been renamed, use its old name with `--override column_types` until \
-                 the older rows are delivered",
-            )
+            .remedy(Remedy::from(edit).or(Remedy::run(renamed, APPLY_WITH_OLD_COLUMNS)))
     }
 
     /// Reports a table that was created or renamed after the task resolved its topics. The task
@@ -64,7 +66,7 @@ impl DecodeError {
     pub(super) fn new_topic(lsn: Lsn, table: &TableName, topic: &str) -> Self {
         Self {
             kind: FaultKind::SourceBusy,
-            remedy: String::new(),
+            remedy: Remedy::default(),
             new_topic: Some(topic.into()),
             ..Self::malformed(lsn, format!("maps to topic {topic}, which is new to the task"))
         }
@@ -76,7 +78,7 @@ impl DecodeError {
         self
     }
 
-    pub(super) fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    pub(super) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         self.remedy = remedy.into();
         self
     }

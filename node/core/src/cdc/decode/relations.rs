@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Catalog, Lsn};
+use tidewire_shared::{Catalog, Lsn, Remedy};
 
+use super::error::APPLY_WITH_OLD_COLUMNS;
 use super::prepare::{self, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
 use super::selection::{Selection, renamed_exclusion};
@@ -402,17 +403,15 @@ impl Relations {
             .chain(earlier.map(IncludedTable::sent_columns));
         let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
         let Some((before, now)) = renamed else { return Ok(()) };
-        if rule.includes_column(&before) {
-            let reason = format!("masked column {before} appears to have been renamed to {now}");
-            return Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(
-"mask {now} as well, with `--override column_types` because {before} no longer exists; to replicate its values instead, remove the mask of {before}"
-)));
-        }
-        let reason = format!("excluded column {before} appears to have been renamed to {now}");
-        Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(format!(
-            "exclude {now} as well, with `--override column_types` because {before} no longer \
-             exists; to replicate the column instead, remove {before} from columns.exclude"
-        )))
+        let (hidden, hide, setting) = match rule.includes_column(&before) {
+            true => ("masked", "mask", "masks"),
+            false => ("excluded", "exclude", "columns.exclude"),
+        };
+        let reason = format!("{hidden} column {before} appears to have been renamed to {now}");
+        let keep_hidden = format!("{hide} {now} as well as {before}, and apply the document");
+        let remedy = Remedy::run(keep_hidden, APPLY_WITH_OLD_COLUMNS)
+            .or(Remedy::apply(format!("remove {before} from {setting} to replicate its values")));
+        Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(remedy))
     }
 
     /// Stores a table's entry. An identical existing entry is kept, so that encoders can reuse its

@@ -41,7 +41,10 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             (true, true) => Finding::fail(
                 format!("publication {name} does not exist"),
                 "the publication was dropped or renamed, and later changes may be lost",
-                super::then_restart(&rewind_remedy(WalRewindTarget::Now)),
+                super::then_restart(&rewind_remedy(
+                    "continue without the lost changes",
+                    WalRewindTarget::Now,
+                )),
             ),
             (false, _) => Finding::fail(
                 format!("publication {name} does not exist"),

@@ -110,9 +110,9 @@ fn resume_acknowledges_only_the_reported_gap() {
     let before = two();
     let comparison = Comparison { publication: "p", before: &before.mark, now: &now };
     let gap = comparison.gap().expect("a gap");
-    let fault = comparison.fault(&gap, (Lsn(1), Lsn(2)));
-    assert!(fault.remedy.contains("between 0/1 and 0/2"), "{}", fault.remedy);
-    assert!(fault.remedy.contains("resuming accepts the gap"), "{}", fault.remedy);
+    let fault = comparison.fault(&gap, Lsn(1), Lsn(2));
+    assert!(fault.remedy.text().contains("between 0/1 and 0/2"), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains("resuming accepts the gap"), "{}", fault.remedy);
     let acknowledged = [*fault.acknowledgement.expect("an acknowledgement")];
     let is_acknowledged = |comparison: Comparison<'_>| {
         Acknowledgement::PublicationGap(comparison.gap().expect("a gap")).is_in(&acknowledged)

@@ -212,7 +212,8 @@ fn renamed_table_is_reported_without_data_loss() {
         let fault = align(&before, &actual, Some(&comment), &[], None).expect_err("renamed");
         assert!(fault.message.contains("was renamed to public.z"), "{fault}");
         assert!(
-            fault.remedy.contains("rename it back") && fault.remedy.contains("nothing is lost")
+            fault.remedy.text().contains("rename it back")
+                && fault.remedy.text().contains("nothing is lost")
         );
     }
     let followed = align(

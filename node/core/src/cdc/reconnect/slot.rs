@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use tidewire_shared::spec::StartAt;
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, PublicationMark, WalRewindTarget};
+use tidewire_shared::{
+    Fault, FaultKind, Lsn, PgPosition, PublicationMark, Remedy, WalRewindTarget,
+};
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
@@ -58,12 +60,11 @@ pub(super) fn check_not_restored(
         "appears to have been restored to an earlier state: the slot's restart_lsn is {current} \
          but had reached {recorded}, so later WAL may differ from the changes already delivered"
     ))
-    .remedy(format!(
-        "{}. If nothing was restored and the slot was copied from another slot, continue from \
-         the task's position: {}",
-        super::restore_remedy(),
-        rewind_remedy(WalRewindTarget::Lsn(position.lsn))
-    )))
+    .remedy(super::restore_remedy().or(rewind_remedy(
+        "continue from the task's position, if nothing was restored and the slot was copied from \
+         another slot",
+        WalRewindTarget::Lsn(position.lsn),
+    ))))
 }
 
 /// Returns the slot's `confirmed_flush_lsn`. `reached` is the task's position, for the error
@@ -118,37 +119,30 @@ impl SlotProblem {
     }
 
     /// Returns the remedy for a task that has already streamed from the slot.
-    fn remedy(&self, expected: ExpectedSlot<'_>) -> String {
-        let drop = drop_statement(expected.name);
-        match (self.foreign, expected.managed) {
-            (true, _) => {
-                format!(
-                    "if no other client needs the slot, run {drop} {}",
-                    lost_wal_remedy(expected)
-                )
-            }
-            (false, true) => lost_wal_remedy(expected),
-            (false, false) => format!("{drop} {}", lost_wal_remedy(expected)),
+    fn remedy(&self, expected: ExpectedSlot<'_>) -> Remedy {
+        // A rewind replaces a managed slot that is lost.
+        if expected.managed && !self.foreign {
+            return lost_wal_remedy(expected);
         }
+        drop_remedy(expected.name).then(lost_wal_remedy(expected))
     }
 }
 
 /// Returns the remedy for continuing without the WAL that the slot retained.
-fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> String {
-    const LOST: &str = "undelivered changes cannot be recovered; to continue without them";
+fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> Remedy {
+    const LOST: &str = "continue without the undelivered changes, which cannot be recovered";
     if expected.managed {
-        return then_repair(format!("{LOST}: {}", rewind_remedy(WalRewindTarget::Now))).into();
+        return then_repair(rewind_remedy(LOST, WalRewindTarget::Now));
     }
-    then_repair(format!(
-        "{LOST}: SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); then {}",
-        expected.name,
-        rewind_remedy(WalRewindTarget::Slot)
-    ))
-    .into()
+    let name = expected.name;
+    let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput');");
+    Remedy::run("create the slot", create)
+        .then(then_repair(rewind_remedy(LOST, WalRewindTarget::Slot)))
 }
 
-fn drop_statement(name: &str) -> String {
-    format!("SELECT pg_drop_replication_slot('{name}');")
+fn drop_remedy(name: &str) -> Remedy {
+    let statement = format!("SELECT pg_drop_replication_slot('{name}');");
+    Remedy::run("drop the slot, if no other client needs it", statement)
 }
 
 /// Checks that the task can stream from the slot and returns its `confirmed_flush_lsn`.
@@ -233,10 +227,7 @@ pub fn first_position(first: &FirstSlot<'_>) -> Result<PgPosition, Fault> {
         SlotOrigin::Found(slot) => {
             // The task has not streamed from this slot, so replacing it loses nothing.
             let confirmed = check_usable(first.expected, slot).map_err(|problem| {
-                let drop = drop_statement(&slot.name);
-                let remedy = format!(
-                    "if no other client needs the slot, run {drop} then start the task again"
-                );
+                let remedy = drop_remedy(&slot.name).then("start the task again");
                 problem.fault(&slot.name).remedy(remedy)
             })?;
             match first.start {

@@ -198,20 +198,20 @@ fn range_delivered_after_the_switch_is_reported() {
     let fault = stopped(healthy().switched(0xFF));
     assert_eq!(fault.kind, FaultKind::SourceHistory);
     assert!(fault.message.contains("any changes delivered in [0/FF, 0/100)"), "{fault}");
-    assert!(fault.remedy.contains("commit LSN is 0/FF or higher"), "{}", fault.remedy);
-    assert!(fault.remedy.contains("rewind <task> --to 0/FF --yes"), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains("commit LSN is 0/FF or higher"), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains("rewind <task> --to 0/FF --yes"), "{}", fault.remedy);
     // Changes committed between the position and the switch are not delivered yet.
     let mut fixture = healthy().switched(0x110);
     fixture.position.inside = Some(InTransaction { final_lsn: Lsn(0x120), xid: 3, sequence: 9 });
     let remedy = stopped(fixture).remedy;
-    assert!(remedy.contains("rewind <task> --to 0/100 --yes"), "{remedy}");
+    assert!(remedy.text().contains("rewind <task> --to 0/100 --yes"), "{remedy}");
 }
 
 #[test]
 fn every_remedy_includes_the_rewind_command() {
     let named = |to: &str, fault: Fault| {
-        let command = format!("`tidewire task rewind <task> --to {to} --yes`");
-        assert!(fault.remedy.contains(&command), "{command} is not in {}", fault.remedy);
+        let command = format!("tidewire task rewind <task> --to {to} --yes");
+        assert!(fault.remedy.text().contains(&command), "{command} is not in {}", fault.remedy);
     };
     named("slot", Fixture::slot_fault(|slot| slot.confirmed_flush = Some(Lsn(0x101))));
     named("slot", Fixture::fault(|fixture| fixture.server.flush_lsn = Lsn(0xFF)));
@@ -231,11 +231,12 @@ fn remedy_for_unmanaged_slot_includes_sql() {
     let theirs = ExpectedSlot { managed: false, ..SLOT };
     let fault = confirmed_lsn(theirs, None, Some(Lsn(0x100))).expect_err("there is none");
     let statement = "SELECT pg_create_logical_replication_slot('tidewire_k', 'pgoutput');";
-    assert!(fault.remedy.contains(statement), "{}", fault.remedy);
-    assert!(fault.remedy.contains("--to slot --yes"), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains(statement), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains("--to slot --yes"), "{}", fault.remedy);
     let lost = SlotFacts { wal_status: "lost".into(), ..healthy().slot.expect("a slot") };
     let fault = confirmed_lsn(theirs, Some(&lost), None).expect_err("is lost");
-    assert!(fault.remedy.starts_with("SELECT pg_drop_replication_slot("), "{}", fault.remedy);
+    let first = &fault.remedy.steps()[0].choices[0];
+    assert_eq!(first.commands, ["SELECT pg_drop_replication_slot('tidewire_k');"]);
     assert!(is_lost(Some(&lost)) && is_lost(None) && !is_lost(healthy().slot.as_ref()));
 }
 
@@ -381,7 +382,10 @@ fn invalidated_slot_reports_reason_and_remedy() {
         assert_eq!(fault.kind, FaultKind::SourceState);
         assert_eq!(fault.object, "slot tidewire_k");
         assert_eq!(fault.message, format!("was invalidated by the server: {reason}"));
-        assert!(fault.remedy.contains("`tidewire task rewind <task> --to now --yes`"), "{fault:?}");
+        assert!(
+            fault.remedy.text().contains("tidewire task rewind <task> --to now --yes"),
+            "{fault:?}"
+        );
     }
 }
 
@@ -438,7 +442,7 @@ fn first_start_uses_slot_position_or_configured_lsn() {
         let fault = begin(StartAt::Lsn(outside)).expect_err("out of range");
         assert_eq!(fault.kind, FaultKind::SourceState);
         assert!(fault.message.contains("from 0/100 to 0/200"), "{fault}");
-        assert!(fault.remedy.contains("start: now"), "{fault}");
+        assert!(fault.remedy.text().contains("start: now"), "{fault}");
     }
 }
 
@@ -454,7 +458,7 @@ fn table_missing_from_unmanaged_publication_may_be_renamed() {
             ExpectedPublication { name: "p", managed, plan: &plan, actual: Some(&fixture) };
         expected.verify(None).expect_err("not there")
     };
-    assert!(of(false).remedy.contains("rename it back"), "{}", of(false).remedy);
+    assert!(of(false).remedy.text().contains("rename it back"), "{}", of(false).remedy);
     assert!(
         !of(false).message.contains("are lost"),
         "data loss is not certain: {}",

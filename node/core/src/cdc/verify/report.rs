@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
 
 use crate::cdc::relation::Purpose;
@@ -62,45 +63,55 @@ pub enum Caveat {
 impl Caveat {
     /// Returns the cause and the remedy.
     #[must_use]
-    pub fn explain(self) -> (&'static str, &'static str) {
+    pub fn explain(self) -> (&'static str, Remedy) {
         match self {
             Self::Unreadable => (
-                "the topic has records that are not in the task's format, or have a value over 16 MiB",
-                "use a topic that only this task writes to",
+                "the topic has records that are not in the task's format, or have a value over \
+                 16 MiB",
+                "use a topic that only this task writes to".into(),
             ),
             Self::KeyNotCarried => (
                 "earlier records lack a column of the table's current key",
-                "take a snapshot of the table into a new topic",
+                "take a snapshot of the table into a new topic".into(),
             ),
-            Self::Truncated => ("the table was truncated during the comparison", "verify again"),
+            Self::Truncated => {
+                ("the table was truncated during the comparison", "verify again".into())
+            }
             Self::Retention => (
                 "retention has removed records from the topic",
-                "run `tidewire task snapshot <task>`, then verify before its records expire",
+                Remedy::run("deliver the rows again", "tidewire task snapshot <task>")
+                    .then("verify before those records expire"),
             ),
             Self::OperationsFiltered => (
                 "the task does not replicate all inserts, updates and deletes",
-                "add them to `operations` if the topic must equal the table",
+                "add them to `operations` if the topic must equal the table".into(),
             ),
             Self::SharedTopic => (
                 "another table or task may write rows of this name to the topic",
-                "give the table its own topic",
+                "give the table its own topic".into(),
             ),
             Self::OpenWriter => (
                 "a transaction that wrote to the table was still open when the scan began",
-                "verify again after that transaction ends",
+                "verify again after that transaction ends".into(),
             ),
             Self::KeylessAltered => (
                 "the table has no key, and earlier records lack some of its columns",
-                "add a primary key and take a snapshot into a new topic",
+                "add a primary key and take a snapshot into a new topic".into(),
             ),
             Self::ChildRows => (
-                "a query on the table also returns the rows of a child table that was not compared",
-                "add the child to the task and verify both; an unlogged or foreign child cannot be replicated",
+                "a query on the table also returns the rows of a child table that was not \
+                 compared",
+                "add the child to the task and verify both; an unlogged or foreign child cannot \
+                 be replicated"
+                    .into(),
             ),
             Self::Unverified => (
                 "the records do not determine some rows: a value was never delivered or cannot be \
                  encoded, or a row without a key is repeated",
-                "run `tidewire task verify <task> --repair` to deliver the missing values of a table with a key",
+                Remedy::run(
+                    "deliver the missing values of a table with a key",
+                    "tidewire task verify <task> --repair",
+                ),
             ),
         }
     }

@@ -146,7 +146,7 @@ fn invalid_utf8_error_has_table_position_and_key_hash() {
         assert_eq!(fault.kind, FaultKind::Encode);
         assert_eq!(fault.object, "table public.orders at 0/16B3748 change 2 key hash 00000032");
         assert!(fault.message.starts_with("column note holds bytes that are not UTF-8"), "{fault}");
-        assert!(fault.remedy.contains("deadLetterTopic"), "{fault}");
+        assert!(fault.remedy.text().contains("deadLetterTopic"), "{fault}");
         assert!(!format!("{fault:?}").contains("secret"), "{fault:?}");
     }
 }
@@ -241,7 +241,7 @@ fn row_with_undecidable_filter_is_dead_lettered() {
     let fault = try_encode(config(FormatKind::CanalJson), &changes).expect_err("stops");
     let fault = Fault::from(fault);
     assert_eq!(fault.object, "table public.orders at 0/16B3748 change 3 key hash 00000033");
-    assert!(fault.message == reason && fault.remedy.contains("deadLetterTopic"), "{fault}");
+    assert!(fault.message == reason && fault.remedy.text().contains("deadLetterTopic"), "{fault}");
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn rejects_missing_old_row_without_fallback_key() {
     let fault = Fault::from(try_encode(config(FormatKind::DtsAvro), &batch).expect_err("stops"));
     assert_eq!(fault.kind, FaultKind::Encode);
     assert!(fault.message.contains("is missing its old row"), "{fault}");
-    assert!(fault.remedy.contains("deadLetterTopic"), "{fault}");
+    assert!(fault.remedy.text().contains("deadLetterTopic"), "{fault}");
     let out = encode(dead_letters::with_dead_letters(1 << 20), &batch);
     let topics: Vec<_> = out.records.iter().map(|record| record.topic).collect();
     assert_eq!(topics, [0, 1], "the update is dead-lettered");

@@ -80,7 +80,7 @@ impl ReadLoop<'_> {
                 return self.postpone(reader, table, fault);
             }
             Err(fault) => Err(RepairFailure {
-                message: if fault.object.starts_with("table ") { fault.message.clone() } else { fault.to_string() },
+                message: fault.to_string(),
                 remedy: fault.of_task(&self.snapshots.task.name).remedy,
             }),
             Ok(is_certain)
@@ -129,7 +129,8 @@ impl ReadLoop<'_> {
     /// Finishes the comparison that an earlier pipeline began, or else runs a new one.
     async fn compare(&mut self) -> Option<RepairOutcomes> {
         let snapshots = self.snapshots;
-        let resumed = snapshots.state.lock().comparison.as_ref().map(|it| it.tables.clone());
+        let resumed =
+            snapshots.context.state.lock().comparison.as_ref().map(|it| it.tables.clone());
         let tables = resumed.clone().unwrap_or_else(|| self.due_tables());
         if tables.is_empty() {
             return None;
@@ -139,14 +140,14 @@ impl ReadLoop<'_> {
                 self.begin_comparison(&tables).await?;
             }
             loop {
-                let report = snapshots.meter.report();
+                let report = snapshots.context.meter.report();
                 let delivered = report.durable_lsn.max(if report.caught_up {
                     report.source_lsn
                 } else {
                     Lsn::ZERO
                 });
                 let polled =
-                    snapshots.state.lock().comparison.as_mut().map(|it| it.poll(delivered));
+                    snapshots.context.state.lock().comparison.as_mut().map(|it| it.poll(delivered));
                 match polled {
                     Some((activity, None)) => {
                         snapshots.status.set_repair_activity(&tables, Some(activity))
@@ -158,7 +159,7 @@ impl ReadLoop<'_> {
             }
         };
         let result = result.await;
-        snapshots.state.lock().comparison = None;
+        snapshots.context.state.lock().comparison = None;
         Some(
             result.unwrap_or_else(|fault| {
                 tables.iter().map(|it| (*it, Err(fault.clone()))).collect()
@@ -183,7 +184,7 @@ impl ReadLoop<'_> {
             tables: tables.to_vec(),
         };
         let comparison = RepairComparison::start(input).await?;
-        snapshots.state.lock().comparison = Some(comparison);
+        snapshots.context.state.lock().comparison = Some(comparison);
         Ok(())
     }
 
@@ -196,7 +197,7 @@ impl ReadLoop<'_> {
         mut differences: Differences,
     ) -> Result<bool, Fault> {
         let (snapshots, total) = (self.snapshots, differences.count);
-        let dead_letters = snapshots.meter.report().counters.dead_letters;
+        let dead_letters = snapshots.context.meter.report().counters.dead_letters;
         let (mut keys, mut done, mut doubtful, mut futile_attempts) = (Vec::new(), 0, 0, 0);
         while differences.fill(&mut keys)? {
             snapshots
@@ -240,7 +241,7 @@ impl ReadLoop<'_> {
             sleep(POLL_INTERVAL / 5).await;
         }
         let has_dead_letters =
-            total > 0 && snapshots.meter.report().counters.dead_letters > dead_letters;
+            total > 0 && snapshots.context.meter.report().counters.dead_letters > dead_letters;
         differences
             .leftover
             .map_or(Ok(doubtful == 0 && !has_dead_letters && differences.is_complete), Err)
