@@ -36,7 +36,7 @@ pub mod topics;
 pub use config::{Idempotence, Isolation, Settings};
 pub use fault::{KafkaError, unreadable_batch};
 pub use ffi::{HeaderList, Headers, Record, Timestamp};
-pub use limits::{BusyPartitionPolicy, SourceLimits};
+pub use limits::SourceLimits;
 pub use positions::{PositionRead, Positions};
 pub use producer::{
     Batch, EndReport, PlainProducer, QueueStatus, Sent, TopicHandle, Transactional,

@@ -7,8 +7,7 @@ use crate::config::FAR_ROUND_TRIP;
 /// Prefetch and batch size limits.
 ///
 /// One client uses about `queue_bytes` plus a decompressed `fetch_bytes` per broker, excluding the
-/// [`Fetched`] batches that the caller holds. `busy_policy` can add a second client, which doubles
-/// the memory, connections, logins and librdkafka threads (one per broker, plus a few).
+/// [`Fetched`] batches that the caller holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceLimits {
     /// Maximum bytes prefetched.
@@ -25,31 +24,8 @@ pub struct SourceLimits {
     pub batch_bytes: usize,
     /// How long a broker waits for new records before responding to a fetch. This is the delay of
     /// [`Item::EndOfPartition`] after the last record, and the request interval of an idle
-    /// consumer.
+    /// consumer. The librdkafka consumer waits at most 500 ms.
     pub fetch_wait: Duration,
-    /// Moves busy partitions to a dedicated client; `None` uses a single client. A fetch covers all
-    /// partitions of its client. If it omits a busy partition because the queue was briefly full,
-    /// that partition stalls for the whole `fetch_wait`.
-    pub busy_policy: Option<BusyPartitionPolicy>,
-}
-
-/// Determines which partitions get a dedicated client. If that client cannot connect, the main one
-/// reads all partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BusyPartitionPolicy {
-    /// Bytes per second at which a partition counts as busy, including librdkafka's per-record
-    /// overhead.
-    pub busy_bytes: u64,
-    /// A partition moves back after delivering less than `busy_bytes` in this period. Also the
-    /// retry interval after the dedicated client fails.
-    pub quiet_period: Duration,
-}
-
-impl Default for BusyPartitionPolicy {
-    /// The threshold is a quarter of the main client's prefetch queue.
-    fn default() -> Self {
-        Self { busy_bytes: 4 << 20, quiet_period: Duration::from_secs(60) }
-    }
 }
 
 impl Default for SourceLimits {
@@ -62,7 +38,6 @@ impl Default for SourceLimits {
             batch_records: 2_000,
             batch_bytes: 1 << 20,
             fetch_wait: Duration::from_millis(500),
-            busy_policy: None,
         }
     }
 }
@@ -87,15 +62,9 @@ impl SourceLimits {
     ///
     /// librdkafka lists every partition in each fetch, and brokers respond for each one even if it
     /// is idle. With thousands of partitions, fewer and larger fetches are cheaper.
-    #[must_use]
-    pub fn for_many() -> Self {
+    fn for_many() -> Self {
         let few = Self::default();
-        Self {
-            partition_bytes: few.fetch_bytes,
-            fetch_wait: Duration::from_secs(4),
-            busy_policy: Some(BusyPartitionPolicy::default()),
-            ..few
-        }
+        Self { partition_bytes: few.fetch_bytes, fetch_wait: Duration::from_secs(4), ..few }
     }
 
     /// Adapts the limits to brokers that are `round_trip` away. librdkafka keeps one fetch per broker
@@ -106,11 +75,5 @@ impl SourceLimits {
             return self;
         }
         Self { partition_bytes: self.fetch_bytes, ..self }
-    }
-
-    /// Returns the limits for the dedicated client of busy partitions.
-    pub(crate) fn for_busy(self) -> Self {
-        let Self { queue_bytes, partition_bytes, fetch_wait, busy_policy, .. } = Self::for_few();
-        Self { queue_bytes, partition_bytes, fetch_wait, busy_policy, ..self }
     }
 }

@@ -1,49 +1,49 @@
-//! The source consumer, which reads through a main client and a second one for busy partitions.
-//!
-//! The second client is only a throughput optimization. A partition moves once that client has
-//! connected to its leader; on any failure, it stays where it is.
+//! The librdkafka consumer, which reads its assigned partitions through one queue.
 
 use std::ops::Range;
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_shared::{Fault, FaultKind};
+use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_shared::Fault;
 
 use super::fetched::Fetched;
-use super::fetcher::Fetcher;
-use super::{BusyPartitionPolicy, SourceLimits, SourcePartition, Unreachable};
+use super::leaders::{Leaders, remaining};
+use super::slots::{PartitionRef, Slots};
+use super::{SourceLimits, SourcePartition, Unreachable, fetch_error, object};
 use crate::config::Settings;
+use crate::fault::KafkaError;
+use crate::ffi::{ConsumerQueue, Kind, Message, Partitions};
+use crate::side::Side;
 
-/// Period over which a partition's throughput is measured to classify it as busy.
-const BUSY_PERIOD: Duration = Duration::from_secs(1);
-/// Maximum time to block on one client while the other may have records.
-const POLL_TIMEOUT: Duration = Duration::from_millis(10);
+/// Response delay, in addition to the fetch wait, after which a broker counts as unresponsive.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Response delay, in addition to the fetch wait, after which the known end offsets may be stale.
+const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Caps [`SourceLimits::fetch_wait`]. librdkafka leaves a partition out of a fetch while the queue is
+/// full. If the other partitions are idle, that partition then stalls for the whole wait.
+const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
+
+/// Lower bound for the per-batch record limit, regardless of record size.
+const MIN_BATCH_RECORDS: usize = 16;
 
 /// A blocking consumer for partitions of one cluster, used by one thread at a time.
 #[derive(Debug)]
 pub struct Consumer {
-    /// The next unused slot number.
-    next_slot: usize,
-    error: Option<Fault>,
+    // The topics and the queue are dropped before their client, which outstanding messages keep
+    // alive.
+    slots: Slots,
+    queue: ConsumerQueue,
     settings: Settings,
     limits: SourceLimits,
-    quiet: Fetcher,
-    /// The dedicated fetcher for busy partitions, if there are any.
-    busy: Option<Fetcher>,
-    /// Whether the busy fetcher is polled first. Alternates for fairness.
-    busy_first: bool,
-    promotion: Option<Promotion>,
-    /// After a failed promotion, the earliest time to try again.
-    retry_at: Option<Instant>,
-    /// Metadata requests sent by clients that have been closed.
-    requests_before: u64,
-}
-
-/// Partitions that move to the busy fetcher once it has connected to their leaders.
-#[derive(Debug)]
-struct Promotion {
-    slots: Vec<usize>,
-    prepared: JoinHandle<Result<(), Fault>>,
+    /// The error that ended the stream. It is returned after the records that preceded it.
+    error: Option<Fault>,
+    /// Record limit for the next batch, derived from the record sizes in the previous one.
+    records: usize,
+    /// The next unused slot number.
+    next_slot: usize,
 }
 
 impl Consumer {
@@ -52,18 +52,18 @@ impl Consumer {
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn open(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
+    pub fn open(settings: &Settings, mut limits: SourceLimits) -> Result<Self, Fault> {
+        limits.fetch_wait =
+            settings.fetch_wait().unwrap_or_else(|| limits.fetch_wait.min(MAX_FETCH_WAIT));
+        let client = settings.client(Kind::Consumer, &settings.source_reader(&limits))?;
         Ok(Self {
-            next_slot: 0,
-            error: None,
+            slots: Slots::default(),
+            queue: ConsumerQueue::new(&client),
             settings: settings.clone(),
             limits,
-            quiet: Fetcher::open(settings, limits)?,
-            busy: None,
-            busy_first: false,
-            promotion: None,
-            retry_at: None,
-            requests_before: 0,
+            error: None,
+            records: limits.batch_records.max(1),
+            next_slot: 0,
         })
     }
 
@@ -79,16 +79,33 @@ impl Consumer {
         partitions: &[SourcePartition],
         timeout: Duration,
     ) -> Result<Range<usize>, Fault> {
+        let deadline = Instant::now() + timeout;
+        let registered = self.register_topics(partitions)?;
+        self.leaders().discover(partitions, deadline)?;
+        let replaced = Vec::from_iter(partitions.iter().filter_map(|it| self.slots.slot_of(it)));
+        self.remove(&replaced);
+        let started = self
+            .start(partitions, &registered)
+            .and_then(|()| self.validate(partitions, &registered, remaining(deadline)));
+        if let Err(fault) = started {
+            for PartitionRef { topic, partition } in registered {
+                self.queue.stop(self.slots.topic(topic), partition);
+            }
+            return Err(fault);
+        }
         let slots = self.next_slot..self.next_slot + partitions.len();
-        self.quiet.assign(partitions, &Vec::from_iter(slots.clone()), timeout)?;
-        self.busy.iter_mut().for_each(|fetcher| fetcher.unassign(partitions));
+        self.slots.add(&registered, slots.clone());
         self.next_slot = slots.end;
         Ok(slots)
     }
 
     /// Stops consuming the given slots. [`Self::next`] returns no more items for them.
     pub fn remove(&mut self, slots: &[usize]) {
-        self.busy.iter_mut().chain([&mut self.quiet]).for_each(|fetcher| fetcher.remove(slots));
+        for slot in slots {
+            if let Some((topic, partition)) = self.slots.remove(*slot) {
+                self.queue.stop(topic, partition);
+            }
+        }
     }
 
     /// Returns the next batch, or `None` if nothing arrives within `timeout`.
@@ -103,60 +120,82 @@ impl Consumer {
         if let Some(fault) = &self.error {
             return Err(fault.clone());
         }
-        let next = self.poll(timeout);
-        self.error = next.as_ref().err().cloned();
-        next
-    }
-
-    /// Returns the next batch from either fetcher.
-    fn poll(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
-        if let Some(policy) = self.limits.busy_policy {
-            self.demote_quiet(policy);
-            self.promote_busy(policy);
+        let client = Arc::clone(self.queue.client());
+        client.poll(Duration::ZERO);
+        let mut messages = Vec::new();
+        let mut failed = None;
+        let slots = &self.slots;
+        self.queue.consume(self.records, timeout, |mut message| {
+            if failed.is_some() {
+                return;
+            }
+            // A message of a partition that was removed meanwhile has no slot.
+            if let Some(slot) = slots.of(&message) {
+                message.slot = slot;
+                match message.event_code() {
+                    None | Some(Code::PartitionEOF) => messages.push(message),
+                    Some(code) => failed = Some((message, code)),
+                }
+            } else if let Some(code) =
+                message.event_code().filter(|code| *code != Code::PartitionEOF)
+            {
+                tracing::debug!(?code, "ignoring an event for an unassigned partition");
+            }
+        });
+        let missing_topic =
+            client.take_missing_topic().filter(|(topic, _)| self.slots.reads(topic));
+        if let Some((message, code)) = failed {
+            self.error = Some(self.partition_error(&message, code));
+        } else if let Some((topic, error)) = missing_topic {
+            self.error =
+                Some(fetch_error::missing_topic_error(&client, self.side(), &topic, &error));
+        } else if messages.is_empty()
+            && let Err(auth_error) = client.check_authentication()
+        {
+            self.error = Some(auth_error.fault_at(self.side(), self.cluster()));
         }
-        let Some(busy) = self.busy.as_mut().filter(|busy| !busy.is_empty()) else {
-            return self.quiet.next(timeout);
-        };
-        self.busy_first = !self.busy_first;
-        let (first, second) = match self.busy_first {
-            true => (&mut *busy, &mut self.quiet),
-            false => (&mut self.quiet, &mut *busy),
-        };
-        if let Some(fetched) = first.next(Duration::ZERO)? {
-            return Ok(Some(fetched));
+        match (&self.error, messages.is_empty()) {
+            (Some(fault), true) => Err(fault.clone()),
+            (None, true) => Ok(None),
+            (_, false) => Ok(Some(self.batch(messages))),
         }
-        if let Some(fetched) = second.next(Duration::ZERO)? {
-            return Ok(Some(fetched));
-        }
-        busy.next(timeout.min(POLL_TIMEOUT))
     }
 
     /// Returns since when and why the source has been unreachable. librdkafka retries indefinitely,
     /// so the caller decides when to give up.
     #[must_use]
     pub fn unreachable(&self) -> Option<Unreachable> {
-        longest(self.active().filter_map(Fetcher::unreachable))
-    }
-
-    /// Returns since when any one broker has had an overdue response. Disconnects are ignored: with
-    /// a full queue, the consumer may send no request that would show a recovery.
-    #[must_use]
-    pub fn unresponsive(&self) -> Option<Unreachable> {
-        longest(self.active().filter_map(Fetcher::unresponsive))
+        self.to_unreachable(self.queue.client().unreachable(self.response_timeout()))
     }
 
     /// Returns whether the brokers respond promptly. If not, an empty queue does not prove that the
     /// consumer has caught up. Like [`Self::unreachable`], call it when no records arrive.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        self.active().all(Fetcher::is_responsive)
+        self.queue.client().unreachable(FRESHNESS_TIMEOUT + self.limits.fetch_wait).is_none()
+    }
+
+    /// Returns since when any one broker has had an overdue response. Disconnects are ignored: with
+    /// a full queue, the consumer may send no request that would show a recovery.
+    #[must_use]
+    pub fn unresponsive(&self) -> Option<Unreachable> {
+        self.to_unreachable(self.queue.client().unresponsive(self.response_timeout()))
+    }
+
+    fn response_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT + self.limits.fetch_wait
+    }
+
+    fn to_unreachable(&self, failure: Option<(Instant, KafkaError)>) -> Option<Unreachable> {
+        let (since, error) = failure?;
+        Some(Unreachable { since, fault: error.fault_at(self.side(), self.cluster()) })
     }
 
     /// Returns a partition's log start offset and high watermark from the latest fetch response.
     #[must_use]
     pub fn watermarks(&self, slot: usize) -> Option<(i64, i64)> {
-        let reported = self.fetchers().filter_map(|fetcher| fetcher.watermarks(slot));
-        reported.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
+        let (topic, partition) = self.slots.name(slot)?;
+        self.queue.client().cached_watermarks(topic, partition)
     }
 
     /// Returns the total number of Metadata requests sent.
@@ -167,117 +206,100 @@ impl Consumer {
     /// since belong to those IDs.
     #[must_use]
     pub fn metadata_requests(&self) -> u64 {
-        self.requests_before + self.fetchers().map(Fetcher::metadata_requests).sum::<u64>()
+        self.queue.client().metadata_requests()
     }
 
-    /// Returns the number of active librdkafka clients: two while busy partitions have a dedicated
-    /// one, otherwise one.
-    #[must_use]
-    pub fn clients(&self) -> usize {
-        self.active().count()
+    fn batch(&mut self, messages: Vec<Message>) -> Fetched {
+        let fetched = Fetched::new(messages, Arc::clone(self.queue.client()));
+
+        let size = fetched.bytes().div_ceil(fetched.len().max(1)).max(1);
+        let max_records = self.limits.batch_records.max(1);
+        self.records =
+            (self.limits.batch_bytes / size).clamp(MIN_BATCH_RECORDS.min(max_records), max_records);
+        fetched
     }
 
-    fn fetchers(&self) -> impl Iterator<Item = &Fetcher> {
-        self.busy.iter().chain([&self.quiet])
+    /// Registers the partitions' topics with the client.
+    fn register_topics(
+        &mut self,
+        partitions: &[SourcePartition],
+    ) -> Result<Vec<PartitionRef>, Fault> {
+        let client = self.queue.client();
+        let side = self.settings.side();
+        partitions.iter().map(|partition| self.slots.register(client, side, partition)).collect()
     }
 
-    /// Returns the fetchers in use. One that is still connecting does not affect reachability.
-    fn active(&self) -> impl Iterator<Item = &Fetcher> {
-        self.busy.iter().filter(|busy| !busy.is_empty()).chain([&self.quiet])
-    }
-
-    /// Moves partitions that have been quiet for long enough back to the main fetcher.
-    fn demote_quiet(&mut self, policy: BusyPartitionPolicy) {
-        let Some(busy) = &mut self.busy else { return };
-        let quiet_slots = busy.quiet(policy.quiet_period, policy.busy_bytes);
-        if !quiet_slots.is_empty()
-            && let Err(fault) = busy.hand_over(&quiet_slots, &mut self.quiet)
-        {
-            tracing::warn!(%fault, "cannot move quiet partitions back to the main consumer");
+    fn start(
+        &self,
+        partitions: &[SourcePartition],
+        registered: &[PartitionRef],
+    ) -> Result<(), Fault> {
+        for (partition, registered) in partitions.iter().zip(registered) {
+            self.queue
+                .start(self.slots.topic(registered.topic), registered.partition, partition.offset)
+                .map_err(|error| error.fault_at(self.side(), object(partition)))?;
         }
-        self.close_idle();
-    }
-
-    /// Moves busy partitions to the dedicated fetcher. A failure is retried later.
-    fn promote_busy(&mut self, policy: BusyPartitionPolicy) {
-        let busy = self.quiet.busy(BUSY_PERIOD, policy.busy_bytes);
-        let outcome = match self.promotion.take() {
-            Some(promotion) if promotion.prepared.is_finished() => self.finish_promotion(promotion),
-            Some(promotion) => {
-                self.promotion = Some(promotion);
-                Ok(())
-            }
-            None if busy.is_empty() || self.retry_at.is_some_and(|it| Instant::now() < it) => {
-                Ok(())
-            }
-            None => self.prepare(busy),
-        };
-        if let Err(fault) = outcome {
-            tracing::warn!(%fault, "cannot move busy partitions to a dedicated consumer");
-            self.retry_at = Some(Instant::now() + policy.quiet_period);
-            self.close_idle();
-        }
-    }
-
-    fn prepare(&mut self, slots: Vec<usize>) -> Result<(), Fault> {
-        let busy = match self.busy.take() {
-            Some(busy) => busy,
-            None => Fetcher::open(&self.settings, self.limits.for_busy())?,
-        };
-        let partitions = slots.iter().filter_map(|slot| self.quiet.resume_point(*slot)).collect();
-        let prepared = self.busy.insert(busy).prepare(partitions)?;
-        self.promotion = Some(Promotion { slots, prepared });
         Ok(())
     }
 
-    fn finish_promotion(&mut self, promotion: Promotion) -> Result<(), Fault> {
-        let panicked = |_| {
-            Err(Fault::new(
-                FaultKind::Internal,
-                "reader",
-                "the thread connecting to partition leaders panicked",
-            ))
-        };
-        promotion.prepared.join().unwrap_or_else(panicked)?;
-        let Some(busy) = &mut self.busy else { return Ok(()) };
-        self.quiet.hand_over(&promotion.slots, busy)?;
-        tracing::info!(
-            partitions = promotion.slots.len(),
-            "moved busy partitions to a dedicated consumer"
-        );
-        Ok(())
+    /// Requests leader epoch validation for the positions that have an epoch.
+    fn validate(
+        &self,
+        partitions: &[SourcePartition],
+        registered: &[PartitionRef],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        let mut epochs = Partitions::with_capacity(0);
+        let mut any = false;
+        for (partition, registered) in partitions.iter().zip(registered) {
+            // At offset 0, there is no earlier record that could have been truncated.
+            if partition.leader_epoch.is_some() && partition.offset > 0 {
+                any = true;
+                let SourcePartition { topic, offset, leader_epoch, .. } = partition;
+                epochs
+                    .push(topic, registered.partition, *offset, *leader_epoch)
+                    .map_err(|error| error.fault_at(self.side(), object(partition)))?;
+            }
+        }
+        if !any {
+            return Ok(());
+        }
+        let result = self.queue.client().validate(&epochs, timeout);
+        result.map_err(|error| self.leaders().request_error(&error))
     }
 
-    /// Closes the busy fetcher if it has no partitions and no promotion is pending.
-    fn close_idle(&mut self) {
-        if self.promotion.is_none()
-            && let Some(done) = self.busy.take_if(|busy| busy.is_empty())
-        {
-            self.requests_before += done.metadata_requests();
+    fn leaders(&self) -> Leaders {
+        Leaders {
+            client: Arc::clone(self.queue.client()),
+            side: self.side(),
+            cluster: self.cluster(),
         }
+    }
+
+    fn partition_error(&self, message: &Message, code: Code) -> Fault {
+        let error = message.error(code);
+        match self.slots.name(message.slot as usize) {
+            Some((topic, partition)) => {
+                let at = (topic, partition, message.offset());
+                fetch_error::diagnose(self.queue.client(), self.side(), at, &error)
+            }
+            None => error.fault_at(self.side(), self.cluster()),
+        }
+    }
+
+    fn side(&self) -> Side {
+        self.settings.side()
+    }
+
+    fn cluster(&self) -> String {
+        format!("brokers {}", self.settings.brokers())
     }
 }
 
-/// Returns the outage that started first.
-fn longest(all: impl Iterator<Item = Unreachable>) -> Option<Unreachable> {
-    all.min_by_key(|outage| outage.since)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reports_longest_outage() {
-        let now = Instant::now();
-        let outage = |seconds: u64| Unreachable {
-            since: now + Duration::from_secs(seconds),
-            fault: Fault::new(FaultKind::SourceUnreachable, "brokers", seconds.to_string()),
-        };
-        for both in [[1, 8], [8, 1]] {
-            let reported = longest(both.into_iter().map(outage)).expect("one of them");
-            assert_eq!((reported.since, reported.fault.message.as_str()), (outage(1).since, "1"));
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        for (topic, partition) in self.slots.drain() {
+            self.queue.stop(&topic, partition);
         }
-        assert!(longest(std::iter::empty()).is_none());
     }
 }

@@ -3,8 +3,6 @@
 use std::slice;
 use std::sync::Arc;
 
-use tidewire_shared::PartitionPosition;
-
 use crate::ffi::{Client, HeaderList, Message, Timestamp};
 
 /// Records and end-of-partition events in arrival order, which preserves the order within each
@@ -78,17 +76,6 @@ pub struct SourceRecord<'a> {
     pub headers: HeaderList<'a>,
 }
 
-/// Summary of consecutive items from one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PartitionRun {
-    /// Index of the partition in the consumer's assignment.
-    pub(super) slot: usize,
-    /// Memory that the records used while queued, including librdkafka's overhead.
-    pub(super) memory_bytes: u64,
-    /// The position after the last item.
-    pub(super) end: PartitionPosition,
-}
-
 const RECORD_OVERHEAD_BYTES: u64 = 300;
 
 impl Fetched {
@@ -119,17 +106,6 @@ impl Fetched {
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.bytes as u64 + self.len() as u64 * RECORD_OVERHEAD_BYTES
-    }
-
-    /// Summarizes each run of consecutive items from the same partition.
-    pub(super) fn partition_runs(&self) -> impl Iterator<Item = PartitionRun> {
-        self.messages.chunk_by(|one, next| one.slot == next.slot).filter_map(|messages| {
-            Some(PartitionRun {
-                slot: messages.first()?.slot as usize,
-                memory_bytes: messages.iter().map(memory_bytes).sum(),
-                end: messages.iter().map(position_after).reduce(PartitionPosition::advanced_to)?,
-            })
-        })
     }
 
     /// Iterates over the items without consuming them.
@@ -183,24 +159,6 @@ fn size(message: &Message) -> usize {
     match message.event_code() {
         Some(_) => 0,
         None => length(message.key()) + length(message.value()),
-    }
-}
-
-/// Estimates the memory that a message uses while queued.
-fn memory_bytes(message: &Message) -> u64 {
-    match message.event_code() {
-        Some(_) => 0,
-        None => size(message) as u64 + RECORD_OVERHEAD_BYTES,
-    }
-}
-
-/// Returns the position after a record, or that of an end-of-partition event.
-fn position_after(message: &Message) -> PartitionPosition {
-    match message.event_code() {
-        Some(_) => PartitionPosition { next: message.offset(), leader_epoch: None },
-        None => {
-            PartitionPosition { next: message.offset() + 1, leader_epoch: message.leader_epoch() }
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Discovers and connects to the partition leaders for one consumer.
+//! Discovers the partition leaders for one consumer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between metadata requests while a topic has no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Looks up partition leaders. Can be moved to a background thread.
+/// Looks up partition leaders.
 #[derive(Debug)]
 pub(super) struct Leaders {
     pub(super) client: Arc<Client>,
@@ -52,21 +52,6 @@ impl Leaders {
             }
             std::thread::sleep(RETRY_INTERVAL.min(remaining(retry_deadline)));
         }
-    }
-
-    /// Fetches the partition leaders and connects to each one.
-    pub(super) fn connect(
-        &self,
-        partitions: &[SourcePartition],
-        deadline: Instant,
-    ) -> Result<(), Fault> {
-        self.discover(partitions, deadline)?;
-        for partition in partitions {
-            let number = i32::try_from(partition.partition).unwrap_or(i32::MAX);
-            let watermarks = self.client.watermarks(&partition.topic, number, remaining(deadline));
-            watermarks.map_err(|error| self.request_error(&error))?;
-        }
-        Ok(())
     }
 
     /// Converts a request error, replacing a timeout with the connection error if there is one.

@@ -11,9 +11,7 @@
 mod consumer;
 mod fetch_error;
 mod fetched;
-mod fetcher;
 mod leaders;
-mod load;
 mod reader;
 mod slots;
 
@@ -27,7 +25,7 @@ use std::time::Instant;
 
 use tidewire_shared::Fault;
 
-use crate::limits::{BusyPartitionPolicy, SourceLimits};
+use crate::limits::SourceLimits;
 
 /// An ongoing outage of the source.
 #[derive(Clone, Debug)]

@@ -2,6 +2,7 @@
 //! name lookup per record.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -71,10 +72,10 @@ impl Slots {
     }
 
     /// Assigns slot numbers to partitions, replacing any previous slots.
-    pub(super) fn add(&mut self, partitions: &[PartitionRef], numbers: &[usize]) {
+    pub(super) fn add(&mut self, partitions: &[PartitionRef], numbers: Range<usize>) {
         for (PartitionRef { topic, partition }, number) in partitions.iter().zip(numbers) {
-            let slot = u32::try_from(*number).unwrap_or(u32::MAX);
-            self.slots.insert(*number, Slot { topic: *topic, partition: *partition });
+            let slot = u32::try_from(number).unwrap_or(u32::MAX);
+            self.slots.insert(number, Slot { topic: *topic, partition: *partition });
             let slots = &mut self.topics[*topic].slots;
             let cell = usize::try_from(*partition).unwrap_or(0);
             if slots.len() <= cell {

@@ -5,7 +5,6 @@ mod batch_format;
 mod batch_path;
 mod broker;
 mod broker_startup;
-mod busy_partitions;
 mod copy;
 mod copy_precheck;
 mod discover;

@@ -251,6 +251,14 @@ fn assigns_and_removes_partitions_while_consuming() {
     assert_eq!(slots, 3..4);
     let (records, _) = read_to_ends(&mut consumer, slots);
     assert_eq!(values_of(&records, 3), ["v20", "v21"]);
+
+    // Reassigning a partition that is still assigned ends its previous slot.
+    let slots = consumer.assign(&[from(&one, 0, 7)], REQUEST_TIMEOUT).expect("slots");
+    assert_eq!(slots, 4..5);
+    writer.send(&one, &numbered(0, 26..29)).expect("sent");
+    let records = read_records(&mut consumer, slots, 3);
+    assert_eq!(values_of(&records, 4), ["v26", "v27", "v28"]);
+    assert_eq!(records.len(), 3, "{records:?}");
 }
 
 #[test]

@@ -12,7 +12,8 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 use crate::batch_path::{fetch_to_end, fetcher_at};
 use crate::broker::{REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, unique_name};
 use crate::source::{
-    POLL_TIMEOUT, consumer_at, fast_limits, from, poll_until_error, read_to_ends, source, source_at,
+    POLL_TIMEOUT, consumer_at, fast_limits, from, numbered, poll_until_error, read_to_ends, source,
+    source_at,
 };
 use crate::{wait_for, wait_until};
 
@@ -39,6 +40,19 @@ fn deleted_offset_error_includes_available_range() {
     // Later polls return the same error.
     assert_eq!(consumer.next(Duration::ZERO).expect_err("ended"), fault);
     assert_eq!(fetch_to_end(&mut fetcher_at(kafka, from(&topic, 0, 2))), Err(fault));
+}
+
+#[test]
+fn error_of_one_partition_ends_all_partitions() {
+    let kafka = broker();
+    let topic = topic_with_records(kafka, 2);
+    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    consumer.assign(&[from(&topic, 0, 11), from(&topic, 1, 0)], REQUEST_TIMEOUT).expect("slots");
+    let fault = poll_until_error(&mut consumer);
+    assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
+    let mut writer = Writer::start(kafka, "none", None).expect("writer");
+    writer.send(&topic, &numbered(1, 0..100)).expect("sent");
+    assert_eq!(consumer.next(POLL_TIMEOUT).expect_err("ended"), fault);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_batch::Fetcher;
 use tidewire_kafka::topics::{Config, Topics};
-use tidewire_kafka::{BusyPartitionPolicy, Consumer, Idempotence, Settings, SourceLimits, codec};
+use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, codec};
 use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
 use tidewire_node_core::copy::{
     CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
@@ -268,7 +268,8 @@ impl PipelineBuilder<'_> {
     async fn open(&self, path: &PathChoice) -> Result<Source, Fault> {
         let settings = self.source.clone();
         let partitions = self.start.params.clone();
-        let limits = cap_to_rate_limits(limits(partitions.len()), &self.task.limits)
+        let limits = SourceLimits::for_partitions(partitions.len());
+        let limits = cap_to_rate_limits(limits, &self.task.limits)
             .at_distance(self.clients.source.round_trip());
         if let PathChoice::Batch(fallback) = path {
             let fetcher = Fetcher::open(
@@ -400,15 +401,4 @@ fn cap_to_rate_limits(limits: SourceLimits, allowed: &Limits) -> SourceLimits {
         batch_bytes: cap(limits.batch_bytes, allowed.bytes_per_second.0),
         ..limits
     }
-}
-
-/// Returns the consumer limits for this partition count. A test flag forces the mode for many
-/// partitions, with frequent moves between clients.
-fn limits(partitions: usize) -> SourceLimits {
-    if !fault_point::is_enabled("read_apart") {
-        return SourceLimits::for_partitions(partitions);
-    }
-    let thresholds =
-        BusyPartitionPolicy { busy_bytes: 8 << 10, quiet_period: Duration::from_secs(2) };
-    SourceLimits { busy_policy: Some(thresholds), ..SourceLimits::for_many() }
 }
