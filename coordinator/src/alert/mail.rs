@@ -56,7 +56,13 @@ fn encryption(
     let invalid_ca = |_: Error| DeliveryError::permanent("`ca` contains no valid PEM certificate");
     let mut parameters = TlsParameters::builder(host.to_owned());
     parameters = match ca {
-        None => parameters.certificate_store(CertificateStore::WebpkiRoots),
+        None => {
+            for der in tidewire_tls::roots::system_and_public() {
+                let certificate = Certificate::from_der(der.to_vec()).map_err(invalid_ca)?;
+                parameters = parameters.add_root_certificate(certificate);
+            }
+            parameters.certificate_store(CertificateStore::None)
+        }
         Some(pem) => {
             let certificate = Certificate::from_pem(pem.expose().as_bytes()).map_err(invalid_ca)?;
             parameters.certificate_store(CertificateStore::None).add_root_certificate(certificate)

@@ -3,7 +3,7 @@
 
 use tidewire_shared::Secret;
 use tidewire_shared::channel::{Shape, origin};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Error};
 
 use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
@@ -38,7 +38,10 @@ pub(super) async fn post(
 
 fn agent(ca: Option<&Secret>) -> Result<Agent, DeliveryError> {
     let roots = match ca {
-        None => RootCerts::WebPki,
+        None => {
+            let roots = tidewire_tls::roots::system_and_public();
+            RootCerts::from(roots.iter().map(|der| Certificate::from_der(der).to_owned()))
+        }
         Some(pem) => {
             let items = parse_pem(pem.expose().as_bytes());
             let certificates = items.filter_map(|item| match item {

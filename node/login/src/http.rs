@@ -26,10 +26,11 @@ pub fn client(
         Fault::new(FaultKind::Configuration, format!("{section}.{key}"), "is not valid PEM")
             .remedy("provide it in PEM format without a passphrase, or as a Java key store")
     };
-    let roots =
-        certificates.ca.as_ref().map(|ca| chain(ca).ok_or_else(|| invalid("ca"))).transpose()?;
-    let mut tls = TlsConfig::builder()
-        .root_certs(roots.map_or(RootCerts::WebPki, |it| RootCerts::new_with_certs(&it)));
+    let roots = match &certificates.ca {
+        Some(ca) => chain(ca).ok_or_else(|| invalid("ca"))?,
+        None => default_roots(),
+    };
+    let mut tls = TlsConfig::builder().root_certs(RootCerts::from(roots));
     if let Some((cert, key)) = certificates.cert.as_ref().zip(certificates.key.as_ref()) {
         let key = PrivateKey::from_pem(key.expose().as_bytes()).map_err(|_| invalid("key"))?;
         let chain = chain(cert).ok_or_else(|| invalid("cert"))?;
@@ -42,6 +43,11 @@ pub fn client(
         .max_redirects_will_error(false)
         .timeout_global(Some(TIMEOUT))
         .user_agent(concat!("tidewire/", env!("CARGO_PKG_VERSION"))))
+}
+
+fn default_roots() -> Vec<Certificate<'static>> {
+    let roots = tidewire_tls::roots::system_and_public();
+    roots.iter().map(|der| Certificate::from_der(der).to_owned()).collect()
 }
 
 fn chain(pem: &Secret) -> Option<Vec<Certificate<'static>>> {

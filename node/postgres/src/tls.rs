@@ -2,7 +2,7 @@
 //!
 //! `prefer` and `require` encrypt without verifying the server. As in libpq, `require` with a CA
 //! behaves like `verify-ca`. `verify-ca` checks the chain and `verify-full` also checks the host
-//! name. The trust roots are the configured CA, or Mozilla's (`webpki-roots`) by default.
+//! name. The trust roots are the configured CA, or by default the system's and Mozilla's.
 //!
 //! webpki parses only X.509 version 3, but `openssl x509 -req` produces version 1 before OpenSSL
 //! 3.2. Such certificates work if no chain is verified, because only their public key is used.
@@ -104,12 +104,12 @@ fn verifier(
     Ok(Arc::new(Verifier { chain, trusted, verify_name, provider: Arc::clone(provider) }))
 }
 
-/// Returns the configured CAs, or Mozilla's roots if there are none.
+/// Returns the configured CAs, or the default ones if there are none.
 fn roots(trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, Fault> {
-    if trusted.is_empty() {
-        return Ok(RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()));
-    }
     let mut roots = RootCertStore::empty();
+    if trusted.is_empty() {
+        roots.add_parsable_certificates(tidewire_tls::roots::system_and_public());
+    }
     for certificate in trusted {
         roots.add(certificate.clone()).map_err(|error| certificate_error("tls.ca", error))?;
     }
@@ -342,6 +342,15 @@ AiEA0JqFMif2le9ie7BFOFoO8ICPScm2uxVf6u2BoFI43K4=\n\
                 }
             }
         }
+    }
+
+    #[test]
+    fn ca_replaces_the_default_roots() {
+        let mut expected = RootCertStore::empty();
+        expected.add_parsable_certificates(tidewire_tls::roots::system_and_public());
+        assert_eq!(roots(&[]).expect("default roots").roots, expected.roots);
+        let ca = certificates(&Secret::new(PEM.into()), "ca").expect("certificate");
+        assert_eq!(roots(&ca).expect("one root").len(), 1);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -78,4 +79,38 @@ fn password_token_and_certificates_are_used() {
     assert!(rejected.kind == FaultKind::TargetLogin && !rejected.to_string().contains("swordfish"));
     assert!(check(json!({"token": token, "ca": null})).is_err());
     assert!(check(json!({"token": token, "cert": null, "key": null})).is_err());
+}
+
+/// Each check runs in a child process, because the environment names the system's store.
+#[test]
+fn without_ca_the_system_store_is_trusted_and_its_errors_are_logged() {
+    const SETTINGS: &str = "TIDEWIRE_TEST_REGISTRY";
+    if let Ok(settings) = std::env::var(SETTINGS) {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+        assert!(tidewire_tls::roots::system_and_public().len() > 100, "Mozilla's are missing");
+        let registry = Registry::new(&serde_json::from_str(&settings).unwrap()).unwrap();
+        return eprintln!("trusted: {}", registry.check().is_ok());
+    }
+    let authority = Authority::new("registry").unwrap();
+    let client = authority.client("tidewire").unwrap();
+    let settings = json!({
+        "url": serve(&authority),
+        "token": {"value": "token"},
+        "cert": {"value": client.cert},
+        "key": {"value": client.key},
+    });
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("ca.pem"), authority.pem()).unwrap();
+    for (store, exists) in [("ca.pem", true), ("missing.pem", false)] {
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args(["without_ca_the_system_store_is_trusted", "--nocapture"])
+            .env(SETTINGS, settings.to_string())
+            .env("SSL_CERT_FILE", directory.path().join(store))
+            .env_remove("SSL_CERT_DIR")
+            .output()
+            .unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains(&format!("trusted: {exists}")), "{log}");
+        assert_eq!(log.contains(store), !exists, "{log}");
+    }
 }

@@ -5,6 +5,7 @@
 //! out. [`catalog`] declares every metric, and docs/reference/metrics.md is generated from it.
 
 pub mod catalog;
+pub mod clock;
 mod listener;
 mod process;
 mod routes;

@@ -3,6 +3,8 @@
 //! A member's certificate binds it to a [`Role`]. [`Credentials`] keep the certificate files loaded
 //! and current, a [`Dialer`] opens connections to coordinators, and [`accept`] is the coordinator's
 //! side of the handshake. This crate establishes who the peer is; it does not authorize requests.
+//!
+//! [`roots`] has the default CAs for connections to other systems.
 
 mod accept;
 mod config;
@@ -14,6 +16,7 @@ pub mod issue;
 mod material;
 mod pem;
 mod renewal;
+pub mod roots;
 #[cfg(test)]
 mod tests;
 mod verify;

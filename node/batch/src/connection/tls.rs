@@ -19,7 +19,7 @@ pub(super) fn config(settings: &TlsSettings<'_>) -> Option<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match settings.ca {
         Some(ca) => certificates(ca)?,
-        None => rustls_native_certs::load_native_certs().certs,
+        None => tidewire_tls::roots::system(),
     });
     let provider = ring::default_provider();
     let algorithms = provider.signature_verification_algorithms;
