@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
 use tidewire_proto::transport::node_client;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 use tidewire_tls::{Credentials, Dialer};
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -84,7 +84,10 @@ impl Leader {
         request: ConfirmOwnershipRequest,
     ) -> Result<ConfirmOwnershipResponse, Fault> {
         let unreachable = |reason: String| {
-            Fault::new(FaultKind::Coordination, "coordinators", reason).remedy(REMEDY)
+            Fault::new(FaultKind::Coordination, "coordinators", reason).remedy(Remedy::run(
+                "check that a majority of the coordinators is running",
+                "tidewire cluster status",
+            ))
         };
         let call = async {
             let channel = self.channel().await?;
@@ -101,6 +104,3 @@ impl Leader {
         }
     }
 }
-
-const REMEDY: &str =
-    "check that a majority of the coordinators is running: `tidewire cluster status`";

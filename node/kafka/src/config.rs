@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl};
-use tidewire_shared::{ByteSize, Fault, FaultKind, Secret};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, Secret};
 
 use crate::security::{self, Secrets, TlsSettings};
 use crate::side::Side;
@@ -52,6 +53,8 @@ pub struct Settings {
     properties: BTreeMap<String, String>,
     security: Secrets,
     sasl: Option<Sasl>,
+    /// The name under which ACLs know the user, if the login reveals it.
+    principal: Option<String>,
 }
 
 impl Settings {
@@ -128,6 +131,7 @@ impl Settings {
             properties: BTreeMap::new(),
             security: security::properties(security, side)?,
             sasl: security.sasl.clone(),
+            principal: security.principal(),
         })
     }
 
@@ -141,6 +145,21 @@ impl Settings {
     #[must_use]
     pub fn brokers(&self) -> &str {
         &self.brokers
+    }
+
+    /// Returns the step that grants the task's user these operations on a topic.
+    pub(crate) fn grant_remedy(&self, operations: &[&str], topic: &str) -> Remedy {
+        let principal = shell_word(self.principal.as_deref().unwrap_or("User:USER"));
+        let command = format!(
+            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {principal} --operation {} \
+             --topic {topic}",
+            self.brokers,
+            operations.join(" --operation ")
+        );
+        Remedy::run(
+            format!("grant the task's user {} on the topic", operations.join(", ")),
+            command,
+        )
     }
 
     /// Whether creating a client can wait for a token endpoint or a KDC.

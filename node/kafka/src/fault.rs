@@ -1,8 +1,10 @@
 //! Maps librdkafka error codes to error kinds and remedies.
 
+use std::fmt::Display;
+
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::record_batch::BatchError;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::side::Side;
 use crate::text::{broker_of, is_certificate_alert, normalize_message, parse_connection_error};
@@ -48,7 +50,9 @@ impl KafkaError {
     pub fn fault_at(&self, side: Side, object: impl Into<String>) -> Fault {
         let (kind, remedy) = match side {
             Side::Target | Side::Connection => (kind_of(self.code), remedy_of(self.code, side)),
-            Side::Source => (source_kind_of(self.code), source_remedy_of(self.code)),
+            Side::Source => {
+                (source_kind_of(self.code), source_remedy_of(self.code, "TOPIC/PARTITION"))
+            }
         };
         let fault = match parse_connection_error(self.code, &self.text) {
             Some((broker, detail)) => {
@@ -57,6 +61,17 @@ impl KafkaError {
             None => Fault::new(kind, object, normalize_message(&self.text)),
         };
         fault.remedy(remedy)
+    }
+
+    /// Like [`Self::fault_at`], for an error that a fetch of one partition met.
+    pub(crate) fn fetch_fault(&self, side: Side, topic: &str, partition: impl Display) -> Fault {
+        let fault = self.fault_at(side, format!("topic {topic}, partition {partition}"));
+        match side {
+            Side::Source => {
+                fault.remedy(source_remedy_of(self.code, &format!("{topic}/{partition}")))
+            }
+            Side::Target | Side::Connection => fault,
+        }
     }
 }
 
@@ -70,7 +85,7 @@ pub fn unreadable_batch(topic: &str, partition: u32, offset: i64, error: BatchEr
         }
     };
     let error = KafkaError { code, text: format!("the batch at offset {offset} {error}") };
-    error.fault_at(Side::Source, format!("topic {topic}, partition {partition}"))
+    error.fetch_fault(Side::Source, topic, partition)
 }
 
 /// Returns the error kind for a code from the source cluster.
@@ -93,40 +108,42 @@ pub(crate) fn source_kind_of(code: Code) -> FaultKind {
     }
 }
 
-fn source_remedy_of(code: Code) -> String {
-    let remedy = match code {
-        Code::TopicAuthorizationFailed => "grant the task's user Describe and Read on the topic",
-        Code::UnknownTopic
-        | Code::UnknownTopicOrPartition
-        | Code::UnknownTopicId
-        | Code::UnknownPartition => {
-            "remove the topic from the task, or find out why it no longer exists"
+/// `partition` has the form that `tidewire task rewind --to` takes.
+fn source_remedy_of(code: Code, partition: &str) -> Remedy {
+    let rewind = |text: &str, to: &str| {
+        Remedy::run(text, format!("tidewire task rewind <task> --to {partition}={to} --yes"))
+    };
+    match code {
+        Code::TopicAuthorizationFailed => {
+            "grant the task's user Describe and Read on the topic".into()
+        }
+        code if is_unknown(code) => {
+            "remove the topic from the task, or find out why it no longer exists".into()
         }
         Code::OffsetOutOfRange | Code::AutoOffsetReset => {
-            "increase the topic's retention (retention.ms, retention.bytes); to continue with a \
-             gap, run `tidewire task rewind <task> --to TOPIC/PARTITION=earliest --yes`"
+            Remedy::from("increase the topic's retention (retention.ms, retention.bytes)")
+                .then(rewind("to continue with a gap, rewind the partition", "earliest"))
         }
-        Code::LogTruncation => {
+        Code::LogTruncation => rewind(
             "the source lost records that were already copied (unclean leader election or \
-             recreated topic); to continue from its current end, run `tidewire task rewind <task> \
-             --to TOPIC/PARTITION=latest --yes`, or specify an offset to copy from"
-        }
-        Code::BadMessage | Code::InvalidMessage => {
-            "the batch was corrupted on the broker's disk or in transit: inspect it with \
-             kafka-dump-log --deep-iteration; to skip it, run `tidewire task rewind <task> --to \
-             TOPIC/PARTITION=OFFSET --yes`"
-        }
-        Code::BadCompression | Code::NotImplemented => {
+             recreated topic); continue from its current end, or specify an offset to copy from",
+            "latest",
+        ),
+        Code::BadMessage | Code::InvalidMessage => Remedy::from(
+            "the batch was corrupted on the broker's disk or in transit: inspect its log segment",
+        )
+        .then(rewind("skip the batch", "OFFSET")),
+        Code::BadCompression | Code::NotImplemented => Remedy::from(
             "the batch uses a compression codec or format that this version does not support: \
-             check its producer, and skip the batch with tidewire task rewind"
-        }
-        Code::MessageSizeTooLarge | Code::InvalidMessageSize => "raise limits.recordBytes",
+             check its producer",
+        )
+        .then(rewind("skip the batch", "OFFSET")),
+        Code::MessageSizeTooLarge | Code::InvalidMessageSize => "raise limits.recordBytes".into(),
         Code::UnsupportedFeature | Code::UnsupportedVersion => {
-            "upgrade the source brokers, which are too old to support this request"
+            "upgrade the source brokers, which are too old to support this request".into()
         }
-        code => return remedy_of(code, Side::Source),
-    };
-    remedy.to_owned()
+        code => remedy_of(code, Side::Source),
+    }
 }
 
 /// Returns whether the code reports an unknown topic or partition.
@@ -206,7 +223,7 @@ pub(crate) fn kind_of(code: Code) -> FaultKind {
     }
 }
 
-fn remedy_of(code: Code, side: Side) -> String {
+fn remedy_of(code: Code, side: Side) -> Remedy {
     let [brokers, security, properties] =
         ["brokers", "security", "properties"].map(|key| side.key(key));
     let remedy = match code {
@@ -271,7 +288,7 @@ fn remedy_of(code: Code, side: Side) -> String {
         }
         _ => "",
     };
-    remedy.to_owned()
+    remedy.into()
 }
 
 #[cfg(test)]
@@ -307,7 +324,7 @@ mod tests {
             let error = KafkaError { code, text: String::new() };
             let fault = error.fault_at(Side::Source, "x");
             assert_eq!(fault.kind, kind, "{code:?}");
-            assert!(!fault.remedy.contains("target"), "{fault:?}");
+            assert!(!fault.remedy.text().contains("target"), "{fault:?}");
         }
     }
 

@@ -70,7 +70,7 @@ fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> Targ
         cluster,
         release: topics.release(),
         health: inspected.as_ref().map(health).unwrap_or_default(),
-        writable: writable(names, inspected.as_ref()),
+        writable: writable(settings, names, inspected.as_ref()),
         topics: match inspected {
             Ok(inspected) => {
                 inspected.into_iter().map(|(name, result)| (name, facts(result))).collect()
@@ -119,6 +119,7 @@ fn facts(result: Result<Option<TopicDetails>, Fault>) -> Result<Option<TopicFact
 }
 
 fn writable(
+    settings: &Settings,
     names: &[&str],
     inspected: Result<&TopicResults<TopicDetails>, &Fault>,
 ) -> Vec<(String, Result<(), Fault>)> {
@@ -127,7 +128,7 @@ fn writable(
         Err(fault) => return error_per_topic(names, fault),
     };
     let check = |name: &str, result: &Result<Option<TopicDetails>, Fault>| match result {
-        Ok(Some(topic)) => check_write_acl(&topic.described),
+        Ok(Some(topic)) => check_write_acl(settings, &topic.described),
         Ok(None) => {
             let fault =
                 Fault::new(FaultKind::TargetState, format!("topic {name}"), "does not exist");
@@ -140,7 +141,7 @@ fn writable(
 
 /// Checks the Write ACL. If the brokers do not report authorized operations, the first write
 /// reveals a denial.
-fn check_write_acl(topic: &DescribedTopic) -> Result<(), Fault> {
+fn check_write_acl(settings: &Settings, topic: &DescribedTopic) -> Result<(), Fault> {
     if topic.operations.is_empty() || topic.operations.contains(&Operation::Write) {
         return Ok(());
     }
@@ -149,11 +150,7 @@ fn check_write_acl(topic: &DescribedTopic) -> Result<(), Fault> {
         format!("topic {}", topic.name),
         "the task's user is missing the Write ACL",
     )
-    .remedy(format!(
-        "kafka-acls --add --allow-principal User:USER --operation Write --operation Describe \
-         --topic {}",
-        topic.name
-    )))
+    .remedy(settings.grant_remedy(&["Write", "Describe"], &topic.name)))
 }
 
 /// Initialises a producer with a unique transactional ID, so that the probe fences no task.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_node_core::delivery::startup::{PinPolicy, TopicDifference};
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::config::Settings;
 use crate::topics::{Identity, Topics};
@@ -53,10 +53,11 @@ impl TopicIdentity {
                 })
             },
         )?;
+        let brokers = self.topics.settings().brokers();
         let (mut changed, mut under_replicated) = (false, Vec::new());
         for (pin, (_, result)) in pins.iter().zip(results) {
             let current = result?;
-            changed |= compare(pin, current.as_ref(), policy)?;
+            changed |= compare(pin, current.as_ref(), policy, brokers)?;
             under_replicated.extend(
                 current.filter(|current| !current.fully_replicated).map(|current| current.name),
             );
@@ -83,10 +84,13 @@ impl TopicIdentity {
             if let Some(in_sync) = in_sync.filter(|in_sync| *in_sync < needed) {
                 let message =
                     format!("has {in_sync} replicas in sync, min.insync.replicas is {needed}");
+                let command = format!(
+                    "kafka-topics.sh --bootstrap-server {} --describe --under-min-isr-partitions",
+                    self.topics.settings().brokers()
+                );
                 return Err(Fault::new(FaultKind::TargetBusy, format!("topic {name}"), message)
                     .remedy(
-                        "start the out-of-sync brokers shown by `kafka-topics.sh --describe \
-                         --under-min-isr-partitions`",
+                        Remedy::run("find the out-of-sync brokers", command).then("start them"),
                     ));
             }
         }
@@ -94,13 +98,19 @@ impl TopicIdentity {
     }
 }
 
-fn compare(pin: &Identity, current: Option<&Identity>, policy: PinPolicy) -> Result<bool, Fault> {
-    let current = current.ok_or_else(|| policy.deleted_error(&pin.name))?;
+fn compare(
+    pin: &Identity,
+    current: Option<&Identity>,
+    policy: PinPolicy,
+    brokers: &str,
+) -> Result<bool, Fault> {
+    let current =
+        current.ok_or_else(|| policy.deleted_error(&pin.name, Some(pin.partitions), brokers))?;
     let id_and_partitions = |topic: &Identity| (topic.id, topic.partitions);
     match TopicDifference::between(id_and_partitions(pin), id_and_partitions(current)) {
         None => Ok(false),
         Some(difference) if difference.is_accepted(policy) => Ok(true),
-        Some(difference) => Err(difference.fault(&pin.name, policy)),
+        Some(difference) => Err(difference.fault(&pin.name, policy, brokers)),
     }
 }
 
@@ -114,14 +124,15 @@ mod tests {
         Identity { name: "orders".to_owned(), id, partitions, fully_replicated: true }
     }
 
+    const BROKERS: &str = "kafka1:9092";
     const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
 
     #[test]
     fn changed_or_deleted_topic_is_permanent_error() {
         let pin = topic((1, 2), 4);
-        assert_eq!(compare(&pin, Some(&pin), STOP), Ok(false));
+        assert_eq!(compare(&pin, Some(&pin), STOP, BROKERS), Ok(false));
         for current in [None, Some(topic((1, 3), 4)), Some(topic((1, 2), 5))] {
-            let fault = compare(&pin, current.as_ref(), STOP).expect_err("differs");
+            let fault = compare(&pin, current.as_ref(), STOP, BROKERS).expect_err("differs");
             assert_eq!(fault.kind, FaultKind::TargetState);
             assert!(!fault.remedy.is_empty());
         }
@@ -130,13 +141,13 @@ mod tests {
     #[test]
     fn copy_policy_accepts_added_partitions() {
         let (pin, more, fewer) = (topic((1, 2), 4), topic((1, 2), 5), topic((1, 2), 3));
-        assert_eq!(compare(&pin, Some(&more), PinPolicy::Mirrored), Ok(true));
-        assert!(compare(&pin, Some(&fewer), PinPolicy::Mirrored).is_err());
+        assert_eq!(compare(&pin, Some(&more), PinPolicy::Mirrored, BROKERS), Ok(true));
+        assert!(compare(&pin, Some(&fewer), PinPolicy::Mirrored, BROKERS).is_err());
     }
 
     #[test]
     fn compares_partition_count_without_topic_ids() {
-        let same = |pin, current| compare(&pin, Some(&current), STOP);
+        let same = |pin, current| compare(&pin, Some(&current), STOP, BROKERS);
         assert_eq!(same(topic((1, 2), 4), topic((0, 0), 4)), Ok(false));
         assert!(same(topic((0, 0), 4), topic((0, 0), 5)).is_err());
     }

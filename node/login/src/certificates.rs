@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use pem::{EncodeConfig, LineEnding, Pem};
 use tidewire_secret::{resolve, resolve_bytes};
 use tidewire_shared::spec::{KafkaSecurity, OAuth, SchemaRegistry, Tls};
-use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
+use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
 use crate::key_store::{KeyStore, Problem};
 
@@ -97,13 +97,28 @@ impl Part {
         };
         let (message, remedy) = match problem {
             Problem::Unreadable => (
-                "cannot be opened as a JKS or PKCS#12 store: the password is wrong or missing, or the file is damaged".to_owned(),
-                format!("set {section}.{password}, and check the store with `keytool -list`; convert a DER file to PEM"),
+                "cannot be opened as a JKS or PKCS#12 store: the password is wrong or missing, or \
+                 the file is damaged"
+                    .to_owned(),
+                Remedy::run(
+                    format!("set {section}.{password}, and check the store"),
+                    "keytool -list -keystore FILE",
+                )
+                .or("convert a DER file to PEM"),
             ),
-            Problem::NoCertificate => ("is a store without certificates".to_owned(), "add the authority with `keytool -importcert`".to_owned()),
+            Problem::NoCertificate => (
+                "is a store without certificates".to_owned(),
+                Remedy::run(
+                    "add the authority",
+                    "keytool -importcert -keystore FILE -file CERTIFICATE",
+                ),
+            ),
             Problem::Keys(count) => (
                 format!("is a store with {count} private keys instead of one"),
-                "copy the client's entry to a store of its own with `keytool -importkeystore -srcalias ALIAS`".to_owned(),
+                Remedy::run(
+                    "copy the client's entry to a store of its own",
+                    "keytool -importkeystore -srckeystore FILE -srcalias ALIAS -destkeystore NEW",
+                ),
             ),
         };
         Fault::new(FaultKind::NodeState, format!("{section}.{key}"), message).remedy(remedy)

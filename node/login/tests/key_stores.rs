@@ -43,7 +43,10 @@ fn stores_yield_their_certificates_and_key() {
 
         let wrong =
             read(json!({"key": {"file": keys}, "keyPassword": {"value": "wrong"}})).unwrap_err();
-        assert!(wrong.object == "tls.key" && wrong.remedy.contains("tls.keyPassword"), "{wrong:?}");
+        assert!(
+            wrong.object == "tls.key" && wrong.remedy.text().contains("tls.keyPassword"),
+            "{wrong:?}"
+        );
         let no_key = read(json!({"key": {"file": trust}, "keyPassword": password})).unwrap_err();
         assert!(no_key.message.contains("0 private keys"), "{no_key:?}");
         let truncated = json!({"value": STANDARD.encode(&bytes[..bytes.len() / 2])});

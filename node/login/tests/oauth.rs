@@ -38,7 +38,8 @@ fn a_token_is_shared_only_by_equal_credentials() {
         (FaultKind::TargetLogin, &format!("token endpoint {}", provider.url))
     );
     assert!(
-        rejected.remedy.contains("clientSecret") && !format!("{rejected:?}").contains("hunter2")
+        rejected.remedy.text().contains("clientSecret")
+            && !format!("{rejected:?}").contains("hunter2")
     );
 }
 

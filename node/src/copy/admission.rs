@@ -173,6 +173,11 @@ impl Admission {
         Ok(Decision::Send)
     }
 
+    /// Records that the pipeline stops at a record, so that the error blocks only its partition.
+    pub(super) fn stop_at(&self, slot: &PartitionSlot, fault: &Fault) {
+        self.state.lock().blocks.stop_at_record(&slot.topic, slot.partition, fault);
+    }
+
     /// Records that a probe has failed, and rebuilds the pipeline, whose producer is now unusable.
     pub(super) fn on_oversized(&self, slot: &PartitionSlot, offset: i64) {
         let limit = self.topics[slot.target].limits.max_bytes();

@@ -32,6 +32,7 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
     let (mut before, mut client) = (meter.report(), Client(None));
     let mut waiting = WaitingRecords::default();
+    let brokers = task.source.brokers.join(",");
     loop {
         let cut_over_topics = state.lock().cut_over_ids.len();
         tokio::time::sleep(POLL_INTERVAL.max(topic_check_interval(cut_over_topics))).await;
@@ -39,7 +40,7 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
         let has_unread = meter.has_unread_partitions() || !cut_over_ids.is_empty();
         if has_unread || waiting.since_ms().is_some() || is_stalled(&before, &now) {
             match poll(task, &mut client, now.partitions.clone(), cut_over_ids).await {
-                Ok(poll) => report(&poll, &mut waiting, meter, state),
+                Ok(poll) => report(&poll, &brokers, &mut waiting, meter, state),
                 Err(fault) => tracing::debug!(%fault, "could not fetch the source end offsets"),
             }
         } else {
@@ -134,7 +135,13 @@ fn deleted_topics(
     Ok(deleted.map(|((name, _), _)| name).collect())
 }
 
-fn report(poll: &Poll, waiting: &mut WaitingRecords, meter: &Meter, state: &CopyState) {
+fn report(
+    poll: &Poll,
+    brokers: &str,
+    waiting: &mut WaitingRecords,
+    meter: &Meter,
+    state: &CopyState,
+) {
     meter.update(|report| {
         merge_end_offsets(&mut report.partitions, &poll.partitions);
         let deleted = report.partitions.iter_mut().filter(|it| poll.deleted.contains(&it.topic));
@@ -149,6 +156,7 @@ fn report(poll: &Poll, waiting: &mut WaitingRecords, meter: &Meter, state: &Copy
     let answers = poll.partitions.iter().zip(&poll.stable);
     let ends = answers.filter(|(progress, _)| !is_blocked(progress)).filter_map(|(at, stable)| {
         Some(PartitionEnds {
+            brokers,
             topic: &at.topic,
             partition: at.partition,
             durable: at.durable,

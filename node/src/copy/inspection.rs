@@ -8,7 +8,9 @@ use tidewire_kafka::Settings;
 use tidewire_node_core::copy::{Layout, SourceTopic, rule_of};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec, TopicPosition, spelling};
+use tidewire_shared::{
+    ClusterId, Fault, FaultKind, Remedy, ShardId, TaskSpec, TopicPosition, spelling,
+};
 
 use super::clients::{ClusterClient, source_settings};
 use super::maps::{MapStore, Maps, Resumed, TaskMaps, open_maps};
@@ -163,9 +165,11 @@ impl Selection {
         };
         let others = copied.keys().filter(|it| *it != topic).map(String::as_str);
         let remedy = match spelling::nearest(topic, others) {
-            Some(nearest) => format!("did you mean {nearest}?"),
-            None => "use its exact name on the source; `tidewire positions show <task>` lists them"
-                .to_owned(),
+            Some(nearest) => format!("did you mean {nearest}?").into(),
+            None => Remedy::run(
+                "look up its exact name on the source",
+                "tidewire positions show <task>",
+            ),
         };
         let message = "is not a source topic of the task";
         Err(Fault::new(FaultKind::Configuration, format!("topic {topic}"), message).remedy(remedy))

@@ -330,7 +330,11 @@ impl RouteStartup for KafkaStartup<'_> {
                 TargetTopics { source, target, task: &task, pins: &pins, layout: &layout };
             let (described, log_lines) = target_topics.ensure()?;
             match described.iter().find(|(_, facts)| inherits && facts.is_none()) {
-                Some((deleted, _)) => Err(PinPolicy::Mirrored.deleted_error(deleted)),
+                Some((deleted, _)) => Err(PinPolicy::Mirrored.deleted_error(
+                    deleted,
+                    None,
+                    target.settings().brokers(),
+                )),
                 None => Ok((layout, described, log_lines)),
             }
         })

@@ -11,7 +11,7 @@ use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::spec::{ExistingData, KafkaStart};
-use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
@@ -122,7 +122,8 @@ impl Run<'_> {
             .filter(|_| !topic_ids_differ(self.copied[&topic.source.name].id, topic.source.id))
             .ok_or_else(|| {
                 Fault::new(FaultKind::SourceState, "the partition", "has not been copied").remedy(
-                    "see `tidewire task get <task>`, and verify again once it is being copied",
+                    Remedy::run("see the task's status", "tidewire task get <task>")
+                        .then("verify again once it is being copied"),
                 )
             })?;
         let (target_ends, is_held_back) = target.topics.stable_ends(&to)?;

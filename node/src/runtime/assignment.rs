@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(rank(14, 6, 9).expect("the last"), (8, 9));
         for (index, first, count) in [(5, 6, 9), (15, 6, 9), (0, 0, 0)] {
             let fault = rank(index, first, count).expect_err("out of range");
-            assert!(fault.remedy.contains("same release"), "{fault}");
+            assert!(fault.remedy.text().contains("same release"), "{fault}");
         }
     }
 

@@ -164,12 +164,13 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         let assignment = self.assignment;
         let (shard, epoch) = (assignment.shard.clone(), assignment.epoch);
         let policy = self.route.pin_policy();
+        let brokers = self.route.target().settings.brokers().to_owned();
         match assignment.spec.delivery() {
             Delivery::ExactlyOnce => {
                 let hint = meter.report().position.or(assignment.hint);
                 let remembered = hint.map_or(PriorProgress::Nothing, PriorProgress::Position);
                 let begin = if is_retry { FencedStartup::retry } else { FencedStartup::begin };
-                let (sequence, step) = begin(shard, epoch, remembered, policy);
+                let (sequence, step) = begin(shard, epoch, remembered, policy, brokers);
                 Ok((StartupSequence::Fenced(sequence), step))
             }
             Delivery::AtLeastOnce => {
@@ -179,7 +180,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 if let Some(stored) = &stored {
                     self.route.set_position(&stored.position);
                 }
-                let (sequence, step) = LeasedStartup::begin(shard, epoch, stored, policy);
+                let (sequence, step) = LeasedStartup::begin(shard, epoch, stored, policy, brokers);
                 Ok((StartupSequence::Leased(sequence), step))
             }
         }
@@ -342,8 +343,13 @@ mod tests {
 
     #[test]
     fn fencing_restarts_exactly_once_startup() {
-        let (sequence, _) =
-            FencedStartup::<PgPosition>::begin(shard(), Epoch(3), PriorProgress::Nothing, POLICY);
+        let (sequence, _) = FencedStartup::<PgPosition>::begin(
+            shard(),
+            Epoch(3),
+            PriorProgress::Nothing,
+            POLICY,
+            String::new(),
+        );
         let mut sequence = StartupSequence::Fenced(sequence);
         let fact = sequence.on_failure(fence());
         assert_eq!(sequence.step(fact), Step::ConfirmOwnership);
@@ -372,7 +378,8 @@ mod tests {
             position,
             topics: Vec::new(),
         };
-        let (sequence, _) = LeasedStartup::begin(shard(), Epoch(3), Some(stored), POLICY);
+        let (sequence, _) =
+            LeasedStartup::begin(shard(), Epoch(3), Some(stored), POLICY, String::new());
         let mut sequence = StartupSequence::Leased(sequence);
         let current = Fact::Ownership(Ownership::Current);
         let _topics = sequence.step(current);

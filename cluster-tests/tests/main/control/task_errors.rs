@@ -102,7 +102,7 @@ fn deleted_or_recreated_topic_fails_task() -> Result<()> {
     task.wait_for_error("Failed", &["TargetState", "topic lost"]);
     task.assert_resume_fails(&["topic lost"]);
     task.kafka.create_topic("lost", 1, &[])?;
-    task.assert_resume_fails(&["topic lost", "recreated", "onTopicChange: accept;"]);
+    task.assert_resume_fails(&["topic lost", "recreated", "onTopicChange: accept,"]);
     assert_eq!(task.stable_records()?, 0);
     task.update("target.onTopicChange: accept");
     task.resume();

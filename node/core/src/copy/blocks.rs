@@ -29,6 +29,8 @@ pub struct Blocks {
     retrying: Vec<TopicProblem>,
     /// The objects of errors that have had their one restart without a block.
     rechecked: BTreeSet<String>,
+    /// The record at which the pipeline has stopped, until its error ends the attempt.
+    bad_record: Option<TopicProblem>,
     /// Whether a block was added since the last call of `apply`.
     is_changed: bool,
     rounds: u32,
@@ -48,11 +50,20 @@ impl Blocks {
         layout.without(blocked.chain(self.paused.iter().map(|topic| (topic.clone(), None))))
     }
 
+    /// Records that the pipeline stops at a source record, so that `fault` blocks its partition.
+    pub fn stop_at_record(&mut self, topic: &str, partition: u32, fault: &Fault) {
+        self.bad_record = Some(block(topic, Some(partition), fault));
+    }
+
     /// Handles the error that ended an attempt. Returns whether another attempt can avoid it.
     pub fn confine(&mut self, fault: &Fault, layout: &Layout) -> bool {
+        if let Some(bad_record) = self.bad_record.take().filter(|it| it.fault == *fault) {
+            self.insert(bad_record);
+            return std::mem::take(&mut self.is_changed);
+        }
         // The next startup reads the topics' limits and ACLs again, which may avoid or explain these.
         let needs_recheck = match fault.kind {
-            FaultKind::Encode => !fault.object.starts_with(SOURCE_TOPIC),
+            FaultKind::Encode => true,
             FaultKind::TargetDenied => subject(fault, layout).is_none(),
             _ => false,
         };
@@ -65,7 +76,13 @@ impl Blocks {
 
     /// Blocks the topic or partition that an error names, if there is one.
     pub fn add(&mut self, fault: &Fault, layout: &Layout) {
-        let Some((topic, partition)) = subject(fault, layout) else { return };
+        if let Some((topic, partition)) = subject(fault, layout) {
+            self.insert(block(topic, partition, fault));
+        }
+    }
+
+    fn insert(&mut self, new: TopicProblem) {
+        let (topic, partition) = (new.topic.as_str(), new.partition);
         let covers = |it: &TopicProblem| {
             it.topic == topic && it.partition.is_none_or(|blocked| Some(blocked) == partition)
         };
@@ -78,8 +95,7 @@ impl Blocks {
         // Evidence of a truncated log must outlast a block of the whole topic, which may be lifted.
         self.active.retain(|it| !is_replaced(it) || !is_repairable(it));
         self.retrying.retain(|it| !is_replaced(it));
-        let fault = fault.clone();
-        self.active.push(TopicProblem { topic: topic.to_owned(), partition, blocked: true, fault });
+        self.active.push(new);
         self.is_changed = true;
     }
 
@@ -145,7 +161,9 @@ fn is_repairable(block: &TopicProblem) -> bool {
     )
 }
 
-const SOURCE_TOPIC: &str = "source topic ";
+fn block(topic: &str, partition: Option<u32>, fault: &Fault) -> TopicProblem {
+    TopicProblem { topic: topic.to_owned(), partition, blocked: true, fault: fault.clone() }
+}
 
 /// Returns the source topic and partition to which an error is confined. The object of such an error
 /// ends with `topic NAME` or `topic NAME, partition NUMBER`.
@@ -160,7 +178,7 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
     };
     let topic = match fault.kind {
         SourceDenied | SourceState | SourceHistory | Decode => name,
-        Encode if fault.object.starts_with(SOURCE_TOPIC) => name,
+
         Encode | TargetDenied | TargetState => layout.source_of(name)?,
         _ => return None,
     };
@@ -209,12 +227,25 @@ mod tests {
             (TargetState, "topic dr.b", "a0 a1 "),
             (TargetDenied, "topic dr.b, partition 0", "a0 a1 "),
             (TargetDenied, "configuration of topic dr.a", "b0 b1 "),
-            (Encode, "source topic b, partition 0", "a0 a1 b1 "),
         ] {
             let blocks = &mut Blocks::default();
             assert!(confine(blocks, kind, object), "{object}");
             assert_eq!(copied(blocks), rest, "{object}");
             assert!(!confine(blocks, kind, object), "the block did not avoid {object}");
+        }
+    }
+
+    #[test]
+    fn bad_record_blocks_its_partition_only_if_its_error_ends_the_attempt() {
+        let blocks = &mut Blocks::default();
+        let fault = Fault::new(Encode, "a record", "is too large");
+        blocks.stop_at_record("b", 0, &fault);
+        assert!(!confine(blocks, SourceHistory, "source"));
+        assert_eq!(copied(blocks), "a0 a1 b0 b1 ");
+        for is_new in [true, false] {
+            blocks.stop_at_record("b", 0, &fault);
+            assert_eq!(blocks.confine(&fault, &layout()), is_new);
+            assert_eq!(copied(blocks), "a0 a1 b1 ");
         }
     }
 

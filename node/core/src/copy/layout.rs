@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{TopicRule, rule_of};
-use tidewire_shared::{Clearing, Fault, FaultKind};
+use tidewire_shared::{Clearing, Fault, FaultKind, Remedy};
 
 /// Metadata of a source topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,11 +214,10 @@ impl Layout {
                         result.target
                     ),
                 )
-                .remedy(
+                .remedy(Remedy::apply(
                     "exclude the target topics (for example, rename: \"dr.{topic}\" with \
-                     exclude: [\"dr.*\"]) or use a different target cluster, then run `tidewire \
-                     task apply -f FILE`",
-                ));
+                     exclude: [\"dr.*\"]) or use a different target cluster",
+                )));
             }
         }
         Ok(())

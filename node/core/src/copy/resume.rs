@@ -1,7 +1,7 @@
 //! Verifies that a copy can resume from its recorded position. If a source topic was replaced, or
 //! has lost records that were not copied yet, the error identifies the gap.
 
-use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicPosition};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, Remedy, TopicPosition};
 
 use super::layout::{CopiedPartition, Layout};
 use crate::delivery::startup::{SourcePosition, Verdict};
@@ -153,11 +153,11 @@ pub fn check_same_cluster(
             "source",
             format!("is cluster {other}, but the task has copied from cluster {before}"),
         )
-        .remedy(
-            "point the task at the original cluster; or, to append from the new cluster to the \
-             existing target topics, run `tidewire task rewind <task> --to earliest --yes` (or \
-             choose another position for all topics)",
-        )),
+        .remedy(Remedy::from("point the task at the original cluster").or(rewind(
+            "to append from the new cluster to the existing target topics, rewind all topics to \
+             earliest or another position",
+            "earliest",
+        )))),
         _ => Ok(()),
     }
 }
@@ -190,11 +190,13 @@ fn check_same_target(layout: &Layout, name: &str, recorded: &TopicPosition) -> R
              earlier records"
         ),
     )
-    .remedy(format!(
-        "to copy the whole topic to {current}, run `tidewire task rewind <task> --to {name}=earliest \
-         --yes`; to continue in {before}, restore that target name with `tidewire \
-         task apply -f FILE`"
-    )))
+    .remedy(
+        rewind(
+            &format!("to copy the whole topic to {current}, rewind it"),
+            &format!("{name}=earliest"),
+        )
+        .or(Remedy::apply(format!("to continue in {before}, restore that target name"))),
+    ))
 }
 
 fn check_topic(layout: &Layout, name: &str, recorded: &TopicPosition) -> Result<(), Fault> {
@@ -290,8 +292,10 @@ pub fn check_same_topic(
     let Some(current) = current else {
         let object = format!("source topic {name}");
         return Err(Fault::new(FaultKind::SourceHistory, object, "was deleted").remedy(
-            "any records that were not copied are lost; to continue with the other topics, \
-             exclude this one with `tidewire task apply -f FILE`",
+            Remedy::apply(
+                "any records that were not copied are lost; to continue with the other topics, \
+                 exclude this one",
+            ),
         ));
     };
     if !topic_ids_differ(recorded, current) {
@@ -305,12 +309,20 @@ pub fn check_same_topic(
     .remedy(recreated_remedy(name)))
 }
 
-fn recreated_remedy(name: &str) -> String {
-    format!(
+fn recreated_remedy(name: &str) -> Remedy {
+    rewind(
         "any records that were not copied from the old topic are lost; to append the new topic \
-         to the same target topic, run `tidewire task rewind <task> --to {name}=earliest --yes`",
+         to the same target topic, rewind it",
+        &format!("{name}=earliest"),
     )
 }
+
+/// Returns a step that rewinds the task. `to` is the argument of `--to`.
+fn rewind(text: &str, to: &str) -> Remedy {
+    Remedy::run(text, format!("tidewire task rewind <task> --to {to} --yes"))
+}
+
+const INVESTIGATE_LOSS: &str = "investigate which records the source brokers lost";
 
 fn diverged_error(topic: &str, partition: u32, next: i64) -> Fault {
     Fault::new(
@@ -318,10 +330,10 @@ fn diverged_error(topic: &str, partition: u32, next: i64) -> Fault {
         format!("source topic {topic}, partition {partition}"),
         format!("was truncated or recreated after the task had copied up to offset {next}, so new records may reuse offsets that were already copied"),
     )
-    .remedy(format!(
-        "investigate which records the source brokers lost, then run `tidewire task rewind <task> \
-         --to {topic}/{partition}=OFFSET --yes`"
-    ))
+    .remedy(Remedy::from(INVESTIGATE_LOSS).then(rewind(
+        "choose the offset to continue from",
+        &format!("{topic}/{partition}=OFFSET"),
+    )))
 }
 
 fn check_no_gap(
@@ -330,12 +342,11 @@ fn check_no_gap(
     next: i64,
     facts: PartitionFacts,
 ) -> Result<(), Fault> {
-    let fault = |message: String, remedy: String| {
+    let fault = |message: String, remedy: Remedy| {
         let object = format!("source topic {topic}, partition {partition}");
         Err(Fault::new(FaultKind::SourceHistory, object, message).remedy(remedy))
     };
-    let rewind =
-        |to: &str| format!("`tidewire task rewind <task> --to {topic}/{partition}={to} --yes`");
+
     let PartitionFacts { low, high, .. } = facts;
     if next < low {
         let lost = low - 1;
@@ -344,11 +355,10 @@ fn check_no_gap(
                 "starts at offset {low}, but offsets {next} to {lost} were not copied yet: they \
                  were deleted by retention or by an administrator"
             ),
-            format!(
-                "the records cannot be recovered; increase the topic's retention, and to \
-                 continue without them run {}",
-                rewind("earliest")
-            ),
+            Remedy::from("increase the topic's retention").then(rewind(
+                "the records cannot be recovered; to continue without them, rewind the partition",
+                &format!("{topic}/{partition}=earliest"),
+            )),
         );
     }
     if next > high {
@@ -357,11 +367,10 @@ fn check_no_gap(
                 "ends at offset {high}, but the task has copied up to offset {next}: the log was \
                  truncated, and new records may reuse offsets that were already copied"
             ),
-            format!(
-                "investigate which records the source brokers lost; to continue from the current \
-                 end of the log, run {}; you can also rewind to a specific offset",
-                rewind("latest")
-            ),
+            Remedy::from(INVESTIGATE_LOSS).then(rewind(
+                "continue from the current end of the log, or from a specific offset",
+                &format!("{topic}/{partition}=latest"),
+            )),
         );
     }
     Ok(())

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{
-    CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition,
+    CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
     RewindOffset, TopicPosition,
 };
 
@@ -120,7 +120,7 @@ fn not_copied(target: &CopyRewindTarget) -> Fault {
         (None, _) => "topics".to_owned(),
     };
     Fault::new(FaultKind::Configuration, object, "the task has no recorded position to rewind")
-        .remedy("run `tidewire positions show` to list the recorded positions")
+        .remedy(Remedy::run("list the recorded positions", "tidewire positions show <task>"))
 }
 
 /// Returns a shard's rewound position record and one summary line per moved partition.
@@ -361,13 +361,16 @@ mod tests {
         assert_eq!((next, summary.as_str()), (40, "a/0: 50 → 40, 10 offsets will be copied again"));
         let fault =
             after(RewindOffset::Offset(91), false, facts(OLD, 10, 90)).expect_err("out of range");
-        assert_eq!(fault.remedy, "specify an offset from 10 to 90, earliest or latest");
+        assert_eq!(fault.remedy.text(), "specify an offset from 10 to 90, earliest or latest");
     }
 
     #[test]
     fn recreated_topic_must_be_rewound_as_a_whole() {
         let fault = after(RewindOffset::Earliest, false, facts((2, 2), 0, 9)).expect_err("in part");
-        assert_eq!(fault.remedy, "rewind the whole topic, for example with `--to a=earliest`");
+        assert_eq!(
+            fault.remedy.text(),
+            "rewind the whole topic, for example with `--to a=earliest`"
+        );
         let (next, summary) =
             after(RewindOffset::Earliest, true, facts((2, 2), 0, 9)).expect("moved");
         assert_eq!((next, summary.as_str()), (0, "a/0: 50 → 0 in the recreated topic"));

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{ExistingData, KafkaStart};
-use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition};
+use tidewire_shared::{
+    Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
+};
 
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
 use super::predecessors::PredecessorPositions;
@@ -168,9 +170,10 @@ impl TargetPartition {
             }
         );
         Fault::new(FaultKind::TargetState, object, message).remedy(
-            "set existingData: append to keep these records or existingData: rewrite to delete \
-             them once; or rename the target topic or exclude its source topic; then run \
-             `tidewire task apply -f FILE`",
+            Remedy::from("set existingData: append to keep these records")
+                .or("set existingData: rewrite to delete them once")
+                .or("rename the target topic, or exclude its source topic")
+                .then(Remedy::run("apply the document", "tidewire task apply -f FILE")),
         )
     }
 }

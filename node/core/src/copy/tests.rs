@@ -197,7 +197,7 @@ fn lost_records_or_recreated_topic_stop_the_copy() {
         assert_eq!(fault.kind, FaultKind::SourceHistory);
         assert!(fault.message.contains(message), "{fault}");
         let command = format!("rewind <task> --to {resume} --yes");
-        assert!(fault.remedy.contains(&command), "{}", fault.remedy);
+        assert!(fault.remedy.text().contains(&command), "{}", fault.remedy);
     }
     let old_brokers = SourceTopic { id: (0, 0), ..topic("orders", 1) };
     assert!(matches!(verify(&copied(20), old_brokers), Verdict::Stream(_)));
@@ -233,7 +233,7 @@ fn offsets_are_not_reused_in_another_cluster() {
     let fault = resume(&of_cluster("east"), &position).expect("a different cluster");
     assert_eq!(fault.kind, FaultKind::SourceHistory);
     assert!(fault.message.contains("cluster east") && fault.message.contains("west"), "{fault}");
-    assert!(fault.remedy.contains("rewind <task> --to earliest --yes"), "{}", fault.remedy);
+    assert!(fault.remedy.text().contains("rewind <task> --to earliest --yes"), "{}", fault.remedy);
 
     assert_eq!(
         adopt_cluster(&of_cluster("east"), &position),
@@ -259,7 +259,11 @@ fn changed_target_name_stops_the_copy() {
         (FaultKind::Configuration, "source topic orders")
     );
     assert!(fault.message.contains("was copied to dr.orders so far"), "{fault}");
-    assert!(fault.remedy.contains("rewind <task> --to orders=earliest --yes"), "{}", fault.remedy);
+    assert!(
+        fault.remedy.text().contains("rewind <task> --to orders=earliest --yes"),
+        "{}",
+        fault.remedy
+    );
     assert!(check_same_targets(&renamed("far.{topic}"), &position).is_err());
     assert!(check_same_targets(&renamed("dr.{topic}"), &position).is_ok());
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use tidewire_shared::{Fault, FaultKind, KafkaPosition, TopicProblem};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, Remedy, TopicProblem};
 
 use super::configs::compacts;
 use super::layout::Layout;
@@ -130,16 +130,20 @@ impl TombstoneWatch {
         self.topics.iter().filter(|topic| topic.is_missed).map(|WatchedTopic { name, .. }| {
             let message = "was behind for longer than its delete.retention.ms, so keys that were \
                            deleted in that time may remain in the target topic";
-            let fault = Fault::new(
-                FaultKind::SourceHistory,
-                format!("source topic {name}"),
-                message,
-            )
-            .remedy(format!(
-                "raise delete.retention.ms of the source topic; to copy the topic again, run \
-                 `tidewire task pause <task> --topic {name}`, delete the target topic, run `tidewire \
-                 task rewind <task> --to {name}=earliest --yes`, and resume the topic"
-            ));
+            let fault =
+                Fault::new(FaultKind::SourceHistory, format!("source topic {name}"), message)
+                    .remedy(
+                        Remedy::from("raise delete.retention.ms of the source topic")
+                            .then(Remedy::run(
+                                "to copy the topic again, pause it",
+                                format!("tidewire task pause <task> --topic {name}"),
+                            ))
+                            .then("delete the target topic")
+                            .then(Remedy::from("rewind and resume the topic").commands([
+                                format!("tidewire task rewind <task> --to {name}=earliest --yes"),
+                                format!("tidewire task resume <task> --topic {name}"),
+                            ])),
+                    );
             TopicProblem { topic: name.clone(), partition: None, blocked: false, fault }
         })
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{Fault, FaultKind, TopicHold};
+use tidewire_shared::{Fault, FaultKind, Remedy, TopicHold};
 
 /// A partition that is read may stay at one offset for this long, as it does during an ordinary
 /// transaction.
@@ -15,6 +15,8 @@ const PATIENCE_MS: i64 = 20_000;
 /// The offsets of a source partition at one poll.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionEnds<'a> {
+    /// The bootstrap servers of the source, for remedies.
+    pub brokers: &'a str,
     /// Source topic.
     pub topic: &'a str,
     /// Partition number.
@@ -86,9 +88,15 @@ impl PartitionEnds<'_> {
     }
 
     fn obstacle(&self) -> Fault {
-        let Self { topic, partition, durable, stable, .. } = self;
+        let Self { brokers, topic, partition, durable, stable, .. } = self;
         let lag = self.high - durable;
-        let resume = format!("`tidewire task resume <task> --topic {topic}`");
+        let resume = format!("tidewire task resume <task> --topic {topic}");
+        let transactions = |action: &str| {
+            format!(
+                "kafka-transactions.sh --bootstrap-server {brokers} {action} --topic {topic} \
+                 --partition {partition}"
+            )
+        };
         let held = |state| {
             let message = format!("is {state}, and partition {partition} has a lag of {lag}");
             Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
@@ -98,19 +106,24 @@ impl PartitionEnds<'_> {
             Fault::new(FaultKind::SourceBusy, object, message)
         };
         match self.hold {
-            Some(TopicHold::CutOver) => held("cut over").remedy(format!(
-                "move its producers to the target; then copy the records with {resume} and repeat \
-                 the cutover, or give them up by removing the topic from the task"
-            )),
+            Some(TopicHold::CutOver) => held("cut over").remedy(
+                Remedy::from("move its producers to the target")
+                    .then(Remedy::run("copy the records, and repeat the cutover", resume))
+                    .or("give them up by removing the topic from the task"),
+            ),
             Some(TopicHold::Paused | TopicHold::CuttingOver) => {
-                held("paused").remedy(format!("to copy the records, run {resume}"))
+                held("paused").remedy(Remedy::run("to copy the records, resume the topic", resume))
             }
             None if self.is_at_stable_end() => stuck(format!(
                 "has an open transaction at offset {stable}, which holds back {lag} offsets"
             ))
             .remedy(
-                "make its producer commit or abort; if the producer is gone, use \
-                 `kafka-transactions.sh find-hanging` and `abort`",
+                Remedy::from("make its producer commit or abort")
+                    .or("if the producer is gone, confirm that the transaction hangs, and abort it")
+                    .commands([
+                        transactions("find-hanging"),
+                        format!("{} --start-offset {stable}", transactions("abort")),
+                    ]),
             ),
             None => stuck(format!("delivers no records at offset {durable}, with a lag of {lag}"))
                 .remedy("check the partition's leader; to reconnect, pause and resume the task"),
@@ -123,7 +136,15 @@ mod tests {
     use super::*;
 
     fn ends(durable: i64, stable: i64, high: i64) -> PartitionEnds<'static> {
-        PartitionEnds { topic: "orders", partition: 0, durable, stable, high, hold: None }
+        PartitionEnds {
+            brokers: "kafka1:9092",
+            topic: "orders",
+            partition: 0,
+            durable,
+            stable,
+            high,
+            hold: None,
+        }
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct LeasedStartup<P> {
     shard: ShardId,
     epoch: Epoch,
     policy: PinPolicy,
+    /// The target's bootstrap servers, for remedies.
+    brokers: String,
     state: State<P>,
 }
 
@@ -53,9 +55,10 @@ impl<P: SourcePosition> LeasedStartup<P> {
         epoch: Epoch,
         checkpoint: Option<PositionEntry<P>>,
         policy: PinPolicy,
+        brokers: String,
     ) -> (Self, Step<P>) {
         (
-            Self { shard, epoch, policy, state: State::Confirming(checkpoint) },
+            Self { shard, epoch, policy, brokers, state: State::Confirming(checkpoint) },
             Step::ConfirmOwnership,
         )
     }
@@ -69,7 +72,7 @@ impl<P: SourcePosition> LeasedStartup<P> {
             (State::Confirming(checkpoint), Fact::Ownership(answer)) => confirm(checkpoint, answer),
             (State::VerifyingTopics(checkpoint), Fact::TopicsFetched(observed)) => {
                 let pins = checkpoint.as_ref().map_or(&[][..], |entry| &entry.topics);
-                match (check_pins(pins, &observed, self.policy), checkpoint) {
+                match (check_pins(pins, &observed, self.policy, &self.brokers), checkpoint) {
                     (Err(fault), _) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
                     (Ok(topics), None) => (State::PreparingSource(topics), Step::PrepareSource),
                     (Ok(topics), Some(checkpoint)) => {
@@ -80,7 +83,7 @@ impl<P: SourcePosition> LeasedStartup<P> {
             (
                 State::VerifyingTopics(Some(checkpoint)),
                 Fact::PartitionsAdded(observed, position),
-            ) => match check_pins(&checkpoint.topics, &observed, self.policy) {
+            ) => match check_pins(&checkpoint.topics, &observed, self.policy, &self.brokers) {
                 Ok(topics) => {
                     self.store_checkpoint(checkpoint.serial.saturating_add(1), position, topics)
                 }
@@ -93,7 +96,7 @@ impl<P: SourcePosition> LeasedStartup<P> {
                 self.store_checkpoint(1, position, topics)
             }
             (State::FindingStart(topics), Fact::StartInherited(position, pins)) => {
-                match inherit_pins(topics, &pins, self.policy) {
+                match inherit_pins(topics, &pins, self.policy, &self.brokers) {
                     Ok(topics) => self.store_checkpoint(1, position, topics),
                     Err(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
                 }
@@ -158,7 +161,7 @@ mod tests {
     use tidewire_shared::PgPosition;
 
     use super::*;
-    use crate::delivery::startup::tests::{PARAMS, STOP, position, shard};
+    use crate::delivery::startup::tests::{BROKERS, PARAMS, STOP, position, shard};
 
     fn entry(serial: u64) -> PositionEntry<PgPosition> {
         let position = position(100);
@@ -178,7 +181,8 @@ mod tests {
 
     #[test]
     fn resume_from_checkpoint_skips_source_preparation() {
-        let (mut start, first) = LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP);
+        let (mut start, first) =
+            LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP, BROKERS.into());
         assert_eq!(first, Step::ConfirmOwnership);
         let current = Fact::Ownership(Ownership::Current);
         let facts =
@@ -198,7 +202,7 @@ mod tests {
 
     #[test]
     fn first_start_prepares_source_and_stores_a_checkpoint() {
-        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), None, STOP);
+        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), None, STOP, BROKERS.into());
         let facts = vec![
             Fact::Ownership(Ownership::Unreachable),
             Fact::Ownership(Ownership::Current),
@@ -220,7 +224,8 @@ mod tests {
 
     #[test]
     fn new_partition_offsets_are_stored_before_writing() {
-        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP);
+        let (mut start, _) =
+            LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP, BROKERS.into());
         let _topics = start.step(Fact::Ownership(Ownership::Current));
         let step = start.step(Fact::PartitionsAdded(Vec::new(), position(120)));
         let stored = PositionEntry { epoch: Epoch(2), position: position(120), ..entry(10) };
@@ -231,7 +236,8 @@ mod tests {
 
     #[test]
     fn ownership_is_confirmed_before_any_other_step() {
-        let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), Some(entry(3)), STOP);
+        let (mut start, _) =
+            LeasedStartup::begin(shard(), Epoch(1), Some(entry(3)), STOP, BROKERS.into());
         let step = start.step(Fact::Ownership(Ownership::Superseded(Epoch(4))));
         assert_eq!(step, Step::Stop(Stop::NotOwner(Epoch(4))));
         assert!(matches!(start.step(Fact::SourceTaken), Step::Stop(Stop::Fault(_))));

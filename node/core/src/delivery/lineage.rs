@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use tidewire_shared::acknowledgement::RestoreConflict;
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, ShardId, TaskId};
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, Remedy, ShardId, TaskId};
 
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,15 +90,19 @@ impl LineageCheck<'_> {
         if own.iter().any(|it| it.deleted) {
             return Err(self.fault(
                 "show that the task was deleted after the backup",
-                "run `tidewire task delete <task>`; if another task took over its slot, apply that \
-                 one again first, so that the slot is kept",
+                Remedy::from(
+                    "if another task took over its slot, apply that one again to keep the slot",
+                )
+                .then(delete_task()),
             ));
         }
         if !own.iter().all(|it| self.fits_layout(it)) {
             return Err(self.fault(
                 "show that the task was resharded after the backup, so it would repeat records",
-                "run `tidewire task delete <task>` and apply its current document; the precheck \
-                 prints the offsets to start from",
+                delete_task().then(Remedy::run(
+                    "apply its current document; the precheck prints the offsets to start from",
+                    "tidewire task apply -f FILE",
+                )),
             ));
         }
         let revision = own.iter().map(|it| it.lineage.revision).max().unwrap_or_default();
@@ -138,7 +142,7 @@ impl LineageCheck<'_> {
         self.unless_acknowledged(self.lineage.restored_at_ms, RestoreConflict::Successors(names))
     }
 
-    fn fault(&self, message: &str, remedy: &str) -> Fault {
+    fn fault(&self, message: &str, remedy: impl Into<Remedy>) -> Fault {
         let object = format!("position records of task {}", self.shard.task);
         Fault::new(FaultKind::TargetHistory, object, message).remedy(remedy)
     }
@@ -159,22 +163,37 @@ impl LineageCheck<'_> {
                 &format!(
                     "show that the task was modified after the backup, up to revision {revision}"
                 ),
-                "apply the task's current document, because the restored one would skip any tables \
-                 or topics that were added; then `tidewire task resume <task>`",
+                Remedy::run(
+                    "apply the task's current document, because the restored one would skip any \
+                     tables or topics that were added",
+                    "tidewire task apply -f FILE",
+                )
+                .then(Remedy::run("resume the task", RESUME_COMMAND)),
             ),
             RestoreConflict::Successors(names) => self.fault(
                 &format!(
                     "show that tasks started after the backup wrote to the same topics: {}",
                     names.join(", ")
                 ),
-                "if one of them replaced this task, terminate this one, because it would repeat \
-                 their records; otherwise `tidewire task resume <task>`",
+                Remedy::run(
+                    "if one of them replaced this task, terminate this one, because it would \
+                     repeat their records",
+                    "tidewire task terminate <task>",
+                )
+                .or(Remedy::run("resume the task if none did", RESUME_COMMAND)),
             ),
         };
         let task = self.shard.task.clone();
         let problem = Acknowledgement::RestoreConflict { task, restored_at_ms, conflict };
         if problem.is_in(self.acknowledged) { Ok(()) } else { Err(fault.acknowledged_by(problem)) }
     }
+}
+
+/// The API adds this command to most remedies, but not to those of `TargetHistory` errors.
+const RESUME_COMMAND: &str = "tidewire task resume <task>";
+
+fn delete_task() -> Remedy {
+    Remedy::run("delete the task", "tidewire task delete <task>")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// Longer than a commit interval, and than the 15 s for which PostgreSQL can leave the last WAL
 /// record of an open transaction partly flushed.
@@ -95,8 +95,11 @@ impl Obstacles {
                     .remedy(&error.remedy)
             }
             None => Fault::new(FaultKind::SourceBusy, "stream", message).remedy(
-                "check `tidewire task logs <task>`, the source's own log and the network; to \
-                 reconnect, pause and resume the task",
+                Remedy::run(
+                    "check the source's own log, the network and the task's log",
+                    "tidewire task logs <task>",
+                )
+                .then("to reconnect, pause and resume the task"),
             ),
         }
     }

@@ -16,7 +16,7 @@ mod missing;
 mod pins;
 
 pub use entry::{PositionEntry, SourcePosition};
-pub use missing::{LOST_POSITIONS_REMEDY, missing_record};
+pub use missing::{lost_positions_remedy, missing_record};
 pub use pins::{PinPolicy, TopicDifference, TopicPin, accepted_changes, check_pins, inherit_pins};
 
 use tidewire_shared::{Epoch, Fault, FaultKind, PositionHint, ShardId};
@@ -151,6 +151,8 @@ pub struct FencedStartup<P> {
     epoch: Epoch,
     prior: PriorProgress,
     policy: PinPolicy,
+    /// The target's bootstrap servers, for remedies.
+    brokers: String,
     state: State<P>,
 }
 
@@ -181,8 +183,12 @@ impl<P: SourcePosition> FencedStartup<P> {
         epoch: Epoch,
         prior: PriorProgress,
         policy: PinPolicy,
+        brokers: String,
     ) -> (Self, Step<P>) {
-        (Self { shard, epoch, prior, policy, state: State::Initialising }, Step::InitProducer)
+        (
+            Self { shard, epoch, prior, policy, brokers, state: State::Initialising },
+            Step::InitProducer,
+        )
     }
 
     /// Restarts under the same epoch after a failed startup or a broken stream. The shard may have
@@ -193,8 +199,12 @@ impl<P: SourcePosition> FencedStartup<P> {
         epoch: Epoch,
         prior: PriorProgress,
         policy: PinPolicy,
+        brokers: String,
     ) -> (Self, Step<P>) {
-        (Self { shard, epoch, prior, policy, state: State::Reentering }, Step::ConfirmOwnership)
+        (
+            Self { shard, epoch, prior, policy, brokers, state: State::Reentering },
+            Step::ConfirmOwnership,
+        )
     }
 
     /// Consumes the result of the previous step and returns the next step.
@@ -223,7 +233,7 @@ impl<P: SourcePosition> FencedStartup<P> {
                 self.claim(0, position, topics)
             }
             (State::FindingStart(topics), Fact::StartInherited(position, pins)) => {
-                match inherit_pins(topics, &pins, self.policy) {
+                match inherit_pins(topics, &pins, self.policy, &self.brokers) {
                     Ok(topics) => self.claim(0, position, topics),
                     Err(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
                 }
@@ -280,7 +290,7 @@ impl<P: SourcePosition> FencedStartup<P> {
         observed: &[(String, Option<TopicFacts>)],
     ) -> (State<P>, Step<P>) {
         let pins = newest.as_ref().map_or(&[][..], |entry| &entry.topics);
-        match (check_pins(pins, observed, self.policy), newest) {
+        match (check_pins(pins, observed, self.policy, &self.brokers), newest) {
             (Err(fault), _) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
             (Ok(topics), None) => (State::PreparingSource(topics), Step::PrepareSource),
             (Ok(topics), Some(entry)) => self.claim(entry.serial, entry.position, topics),

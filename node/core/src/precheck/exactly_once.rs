@@ -4,7 +4,7 @@
 use tidewire_shared::Fault;
 
 use super::Finding;
-use crate::delivery::startup::LOST_POSITIONS_REMEDY;
+use crate::delivery::startup::lost_positions_remedy;
 use crate::facts::{Release, TopicFacts, topic_ids_differ};
 
 /// A Kafka topic ID as two 64-bit halves; (0, 0) if unknown.
@@ -44,9 +44,8 @@ impl ExactlyOnceFacts<'_> {
                 "the task's positions topic is missing or has a different topic ID",
                 "the task's position is unknown: the target is a different cluster, or the topic \
                  was deleted",
-                format!(
-                    "use brokers of the cluster that the task wrote to; {LOST_POSITIONS_REMEDY}"
-                ),
+                tidewire_shared::Remedy::from("use brokers of the cluster that the task wrote to")
+                    .or(lost_positions_remedy()),
             ),
             Ok(None) => {
                 Finding::pass("transactions work; the positions topic will be created at startup")

@@ -54,8 +54,13 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn begin(epoch: u64) -> Self {
         let policy = PinPolicy::Keyed(TopicChange::Stop);
-        let (startup, _) =
-            FencedStartup::begin(shard(), Epoch(epoch), PriorProgress::Nothing, policy);
+        let (startup, _) = FencedStartup::begin(
+            shard(),
+            Epoch(epoch),
+            PriorProgress::Nothing,
+            policy,
+            String::new(),
+        );
         Self { epoch, startup, current: false, next_step: NextStep::InitProducer }
     }
 

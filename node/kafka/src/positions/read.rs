@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::delivery::startup::LOST_POSITIONS_REMEDY;
+use tidewire_node_core::delivery::startup::lost_positions_remedy;
 use tidewire_node_core::facts::{TopicFacts, topic_ids_differ};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint};
@@ -264,7 +264,7 @@ fn object(partition: u32) -> String {
 }
 
 pub(super) fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
-    Fault::new(FaultKind::TargetHistory, object(partition), message).remedy(LOST_POSITIONS_REMEDY)
+    Fault::new(FaultKind::TargetHistory, object(partition), message).remedy(lost_positions_remedy())
 }
 
 fn positions_lost(partition: u32, PositionHint { serial, offset, .. }: &PositionHint) -> Fault {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_node_core::copy::facts::Operation;
 use tidewire_node_core::facts::TopicFacts;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::TOPIC;
 use crate::config::Settings;
@@ -66,7 +66,7 @@ fn describe_with_operations(
     let result = topics.inspect(&[TOPIC], timeout)?.pop().map_or(Ok(None), |(_, result)| result)?;
     let Some(topic) = result else { return Ok(None) };
     let (facts, config) = topic.configured?;
-    validate_config(&config)?;
+    validate_config(&config, topics.settings().brokers())?;
     Ok(Some((facts, topic.described.operations)))
 }
 
@@ -90,10 +90,11 @@ pub(crate) fn probe(topics: &Topics, timeout: Duration) -> Result<Option<TopicFa
             format!("topic {TOPIC}"),
             format!("the task's user is missing the {} ACL", operation.as_str()),
         )
-        .remedy(format!(
-            "kafka-acls.sh --add --allow-principal User:USER --operation Read --operation Write \
-             --operation Describe --operation DescribeConfigs --topic {TOPIC}"
-        ))),
+        .remedy(
+            topics
+                .settings()
+                .grant_remedy(&["Read", "Write", "Describe", "DescribeConfigs"], TOPIC),
+        )),
     }
 }
 
@@ -116,7 +117,7 @@ fn plan(partitions: u32, replicas: u32) -> NewTopic {
 
 /// Rejects a configuration that can lose records. Settings that the brokers do not report are
 /// accepted.
-fn validate_config(config: &Config) -> Result<(), Fault> {
+fn validate_config(config: &Config, brokers: &str) -> Result<(), Fault> {
     for (key, required, risk) in [
         ("cleanup.policy", "compact", "retention would delete positions"),
         ("unclean.leader.election.enable", "false", "committed positions could be lost"),
@@ -127,9 +128,12 @@ fn validate_config(config: &Config) -> Result<(), Fault> {
                 format!("topic {TOPIC}"),
                 format!("{key} is `{found}`: {risk}"),
             )
-            .remedy(format!(
-                "kafka-configs --alter --entity-type topics --entity-name {TOPIC} \
-                 --add-config {key}={required}"
+            .remedy(Remedy::run(
+                "correct the setting",
+                format!(
+                    "kafka-configs.sh --bootstrap-server {brokers} --alter --entity-type topics \
+                     --entity-name {TOPIC} --add-config {key}={required}"
+                ),
             )));
         }
     }
@@ -155,12 +159,13 @@ mod tests {
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into()
         };
-        assert!(validate_config(&config("compact", "false")).is_ok());
-        assert!(validate_config(&Config::new()).is_ok(), "old brokers report no settings");
+        let validate = |config: &Config| validate_config(config, "kafka1:9092");
+        assert!(validate(&config("compact", "false")).is_ok());
+        assert!(validate(&Config::new()).is_ok(), "old brokers report no settings");
         for bad in [config("compact,delete", "false"), config("compact", "true")] {
-            let fault = validate_config(&bad).expect_err("refused");
+            let fault = validate(&bad).expect_err("refused");
             assert_eq!(fault.kind, FaultKind::TargetState);
-            assert!(fault.remedy.contains("--add-config"), "{fault:?}");
+            assert!(fault.remedy.text().contains("--add-config"), "{fault:?}");
         }
     }
 }

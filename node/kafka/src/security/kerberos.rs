@@ -24,6 +24,8 @@ pub(super) fn properties(login: &Kerberos) -> Secrets {
 #[cfg(feature = "kerberos")]
 pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
     use tidewire_login::{Cache, Expiring};
+    use tidewire_shared::Remedy;
+    use tidewire_shared::remedy::shell_word;
 
     use crate::ffi::krb5;
 
@@ -40,10 +42,17 @@ pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
         (text(login.principal.clone())?, text(format!("FILE:{}", keytab.display()))?);
     TICKETS.get(cache.clone(), || match krb5::get_ticket(&principal, &keytab, &cache) {
         Ok(expires_at) => Ok(Expiring { value: (), expires_at }),
-        Err(error) if error.is_unreachable() => Err(Fault::new(FaultKind::TargetUnreachable, &object, error.text)
-            .remedy("restore the KDC, or correct the realm in the node's krb5.conf")),
-        Err(error) => Err(Fault::new(FaultKind::TargetLogin, &object, error.text)
-            .remedy(format!("compare the principal and its key version with `klist -k {}`, and check the node's krb5.conf and clock", login.keytab))),
+        Err(error) if error.is_unreachable() => {
+            Err(Fault::new(FaultKind::TargetUnreachable, &object, error.text)
+                .remedy("restore the KDC, or correct the realm in the node's krb5.conf"))
+        }
+        Err(error) => Err(Fault::new(FaultKind::TargetLogin, &object, error.text).remedy(
+            Remedy::run(
+                "compare the principal and its key version with the keytab",
+                format!("klist -k {}", shell_word(&login.keytab)),
+            )
+            .then("check the node's krb5.conf and clock"),
+        )),
     })?;
     Ok(cache)
 }

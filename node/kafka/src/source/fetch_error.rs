@@ -22,16 +22,15 @@ pub(crate) fn diagnose(
     (topic, partition, offset): (&str, i32, i64),
     error: &KafkaError,
 ) -> Fault {
-    let object = format!("topic {topic}, partition {partition}");
     match error.code {
         Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation => {
             let watermarks = client.watermarks(topic, partition, REQUEST_TIMEOUT).ok();
-            offset_error(offset, watermarks, error).fault_at(side, object)
+            offset_error(offset, watermarks, error).fetch_fault(side, topic, partition)
         }
         code if is_unknown(code) => missing_topic_error(client, side, topic, error),
         _ => {
             let text = format!("{} (at offset {offset})", error.text);
-            KafkaError { code: error.code, text }.fault_at(side, object)
+            KafkaError { code: error.code, text }.fetch_fault(side, topic, partition)
         }
     }
 }

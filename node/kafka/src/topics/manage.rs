@@ -25,7 +25,6 @@ pub type Outcomes<T> = Vec<(String, Result<T, Fault>)>;
 pub(super) struct Requirements {
     acl: &'static str,
     release: &'static str,
-    command: &'static str,
     /// The remedy for a policy violation.
     policy: &'static str,
     /// Whether a precheck is only validating the change.
@@ -41,28 +40,24 @@ impl Requirements {
 const CREATE: Requirements = Requirements {
     acl: "Create",
     release: "0.10.1",
-    command: "kafka-topics --create",
     policy: "create the topic manually with settings that the brokers' policy allows",
     validating: false,
 };
 const PARTITIONS: Requirements = Requirements {
     acl: "Alter",
     release: "1.0",
-    command: "kafka-topics --alter --partitions",
     policy: "add the partitions manually, within the limits of the brokers' policy",
     validating: false,
 };
 const CONFIGS: Requirements = Requirements {
     acl: "AlterConfigs",
     release: "0.11",
-    command: "kafka-configs --alter --entity-type topics",
     policy: "add the setting to syncConfigs.exclude, or change the brokers' policy",
     validating: false,
 };
 pub(super) const DELETE: Requirements = Requirements {
     acl: "Delete",
     release: "0.11",
-    command: "kafka-delete-records",
     policy: "records cannot be deleted from a compacted topic unless its cleanup.policy includes \
          delete: recreate the topic, or let the task append to it",
     validating: false,
@@ -128,7 +123,7 @@ impl Topics {
                 Err(error) => Err(self.admin_error(
                     CREATE.for_change(mode),
                     &error,
-                    Some(format!("topic {name}")),
+                    Some((&name, format!("topic {name}"))),
                 )),
             };
             (name, created)
@@ -290,31 +285,30 @@ impl Topics {
 
     fn to_outcomes(&self, requirements: Requirements, outcomes: Altered) -> Outcomes<()> {
         let results = outcomes.into_iter().map(|(name, outcome)| {
-            let object = format!("topic {name}");
-            (name, outcome.map_err(|error| self.admin_error(requirements, &error, Some(object))))
+            let subject = Some((name.as_str(), format!("topic {name}")));
+            let outcome = outcome.map_err(|error| self.admin_error(requirements, &error, subject));
+            (name, outcome)
         });
         results.collect()
     }
 
-    /// Converts an admin error and adds a remedy. Without an `object`, the whole request failed.
+    /// Converts an admin error and adds a remedy. `subject` has the topic and the error's object, unless
+    /// the whole request failed.
     pub(super) fn admin_error(
         &self,
         requirements: Requirements,
         error: &KafkaError,
-        object: Option<String>,
+        subject: Option<(&str, String)>,
     ) -> Fault {
         let side = self.settings.side();
-        let whole_request = object.is_none();
-        let object = &object.unwrap_or_else(|| format!("brokers {}", self.settings.brokers()));
-        let Requirements { acl, release, command, policy, validating } = requirements;
+        let whole_request = subject.is_none();
+        let (topic, object) =
+            &subject.unwrap_or_else(|| ("TOPIC", format!("brokers {}", self.settings.brokers())));
+        let Requirements { acl, release, policy, validating } = requirements;
         let fault = error.fault_at(side, object);
         match error.code {
-            Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                fault.remedy(format!(
-                    "grant the task's user {acl} on the topic, or make the change with \
-                     {command}"
-                ))
-            }
+            Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => fault
+                .remedy(self.settings.grant_remedy(&[acl], topic).or("make the change manually")),
             // A precheck would report the usual kind, `TargetDenied`, as a missing ACL.
             Code::PolicyViolation if validating => {
                 Fault { kind: side.state(), ..fault }.remedy(policy)
@@ -325,7 +319,7 @@ impl Topics {
                 object,
                 format!("brokers before {release} do not support this operation"),
             )
-            .remedy(format!("make the change manually with {command}")),
+            .remedy("make the change manually, with the tools of the brokers' release"),
             Code::InvalidReplicationFactor => {
                 fault.remedy("use a replication factor no greater than the number of brokers")
             }

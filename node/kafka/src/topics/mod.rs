@@ -122,6 +122,12 @@ impl Topics {
         Ok(Self { client, group_client, settings, leader_timeout: offsets::LEADER_TIMEOUT })
     }
 
+    /// Returns the settings of the cluster.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
     /// Returns the lowest release among the brokers contacted so far.
     pub(crate) fn release(&self) -> Option<Release> {
         self.client.release()

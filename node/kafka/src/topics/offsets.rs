@@ -179,7 +179,7 @@ impl Topics {
             .map_err(|error| self.fault(&error))?;
         let side = self.settings.side();
         let offsets =
-            self.in_order(partitions, results, |error, object| match is_unknown(error.code) {
+            self.in_order(partitions, results, |error, _, object| match is_unknown(error.code) {
                 true => metadata_not_propagated(side, object),
                 false => error.fault_at(side, object),
             });
@@ -202,12 +202,11 @@ impl Topics {
             return Ok(Vec::new());
         }
         let requested = partition_list(below)?;
-        let results = self
-            .client
-            .delete_records(&requested, timeout)
-            .map_err(|error| self.admin_error(DELETE, &error, Some("records".to_owned())))?;
-        Ok(self.in_order(below, results, |error, object| {
-            self.admin_error(DELETE, error, Some(object))
+        let results = self.client.delete_records(&requested, timeout).map_err(|error| {
+            self.admin_error(DELETE, &error, Some(("TOPIC", "records".to_owned())))
+        })?;
+        Ok(self.in_order(below, results, |error, topic, object| {
+            self.admin_error(DELETE, error, Some((topic, object)))
         }))
     }
 
@@ -216,7 +215,7 @@ impl Topics {
         &self,
         requested: &[(&str, u32, i64)],
         results: Vec<(String, i32, Result<i64, KafkaError>)>,
-        fault: impl Fn(&KafkaError, String) -> Fault,
+        fault: impl Fn(&KafkaError, &str, String) -> Fault,
     ) -> Vec<Result<i64, Fault>> {
         let results: BTreeMap<_, _> = results
             .iter()
@@ -225,7 +224,7 @@ impl Topics {
         let ordered = requested.iter().map(|&(topic, partition, _)| {
             match results.get(&(topic, partition.into())) {
                 Some(Ok(offset)) => Ok(*offset),
-                Some(Err(error)) => Err(fault(error, object(topic, partition))),
+                Some(Err(error)) => Err(fault(error, topic, object(topic, partition))),
                 None => Err(self.missing_result(object(topic, partition))),
             }
         });

@@ -190,7 +190,7 @@ fn check_topic_mismatches(plain: &KafkaTask, target: &Kafka) {
     let sync_configs = SyncConfigs { enabled: false, ..SyncConfigs::default() };
     let item = named(&items(&KafkaTask { sync_configs, ..plain.clone() }), "message_size");
     assert_eq!((item.result, item.overridable), (Fail, true), "{item:?}");
-    assert!(item.remedy.contains("--entity-name dr.clicks_a"), "{item:?}");
+    assert!(item.remedy.text().contains("--entity-name dr.clicks_a"), "{item:?}");
 }
 
 /// Checks replication loops: one cluster under two addresses, and a second task in the reverse
@@ -241,7 +241,7 @@ fn reports_missing_acls_with_grant_commands() {
     assert_eq!((item.result, item.found.as_str()), (Fail, "not authorized to read orders"));
     let command = "--add --allow-principal User:carrier --operation Read --operation Describe \
                    --operation DescribeConfigs --topic orders";
-    assert!(item.remedy.contains(command), "{item:?}");
+    assert!(item.remedy.text().contains(command), "{item:?}");
     assert_eq!(named(&all, "topics_match").result, Fail);
     assert_eq!(named(&all, "target_transactions").result, Fail, "{all:?}");
 
@@ -261,7 +261,7 @@ fn reports_missing_acls_with_grant_commands() {
     let acl_item = || named(&items(&task), "topic_rights");
     let item = acl_item();
     assert_eq!(item.result, Fail, "{item:?}");
-    assert!(item.remedy.contains("--operation Describe --topic orders"), "{item:?}");
+    assert!(item.remedy.text().contains("--operation Describe --topic orders"), "{item:?}");
     let grant_target = |what| target.kafka.allow(&principal, what, "orders").expect("allowed");
     grant_target("DESCRIBE");
     wait_until("the precheck to notice", || {
@@ -288,7 +288,7 @@ fn check_positions_acls(task: &KafkaTask, target: &SecuredKafka, principal: &str
     let grant = |what| target.kafka.allow(principal, what, positions::TOPIC).expect("allowed");
     grant("DESCRIBE");
     wait_until("the precheck to notice", || {
-        fault().remedy.contains("grant the task's user Create")
+        fault().remedy.text().contains("grant the task's user Create")
     });
     target
         .kafka
@@ -314,7 +314,7 @@ fn distinguishes_connection_and_authentication_failures() {
     let all = items(&task);
     let names: Vec<_> = all.iter().map(|it| (it.name.as_str(), it.result)).collect();
     assert_eq!(names, [("source_connect", Fail), ("target_connect", Pass), ("target_auth", Fail)]);
-    assert!(named(&all, "source_connect").remedy.contains("source.brokers"), "{all:?}");
+    assert!(named(&all, "source_connect").remedy.text().contains("source.brokers"), "{all:?}");
     assert!(!format!("{all:?}").contains("wrong"), "{all:?}");
 
     // Swap the source and target.
@@ -323,7 +323,7 @@ fn distinguishes_connection_and_authentication_failures() {
     let all = items(&task);
     let names: Vec<_> = all.iter().map(|it| (it.name.as_str(), it.result)).collect();
     assert_eq!(names, [("source_connect", Pass), ("source_auth", Fail), ("target_connect", Fail)]);
-    assert!(named(&all, "target_connect").remedy.contains("target.brokers"), "{all:?}");
+    assert!(named(&all, "target_connect").remedy.text().contains("target.brokers"), "{all:?}");
     task.source.security = login(PASSWORD);
     assert_eq!(named(&items(&task), "source_auth").result, Pass);
 }

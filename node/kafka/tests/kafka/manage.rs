@@ -66,7 +66,7 @@ fn creates_matching_topic_and_alters_it() {
         target.add_partitions(&[(copy.name.as_str(), 2)], REQUEST_TIMEOUT).expect("request");
     let fault = fault[0].1.clone().expect_err("fewer");
     assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
-    assert!(fault.remedy.contains("increased"), "{fault:?}");
+    assert!(fault.remedy.text().contains("increased"), "{fault:?}");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn rejected_requests_report_the_reason() {
     let results = target.create(&plans, REQUEST_TIMEOUT).expect("request");
     let fault = results[0].1.clone().expect_err("replicas");
     assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
-    assert!(fault.remedy.contains("brokers"), "{fault:?}");
+    assert!(fault.remedy.text().contains("brokers"), "{fault:?}");
     let fault = results[1].1.clone().expect_err("policy");
     assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
     assert!(fault.message.contains("cleanup.policy"), "{fault:?}");
@@ -120,7 +120,7 @@ fn rejected_requests_report_the_reason() {
         target.delete_records(&[(compacted.as_str(), 0, -1)], REQUEST_TIMEOUT).expect("request");
     let fault = kept[0].clone().expect_err("compacted");
     assert_eq!(fault.kind, FaultKind::TargetDenied, "{fault:?}");
-    assert!(fault.remedy.contains("compacted"), "{fault:?}");
+    assert!(fault.remedy.text().contains("compacted"), "{fault:?}");
 }
 
 #[test]

@@ -142,7 +142,7 @@ fn detects_recreated_positions_topic() {
     set_config(&kafka, TOPIC, "cleanup.policy", Some("compact,delete"));
     let fault = Positions::ensure(&settings, 4, REQUEST_TIMEOUT).expect_err("policy");
     assert_eq!(fault.kind, FaultKind::TargetState);
-    assert!(fault.remedy.contains("cleanup.policy=compact"), "{fault:?}");
+    assert!(fault.remedy.text().contains("cleanup.policy=compact"), "{fault:?}");
 }
 
 /// Creates the positions topic and a producer.

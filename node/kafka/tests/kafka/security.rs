@@ -129,7 +129,7 @@ fn sasl_and_tls_accept_only_valid_credentials() {
         let fault = expect_rejection(&settings(plain.clone(), sasl(mechanism, "wrong")));
         assert_eq!(fault.kind, FaultKind::TargetLogin, "{fault:?}");
         assert!(fault.message.contains(&plain), "{fault:?}");
-        assert!(fault.remedy.contains("password"), "{fault:?}");
+        assert!(fault.remedy.text().contains("password"), "{fault:?}");
     }
     let good = sasl(SaslMechanism::ScramSha256, PASSWORD);
     let by_name = format!("localhost:{}", secured.sasl_ssl);
@@ -178,7 +178,7 @@ fn check_auth_precheck(secured: &SecuredKafka, topic: &str) {
     let wrong_password = sasl(SaslMechanism::ScramSha512, "wrong");
     let item = only_finding(&task(secured.sasl_plaintext, wrong_password), "target_auth");
     assert_eq!(item.result, CheckResult::Fail);
-    assert!(item.remedy.contains("password") && !item.overridable, "{item:?}");
+    assert!(item.remedy.text().contains("password") && !item.overridable, "{item:?}");
     let plain = sasl(SaslMechanism::Plain, PASSWORD);
     let item = only_finding(&task(secured.sasl_plaintext, plain.clone()), "target_auth");
     let found = format!("user {USER}, PLAIN without TLS");
@@ -196,6 +196,6 @@ fn check_protocol_mismatch(secured: &SecuredKafka) {
         let topics = Topics::new(&settings(broker, security)).expect("topics");
         let fault = topics.count_brokers(Duration::from_secs(3)).expect_err("no answer");
         assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
-        assert!(fault.remedy.contains("target.security.protocol"), "{fault:?}");
+        assert!(fault.remedy.text().contains("target.security.protocol"), "{fault:?}");
     }
 }

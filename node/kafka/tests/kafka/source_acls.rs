@@ -45,7 +45,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
         .assign(&[from("hidden", 0, 0)], REQUEST_TIMEOUT)
         .expect_err("may not be described");
     assert_eq!(fault.kind, FaultKind::SourceDenied, "{fault:?}");
-    assert!(fault.object.contains("hidden") && fault.remedy.contains("Read"), "{fault:?}");
+    assert!(fault.object.contains("hidden") && fault.remedy.text().contains("Read"), "{fault:?}");
 
     // With Describe but not Read, the first fetch fails.
     let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
@@ -55,7 +55,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
         next.inspect(|fetched| assert!(fetched.is_none(), "{fetched:?}")).err()
     });
     assert_eq!(fault.kind, FaultKind::SourceDenied, "{fault:?}");
-    assert!(fault.object.contains("mine") && fault.remedy.contains("Read"), "{fault:?}");
+    assert!(fault.object.contains("mine") && fault.remedy.text().contains("Read"), "{fault:?}");
 
     allow(kafka, &principal, "READ", "mine");
     let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
@@ -76,10 +76,10 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     let configs = topics.config_overrides(&["mine"], REQUEST_TIMEOUT).expect("request");
     let fault = configs[0].1.clone().expect_err("configs");
     assert_eq!(fault.kind, FaultKind::SourceDenied);
-    assert!(fault.remedy.contains("DescribeConfigs"), "{fault:?}");
+    assert!(fault.remedy.text().contains("DescribeConfigs"), "{fault:?}");
     let fault =
         topics.delete_records(&[("mine", 0, 1)], REQUEST_TIMEOUT).expect("request").remove(0);
-    assert!(fault.expect_err("records").remedy.contains("Delete"));
+    assert!(fault.expect_err("records").remedy.text().contains("Delete"));
     let new = NewTopic {
         name: "new".to_owned(),
         partitions: 1,
@@ -88,14 +88,14 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     };
     let fault =
         topics.create(&[new], REQUEST_TIMEOUT).expect("request").remove(0).1.expect_err("topic");
-    assert!(fault.remedy.contains("Create"), "{fault:?}");
+    assert!(fault.remedy.text().contains("Create"), "{fault:?}");
     let fault =
         topics.add_partitions(&[("mine", 2)], REQUEST_TIMEOUT).expect("request").remove(0).1;
-    assert!(fault.expect_err("partitions").remedy.contains("Alter"));
+    assert!(fault.expect_err("partitions").remedy.text().contains("Alter"));
     let changes = BTreeMap::from([("retention.ms".to_owned(), None)]);
     let fault =
         topics.alter_configs(&[("mine", changes)], REQUEST_TIMEOUT).expect("request").remove(0).1;
-    assert!(fault.expect_err("configs").remedy.contains("AlterConfigs"));
+    assert!(fault.expect_err("configs").remedy.text().contains("AlterConfigs"));
 }
 
 #[test]
@@ -104,5 +104,5 @@ fn wrong_password_is_login_error() {
         Consumer::open(&source(secured_broker(), "no"), fast_limits()).expect("consumer");
     let fault = consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT / 4).expect_err("refused");
     assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault:?}");
-    assert!(fault.remedy.contains("source"), "{fault:?}");
+    assert!(fault.remedy.text().contains("source"), "{fault:?}");
 }

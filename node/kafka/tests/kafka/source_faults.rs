@@ -36,7 +36,7 @@ fn deleted_offset_error_includes_available_range() {
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
     assert_eq!(fault.object, format!("topic {topic}, partition 0"));
     assert_eq!(fault.message, "offset 2 has been deleted: the partition holds offsets 4 to 10");
-    assert!(fault.remedy.contains("gap"), "{fault:?}");
+    assert!(fault.remedy.text().contains("gap"), "{fault:?}");
     // Later polls return the same error.
     assert_eq!(consumer.next(Duration::ZERO).expect_err("ended"), fault);
     assert_eq!(fetch_to_end(&mut fetcher_at(kafka, from(&topic, 0, 2))), Err(fault));
@@ -213,7 +213,7 @@ fn closed_port_is_unreachable() {
         .assign(&[from("any", 0, 0)], Duration::from_millis(1500))
         .expect_err("unreachable");
     assert_eq!(fault.kind, FaultKind::SourceUnreachable, "{fault:?}");
-    assert!(fault.remedy.contains("source.brokers"), "{fault:?}");
+    assert!(fault.remedy.text().contains("source.brokers"), "{fault:?}");
 }
 
 #[test]

@@ -126,7 +126,10 @@ fn missing_acls_are_reported_per_topic() {
     let task = task(&kafka, &unwritable);
     let item = only_finding(&task, "topic_rights");
     assert_eq!(item.result, CheckResult::Fail);
-    assert!(item.found.contains(&unwritable) && item.remedy.contains("kafka-acls"), "{item:?}");
+    assert!(
+        item.found.contains(&unwritable) && item.remedy.text().contains("kafka-acls"),
+        "{item:?}"
+    );
     allow_only(&unwritable, &[]);
     assert_eq!(non_passing(&task), [], "after it was granted");
     allow_only(&unwritable, &["Describe", "DescribeConfigs"]);
@@ -143,7 +146,10 @@ fn missing_acls_are_reported_per_topic() {
     assert!(matches!(topics.as_slice(), [Ok(Some(_)), Ok(Some(_)), Err(_), Err(_)]), "{topics:?}");
     let fault = |index: usize| topics.get(index).and_then(|answer| answer.as_ref().err());
     assert!(fault(2).is_some_and(|fault| fault.object.contains(&hidden)), "{topics:?}");
-    assert!(fault(3).is_some_and(|fault| fault.remedy.contains("DescribeConfigs")), "{topics:?}");
+    assert!(
+        fault(3).is_some_and(|fault| fault.remedy.text().contains("DescribeConfigs")),
+        "{topics:?}"
+    );
 
     let mut producer = producer(&settings, &unique_name("id"));
     let handle = producer.topic(&unwritable);

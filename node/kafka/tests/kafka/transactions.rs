@@ -164,7 +164,7 @@ fn a_record_that_is_too_large_names_its_topic_and_size() {
         assert_eq!(fault.kind, FaultKind::Encode);
         assert!(fault.object.contains(&topic) && fault.message.contains("9000"), "{fault}");
         assert!(fault.message.contains("a batch"), "the limit applies to the whole batch: {fault}");
-        assert!(fault.remedy.contains("max.message.bytes"), "{}", fault.remedy);
+        assert!(fault.remedy.text().contains("max.message.bytes"), "{}", fault.remedy);
         assert!(values(kafka, &topic).is_empty());
     }
 }

@@ -139,6 +139,7 @@ impl CopyWriter {
         let slot = &mut self.slots[record.slot];
         let decision = self.checks.admission.check(slot, record, self.batch_ms)?;
         if let Decision::Block(fault) = decision {
+            self.checks.admission.stop_at(slot, &fault);
             self.stopped_by = Some(fault);
             return Ok(());
         }
@@ -153,6 +154,7 @@ impl CopyWriter {
                 slot.recorder.skip(record.offset);
                 self.progress.accept(record.slot, offsets.end, record.leader_epoch)?;
             } else {
+                self.checks.admission.stop_at(slot, &fault);
                 self.stopped_by = Some(fault);
             }
             return Ok(());

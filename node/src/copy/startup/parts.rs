@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
 
 use tidewire_batch::Fetcher;
 use tidewire_kafka::topics::{Config, Topics};
@@ -32,7 +31,6 @@ use crate::copy::pipeline::CopyParts;
 use crate::copy::read::{Reader, Source};
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
-use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::DeliveryThread;

@@ -11,8 +11,8 @@ use tidewire_node_core::delivery::startup::{Fact, PinPolicy, PositionEntry, inhe
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{
-    ClusterId, CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, NodeName, RewindOffset,
-    ShardId,
+    ClusterId, CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, NodeName, Remedy,
+    RewindOffset, ShardId,
 };
 
 use super::{KafkaStartup, bounds, layout};
@@ -109,7 +109,8 @@ impl KafkaStartup<'_> {
         let Fact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
         };
-        let topics = inherit_pins(Vec::new(), &pins, PinPolicy::Mirrored)?;
+        let brokers = self.task.target.brokers.join(",");
+        let topics = inherit_pins(Vec::new(), &pins, PinPolicy::Mirrored, &brokers)?;
         Ok(Some(PositionEntry { serial: 0, epoch, claim: true, position, topics }))
     }
 }
@@ -124,10 +125,10 @@ fn not_started(task: &KafkaTask, shard: &ShardId) -> Fault {
         object,
         "has not started yet, so it has no position to rewind",
     )
-    .remedy(format!(
-        "run `tidewire task resume {name}`, wait until all shards have started, then pause \
-             and rewind the task; or specify partitions, such as orders/0=earliest"
-    ))
+    .remedy(Remedy::from("specify partitions, such as orders/0=earliest").or(Remedy::run(
+        "resume the task until all shards have started, then pause and rewind it",
+        format!("tidewire task resume {name}"),
+    )))
 }
 
 /// Fetches the source's cluster ID and the offsets of every partition to be moved.
@@ -156,10 +157,8 @@ fn facts(
 ) -> Result<Vec<PartitionMove>, Fault> {
     if let Some(missing) = moves.iter().find(|requested| !existing.contains_key(&requested.topic)) {
         let object = format!("source topic {}", missing.topic);
-        return Err(Fault::new(FaultKind::SourceHistory, object, "no longer exists").remedy(
-            "to continue with the other topics, exclude it in the task document and run \
-             `tidewire task apply`",
-        ));
+        return Err(Fault::new(FaultKind::SourceHistory, object, "no longer exists")
+            .remedy(Remedy::apply("to continue with the other topics, exclude it")));
     }
     let topic_of = |it: &PartitionMove| {
         existing.get(&it.topic).filter(|topic| it.partition < topic.partitions)

@@ -2,6 +2,7 @@
 
 use tidewire_node_core::copy::verify::Outcome;
 use tidewire_proto::verify::v1 as pb;
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Delivery, ExistingData, KafkaTask};
 
 /// A finished comparison, with the circumstances that limit what it proves.
@@ -47,39 +48,43 @@ impl Evidence {
     }
 
     /// Returns why the counts prove nothing, with a remedy.
-    fn doubt(&self, task: &KafkaTask) -> Option<(&'static str, &'static str)> {
+    fn doubt(&self, task: &KafkaTask) -> Option<(&'static str, Remedy)> {
         let Outcome { matched, missing, extra, different, .. } = self.outcome;
         Some(if self.is_held_back && missing > 0 && extra + different == 0 {
             (
                 "an open transaction hides the end of the target partition",
-                "verify again once it has ended",
+                "verify again once it has ended".into(),
             )
         } else if task.delivery == Delivery::AtLeastOnce && extra > 0 && missing + different == 0 {
             (
                 "the extra records may be duplicates, which at_least_once allows",
-                "use delivery: exactly_once",
+                "use delivery: exactly_once".into(),
             )
         } else if self.outcome.first_difference.is_some() {
             return None;
         } else if self.outcome.deleted_early > 0 && !self.is_full {
             (
                 "the target's first records were deleted, which its retention does not explain",
-                "find out who deleted them; to copy them again, rewind the topic",
+                "find out who deleted them; to copy them again, rewind the topic".into(),
             )
         } else if self.outcome.is_incomplete {
             (
                 "only one side has compacted a large number of keys",
-                "verify again once both are compacted",
+                "verify again once both are compacted".into(),
             )
         } else if matched == 0 && (self.has_backlog || self.outcome.allowed_in_source > 0) {
             (
                 "the target has none of the source's records",
-                "verify again after records have been copied",
+                "verify again after records have been copied".into(),
             )
         } else if self.outcome.has_distinct_starts && task.existing_data != ExistingData::Append {
             (
                 "each side begins with records that the other is missing, which retention does not explain",
-                "check `tidewire task history` for a rewind, and the target for other producers",
+                Remedy::run(
+                    "check the task's history for a rewind",
+                    format!("tidewire task history {}", task.name),
+                )
+                .then("check the target for other producers"),
             )
         } else {
             return None;
@@ -87,8 +92,12 @@ impl Evidence {
     }
 }
 
-pub(super) fn inconclusive(subject: pb::Comparison, message: &str, remedy: &str) -> pb::Comparison {
-    let reasons =
-        vec![pb::InconclusiveReason { message: message.to_owned(), remedy: remedy.to_owned() }];
+pub(super) fn inconclusive(
+    subject: pb::Comparison,
+    message: &str,
+    remedy: impl Into<Remedy>,
+) -> pb::Comparison {
+    let remedy = remedy.into().text().to_owned();
+    let reasons = vec![pb::InconclusiveReason { message: message.to_owned(), remedy }];
     pb::Comparison { verdict: pb::Verdict::Inconclusive.into(), reasons, ..subject }
 }

@@ -41,7 +41,7 @@ fn recreated_topic_receives_backlog_once_accepted() {
     let mut task = CdcTask::start("made-again");
     deliver(&mut task, 1..=5);
     kafka().delete_topic("made-again").unwrap();
-    let (topic, remedy) = ("topic made-again", "onTopicChange: accept;");
+    let (topic, remedy) = ("topic made-again", "onTopicChange: accept,");
     task.wait_for_error("Failed", &["TargetState", topic, "does not exist any more", remedy]);
     task.insert(6..=9);
     kafka().create_topic("made-again", 1, &[]).unwrap();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Finding;
 use crate::copy::facts::{Operation, TopicSettings};
@@ -98,7 +98,7 @@ pub fn acl_findings(
             format!("principal {}", principal.escape_debug()),
             message,
         )
-        .remedy(format!("run `{}`", Vec::from_iter(commands).join("; ")));
+        .remedy(Remedy::from("grant them on the target").commands(commands));
         Finding { name: format!("acls:{principal}"), fault, records: None }
     };
     commands.into_iter().map(finding).collect()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{Fault, FaultKind, RetryClass};
+use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
 use super::Finding;
 use crate::copy::offset_map::{Count, Losses, Precision};
@@ -18,6 +18,9 @@ const STREAMS_SUFFIXES: [&str; 4] = [
     "-subscription-registration-topic",
     "-subscription-response-topic",
 ];
+
+/// Bounds the size of a remedy. The next cutover lists the partitions that remain.
+const RESETS_MAX: usize = 20;
 
 /// The circumstances under which groups are checked.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ impl GroupChecks<'_> {
                     "unreadable",
                     group,
                     message,
-                    "grant the task's user Describe on the group in both clusters".to_owned(),
+                    "grant the task's user Describe on the group in both clusters",
                 )
             })];
         }
@@ -85,17 +88,24 @@ impl GroupChecks<'_> {
         } else if group.partitions.is_empty() && group.other_topics.is_empty() {
             (
                 "is a share group, or a streams group without offsets, so its progress cannot be read or moved",
-                "if it reads these topics, let it finish them on the source, and set its start on the target",
+                "if it reads these topics, let it finish them on the source, and set its start on the target".into(),
             )
         } else if self.has_unread.contains(group.name.as_str()) {
             (
                 "is a streams group with unread records, and whether it has stopped cannot be determined",
-                "let it read to the end, or check with `kafka-streams-groups.sh` that it has no members",
+                Remedy::from("let it read to the end").or(Remedy::run(
+                    "check that it has no members",
+                    format!(
+                        "kafka-streams-groups.sh --bootstrap-server {} --describe --members --group {}",
+                        self.task.source.brokers.join(","),
+                        shell_word(&group.name)
+                    ),
+                )),
             )
         } else {
             return None;
         };
-        Some(finding("unsupported", group, message.to_owned(), remedy.to_owned()))
+        Some(finding("unsupported", group, message.to_owned(), remedy))
     }
 
     fn orphaned(&self, group: &Group) -> Option<Finding> {
@@ -107,9 +117,9 @@ impl GroupChecks<'_> {
         let message = format!(
             "no longer has offsets on the source in {partitions}, but still has their translations on the target"
         );
-        let remedy = format!(
-            "if it should start by auto.offset.reset, delete those as in `{}`",
-            self.command(group, "--delete-offsets", &at.0)
+        let remedy = Remedy::run(
+            "if it should start by auto.offset.reset, delete those in each topic",
+            self.command(group, "--delete-offsets", &at.0),
         );
         Some(finding("orphaned", group, message, remedy))
     }
@@ -132,7 +142,7 @@ impl GroupChecks<'_> {
         );
         let remedy = "add these topics to the task; Kafka Streams needs its internal topics under the same names";
         (group.is_synchronized && !topics.is_empty())
-            .then(|| finding("uncopied", group, message, remedy.to_owned()))
+            .then(|| finding("uncopied", group, message, remedy))
     }
 
     /// Whether a topic is internal to the application `group`, and not to one with a longer name.
@@ -162,11 +172,10 @@ impl GroupChecks<'_> {
         let message = format!(
             "would skip {count} that this task did not write, in the copies of {partitions}"
         );
-        let remedy = format!(
-            "to read those, and the later copies again, run `{}` and add --accept {}",
-            listed(&Vec::from_iter(resets), "; "),
-            shell_word(&format!("moved:{}", group.name))
-        );
+        let accept = shell_word(&format!("moved:{}", group.name));
+        let remedy = Remedy::from("to read those, and the later copies again, reset its offsets")
+            .commands(resets.take(RESETS_MAX))
+            .then(format!("cut over again with --accept {accept}"));
         Some(Finding { records: Some(count.records), ..finding("skipped", group, message, remedy) })
     }
 
@@ -178,9 +187,9 @@ impl GroupChecks<'_> {
         let message = format!(
             "has offsets of its own in the copies of {partitions}, which are not known to continue those on the source"
         );
-        let remedy = format!(
-            "unless you want it to start there, delete them as in `{}`",
-            self.command(group, "--delete-offsets", &at.0)
+        let remedy = Remedy::run(
+            "unless you want it to start there, delete them in each topic",
+            self.command(group, "--delete-offsets", &at.0),
         );
         Some(finding("moved", group, message, remedy))
     }
@@ -208,13 +217,15 @@ fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     let message = format!(
         "would miss {count} in {partitions}, which it has not read and the target does not have"
     );
-    let remedy = format!(
-        "let it read them on the source, or copy them: pause the task, rewind each partition as in `tidewire task \
-         rewind <task> --to {}/{}={} --yes`, and resume it, which copies the later records twice",
-        at.0,
-        at.1,
-        first.source.as_ref()?.offset
-    );
+    let (topic, partition) = at;
+    let offset = first.source.as_ref()?.offset;
+    let remedy = Remedy::from("let it read them on the source")
+        .or("copy them by rewinding each partition, which copies the later records twice")
+        .commands([
+            "tidewire task pause <task>".to_owned(),
+            format!("tidewire task rewind <task> --to {topic}/{partition}={offset} --yes"),
+            "tidewire task resume <task>".to_owned(),
+        ]);
     Some(Finding { records: Some(count.records), ..finding("missed", group, message, remedy) })
 }
 
@@ -226,7 +237,7 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
         "may read records again in {partitions}: they were copied twice, or the offset map and the records do not \
          determine its offset"
     );
-    Some(finding("inexact", group, message, "let it read to the end on the source".to_owned()))
+    Some(finding("inexact", group, message, "let it read to the end on the source"))
 }
 
 fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
@@ -234,7 +245,7 @@ fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     let message = format!(
         "reads {partitions}, but is not in syncGroups, so auto.offset.reset decides where it starts"
     );
-    Some(finding("not_synchronized", group, message, "add it to syncGroups".to_owned()))
+    Some(finding("not_synchronized", group, message, "add it to syncGroups"))
 }
 
 /// Reports a group that has committed on the source since its topics were cut over.
@@ -248,10 +259,12 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     let message = format!(
         "has committed on the source in {partitions} since its offsets were last translated"
     );
-    let remedy = format!(
-        "stop it on both clusters, run `tidewire task resume <task> --topic {}` for each topic, and cut over again",
-        at.0
-    );
+    let remedy = Remedy::from("stop it on both clusters")
+        .then(Remedy::run(
+            "resume each topic",
+            format!("tidewire task resume <task> --topic {}", at.0),
+        ))
+        .then("cut over again");
     Some(finding("late_commit", group, message, remedy))
 }
 
@@ -274,7 +287,7 @@ fn total(
     Some((sum, select(offsets, |it| count(it).records > 0)?))
 }
 
-fn finding(kind: &str, group: &Group, message: String, remedy: String) -> Finding {
+fn finding(kind: &str, group: &Group, message: String, remedy: impl Into<Remedy>) -> Finding {
     let object = format!("consumer group {}", group.name.escape_debug());
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
     Finding { name: format!("{kind}:{}", group.name), fault, records: None }

@@ -1,19 +1,28 @@
 //! Detects position records that the coordinators know of but that are missing from the positions
 //! topic.
 
-use tidewire_shared::{Fault, FaultKind, ShardId};
+use tidewire_shared::{Fault, FaultKind, Remedy, ShardId};
 
 use super::PriorProgress;
 use super::entry::PositionEntry;
 
-/// The remedy for lost position records. A CDC task's slot is still at the last confirmed position,
-/// but deleting the task would drop it.
-pub const LOST_POSITIONS_REMEDY: &str = "restore the topic with its original topic ID if possible. Otherwise, for a PostgreSQL \
-     source, run `tidewire task terminate <task>`, which keeps the slot and prints its name, then \
-     create a new task with slot and publication set to {mode: existing, name: …}; this loses \
-     nothing but may repeat the last changes. For a Kafka source, delete the task and create it \
-     again; start sets where it begins, and existingData controls what happens to records \
-     already in the target";
+/// Returns the remedy for lost position records. A CDC task's slot is still at the last confirmed
+/// position, but deleting the task would drop it.
+#[must_use]
+pub fn lost_positions_remedy() -> Remedy {
+    Remedy::from("restore the topic with its original topic ID if possible")
+        .or(Remedy::run(
+            "for a PostgreSQL source, terminate the task, which keeps the slot and prints its name",
+            "tidewire task terminate <task>",
+        ))
+        .or(Remedy::run("for a Kafka source, delete the task", "tidewire task delete <task>"))
+        .then(Remedy::apply(
+            "unless you restored the topic, create a new task. For PostgreSQL, set slot and \
+             publication to {mode: existing, name: …}, which loses nothing but may repeat the last \
+             changes. For Kafka, set start to where it begins and existingData to what happens to \
+             records already in the target",
+        ))
+}
 
 /// Returns an error if the positions topic is behind the progress that the coordinators recorded
 /// for the shard.
@@ -46,6 +55,6 @@ pub fn missing_record<P>(
                 "the positions topic {lost}: the topic was truncated, or deleted and recreated"
             ),
         )
-        .remedy(LOST_POSITIONS_REMEDY),
+        .remedy(lost_positions_remedy()),
     )
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tidewire_shared::spec::TopicChange;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::facts::{TopicFacts, topic_ids_differ};
 
@@ -84,7 +84,7 @@ impl TopicDifference {
 
     /// Builds the error for a change that is not tolerated.
     #[must_use]
-    pub fn fault(self, topic: &str, policy: PinPolicy) -> Fault {
+    pub fn fault(self, topic: &str, policy: PinPolicy, brokers: &str) -> Fault {
         let (reason, setting) = match (policy, self) {
             (PinPolicy::Keyed(_), Self::Grew { .. }) => {
                 ("keys would move to other partitions and lose their order", "accept_growth")
@@ -92,10 +92,15 @@ impl TopicDifference {
             (_, Self::Recreated) => ("the old topic's records are lost", "accept"),
             _ => ("the topic was recreated, and the old topic's records are lost", "accept"),
         };
-        let accept = format!(
-            "to continue with the current topic {topic}, set target.onTopicChange: {setting}"
-        );
-        fault(topic, &self.to_string()).remedy(policy.remedy(reason, &accept))
+        let remedy = match policy {
+            PinPolicy::Keyed(_) => Remedy::apply(format!(
+                "{reason}. {SLOT_RETAINS}: to continue with the current topic {topic}, set \
+                 target.onTopicChange: {setting}"
+            ))
+            .or(Remedy::apply(USE_ANOTHER_TOPIC)),
+            PinPolicy::Mirrored => copy_again(reason, topic, brokers),
+        };
+        fault(topic, &self.to_string()).remedy(remedy)
     }
 }
 
@@ -113,51 +118,60 @@ impl fmt::Display for TopicDifference {
 }
 
 impl PinPolicy {
-    /// Builds the remedy for a changed topic. `accept` explains how to keep using the topic.
-    /// Undelivered data is still in the slot or the source topic, and no remedy may discard it.
-    fn remedy(self, reason: &str, accept: &str) -> String {
-        match self {
-            Self::Keyed(_) => format!(
-                "{reason}. The slot retains undelivered changes: {accept}; or map the tables to \
-                 another topic in `objects`. Apply either with `tidewire task apply -f FILE`"
-            ),
-            Self::Mirrored => format!(
-                "{reason}. To copy the topic again, delete the target topic if it exists (it may \
-                 contain a partial copy) and run `tidewire task rewind <task> --to TOPIC=earliest \
-                 --yes`, where TOPIC is the source topic; to continue with only the \
-                 other topics, exclude TOPIC with `tidewire task apply -f FILE`"
-            ),
-        }
-    }
-
-    /// Builds the error for a pinned topic that no longer exists.
+    /// Builds the error for a pinned topic that no longer exists. `partitions` is its pinned count.
     #[must_use]
-    pub fn deleted_error(self, topic: &str) -> Fault {
-        let create = format!("kafka-topics.sh --create --topic {topic} --partitions N");
+    pub fn deleted_error(self, topic: &str, partitions: Option<u32>, brokers: &str) -> Fault {
+        let reason = "the topic's records are lost";
+        let create = create_command(topic, partitions, brokers);
         let remedy = match self {
-            Self::Keyed(TopicChange::Accept) => format!(
-                "{create}; target.onTopicChange allows the \
-                 task to continue in the new topic, but the old topic's records are lost"
+            Self::Keyed(TopicChange::Accept) => Remedy::run(
+                format!("{reason}. Recreate the topic, which target.onTopicChange allows"),
+                create,
             ),
-            Self::Keyed(_) | Self::Mirrored => {
-                let reason = "the topic's records are lost, and the task does not automatically continue \
-                     in a recreated topic";
-                let accept = format!(
-                    "to continue in a recreated topic, run {create} and set \
-                     target.onTopicChange: accept"
-                );
-                self.remedy(reason, &accept)
+            Self::Keyed(_) => {
+                Remedy::run(format!("{reason}. {SLOT_RETAINS}: recreate the topic"), create)
+                    .or(Remedy::apply(USE_ANOTHER_TOPIC))
+                    .then(Remedy::apply(
+                        "if you recreated the topic, set target.onTopicChange: accept",
+                    ))
             }
+            Self::Mirrored => copy_again(reason, topic, brokers),
         };
         let message = "does not exist any more: it was deleted along with its records";
         fault(topic, message).remedy(remedy)
     }
 }
 
+// Undelivered data is still in the slot or the source topic, and no remedy may discard it.
+const SLOT_RETAINS: &str = "The slot retains undelivered changes";
+const USE_ANOTHER_TOPIC: &str = "map the tables to another topic in `objects`";
+
+/// Returns the remedy for a changed or deleted target topic of a copy.
+fn copy_again(reason: &str, topic: &str, brokers: &str) -> Remedy {
+    Remedy::from(format!(
+        "{reason}. To copy the topic again, delete the target topic (it may contain a partial \
+         copy), and rewind its source topic TOPIC"
+    ))
+    .commands([
+        format!(
+            "kafka-topics.sh --bootstrap-server {brokers} --delete --if-exists --topic {topic}"
+        ),
+        "tidewire task rewind <task> --to TOPIC=earliest --yes".to_owned(),
+    ])
+    .or(Remedy::apply("to continue with only the other topics, exclude TOPIC"))
+}
+
+fn create_command(topic: &str, partitions: Option<u32>, brokers: &str) -> String {
+    let count = partitions.map_or_else(|| "N".to_owned(), |count| count.to_string());
+    format!(
+        "kafka-topics.sh --bootstrap-server {brokers} --create --topic {topic} --partitions {count}"
+    )
+}
+
 /// Checks the task's target topics against their pins, and pins new topics.
 ///
 /// `None` marks a topic that does not exist. Pins of topics that the task no longer writes to are
-/// kept, because it may use them again.
+/// kept, because it may use them again. Remedies name `brokers`, the target's bootstrap servers.
 ///
 /// # Errors
 /// [`FaultKind::TargetState`] if a topic is missing or has changed in a way that the policy does
@@ -166,16 +180,17 @@ pub fn check_pins(
     pins: &[TopicPin],
     observed: &[(String, Option<TopicFacts>)],
     policy: PinPolicy,
+    brokers: &str,
 ) -> Result<Vec<TopicPin>, Fault> {
     let mut updated = pins.to_vec();
     for (name, topic) in observed {
         let pinned = updated.iter_mut().find(|pin| pin.name == *name);
         let topic = topic.as_ref().ok_or_else(|| match &pinned {
-            Some(_) => policy.deleted_error(name),
-            None => not_found(name),
+            Some(pin) => policy.deleted_error(name, Some(pin.partitions), brokers),
+            None => not_found(name, brokers),
         })?;
         match pinned {
-            Some(pin) => update_pin(pin, (topic.id, topic.partitions), policy)?,
+            Some(pin) => update_pin(pin, (topic.id, topic.partitions), policy, brokers)?,
             None => updated.push(TopicPin {
                 name: name.clone(),
                 id: topic.id,
@@ -214,6 +229,7 @@ pub fn inherit_pins(
     observed: Vec<TopicPin>,
     inherited: &[TopicPin],
     policy: PinPolicy,
+    brokers: &str,
 ) -> Result<Vec<TopicPin>, Fault> {
     let mut observed: BTreeMap<String, TopicPin> =
         observed.into_iter().map(|pin| (pin.name.clone(), pin)).collect();
@@ -222,7 +238,7 @@ pub fn inherit_pins(
         match observed.get_mut(&old.name) {
             Some(current) => {
                 let mut old = old.clone();
-                update_pin(&mut old, (current.id, current.partitions), policy)?;
+                update_pin(&mut old, (current.id, current.partitions), policy, brokers)?;
                 if current.id == NO_ID {
                     current.id = old.id;
                 }
@@ -242,11 +258,16 @@ impl TopicPin {
 }
 
 /// Updates the pin to the topic's current state, if the policy allows it.
-fn update_pin(pin: &mut TopicPin, current: TopicIdentity, policy: PinPolicy) -> Result<(), Fault> {
+fn update_pin(
+    pin: &mut TopicPin,
+    current: TopicIdentity,
+    policy: PinPolicy,
+    brokers: &str,
+) -> Result<(), Fault> {
     if let Some(difference) = pin.difference(current)
         && !difference.is_accepted(policy)
     {
-        return Err(difference.fault(&pin.name, policy));
+        return Err(difference.fault(&pin.name, policy, brokers));
     }
     let (id, partitions) = current;
     if id != NO_ID {
@@ -256,9 +277,9 @@ fn update_pin(pin: &mut TopicPin, current: TopicIdentity, policy: PinPolicy) -> 
     Ok(())
 }
 
-fn not_found(name: &str) -> Fault {
+fn not_found(name: &str, brokers: &str) -> Fault {
     fault(name, "does not exist")
-        .remedy(format!("kafka-topics.sh --create --topic {name} --partitions N"))
+        .remedy(Remedy::run("create the topic", create_command(name, None, brokers)))
 }
 
 fn fault(name: &str, message: &str) -> Fault {
@@ -268,8 +289,7 @@ fn fault(name: &str, message: &str) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
+    use crate::delivery::startup::tests::{BROKERS, STOP};
 
     fn topic(id: (i64, i64), partitions: u32) -> TopicFacts {
         TopicFacts {
@@ -292,14 +312,19 @@ mod tests {
         pins: &[TopicPin],
         observed: &[(String, Option<TopicFacts>)],
     ) -> Result<Vec<TopicPin>, Fault> {
-        check_pins(pins, observed, STOP)
+        check_pins(pins, observed, STOP, BROKERS)
     }
 
     #[test]
     fn a_copy_follows_a_topic_that_grew_but_not_one_that_shrank() {
         let pins = check(&[], &observed(Some(topic((1, 2), 3)))).expect("pinned");
         let follow = |partitions| {
-            check_pins(&pins, &observed(Some(topic((1, 2), partitions))), PinPolicy::Mirrored)
+            check_pins(
+                &pins,
+                &observed(Some(topic((1, 2), partitions))),
+                PinPolicy::Mirrored,
+                BROKERS,
+            )
         };
         assert_eq!(follow(5).expect("grown")[0].partitions, 5);
         assert!(follow(2).is_err());
@@ -320,30 +345,35 @@ mod tests {
     fn deleted_and_never_created_topics_have_different_remedies() {
         let never = check(&[], &observed(None)).expect_err("absent");
         assert_eq!(never.message, "does not exist");
-        assert_eq!(never.remedy, "kafka-topics.sh --create --topic orders --partitions N");
+        let create = "kafka-topics.sh --bootstrap-server kafka1:9092 --create --topic orders";
+        assert_eq!(
+            never.remedy.steps()[0].choices[0].commands,
+            [format!("{create} --partitions N")]
+        );
         let pins = check(&[], &observed(Some(topic((1, 2), 3)))).expect("pinned");
         let deleted = check(&pins, &observed(None)).expect_err("gone");
         assert_eq!(
             deleted.message,
             "does not exist any more: it was deleted along with its records"
         );
-        assert!(deleted.remedy.contains("--create --topic orders"), "{}", deleted.remedy);
-        assert!(deleted.remedy.contains("target.onTopicChange: accept;"), "{}", deleted.remedy);
+        let steps = deleted.remedy.steps();
+        assert_eq!(steps[0].choices[0].commands, [format!("{create} --partitions 3")]);
+        assert_eq!(steps[1].choices[0].commands, ["tidewire task apply -f FILE"]);
     }
 
     #[test]
     fn no_remedy_discards_undelivered_changes() {
         let pins = check(&[], &observed(Some(topic((1, 2), 3)))).expect("pinned");
         for (current, setting) in [
-            (Some(topic((1, 2), 4)), "onTopicChange: accept_growth;"),
-            (Some(topic((9, 9), 3)), "onTopicChange: accept;"),
-            (Some(topic((1, 2), 2)), "onTopicChange: accept;"),
-            (None, "onTopicChange: accept;"),
+            (Some(topic((1, 2), 4)), "onTopicChange: accept_growth,"),
+            (Some(topic((9, 9), 3)), "onTopicChange: accept,"),
+            (Some(topic((1, 2), 2)), "onTopicChange: accept,"),
+            (None, "onTopicChange: accept,"),
         ] {
             let remedy = check(&pins, &observed(current)).expect_err("stops").remedy;
-            assert!(!remedy.contains("delete the task"), "{remedy}");
+            assert!(!remedy.text().contains("delete the task"), "{remedy}");
             for fragment in [setting, "another topic in `objects`", "task apply -f FILE"] {
-                assert!(remedy.contains(fragment), "no `{fragment}`: {remedy}");
+                assert!(remedy.text().contains(fragment), "no `{fragment}`: {remedy}");
             }
         }
     }
@@ -353,7 +383,8 @@ mod tests {
         let pins = check(&[], &observed(Some(topic((1, 2), 3)))).expect("pinned");
         let (grew, recreated) =
             (observed(Some(topic((1, 2), 4))), observed(Some(topic((9, 9), 3))));
-        let under = |policy, current: &[_]| check_pins(&pins, current, PinPolicy::Keyed(policy));
+        let under =
+            |policy, current: &[_]| check_pins(&pins, current, PinPolicy::Keyed(policy), BROKERS);
         for policy in [TopicChange::AcceptGrowth, TopicChange::Accept] {
             assert_eq!(under(policy, &grew).expect("more")[0].partitions, 4);
             let messages = accepted_changes(&pins, &grew, PinPolicy::Keyed(policy));
@@ -374,8 +405,9 @@ mod tests {
     #[test]
     fn shard_inherits_pins_from_predecessors() {
         let pin = |name: &str, id, partitions| TopicPin { name: name.into(), id, partitions };
-        let inherit =
-            |current, old: &[TopicPin]| inherit_pins(vec![current], old, PinPolicy::Mirrored);
+        let inherit = |current, old: &[TopicPin]| {
+            inherit_pins(vec![current], old, PinPolicy::Mirrored, BROKERS)
+        };
         let other = pin("gone", (5, 5), 1);
         let olds =
             [pin("orders", (1, 2), 2), other.clone(), pin("orders", (1, 2), 3), other.clone()];

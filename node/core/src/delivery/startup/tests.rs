@@ -6,6 +6,7 @@ use tidewire_shared::{Lsn, PgPosition};
 use super::*;
 use crate::cdc::reconnect::StreamParams;
 
+pub(crate) const BROKERS: &str = "kafka1:9092";
 pub(crate) const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
 pub(crate) const PARAMS: StreamParams =
     StreamParams { from: Lsn(100), timeline: 1, fingerprint: 0 };
@@ -41,7 +42,7 @@ fn read(
     prior: PriorProgress,
     newest: Option<PositionEntry<PgPosition>>,
 ) -> (FencedStartup<PgPosition>, Step<PgPosition>) {
-    let (mut startup, first) = FencedStartup::begin(shard(), Epoch(5), prior, STOP);
+    let (mut startup, first) = FencedStartup::begin(shard(), Epoch(5), prior, STOP, BROKERS.into());
     assert_eq!(first, Step::InitProducer);
     let reading = startup.step(Fact::ProducerInitialised);
     assert!(matches!(reading, Step::ReadPositions { .. }));
@@ -86,8 +87,15 @@ fn claim_includes_new_partitions() {
 
 #[test]
 fn retry_confirms_ownership_before_fencing() {
-    let retry =
-        || FencedStartup::<PgPosition>::retry(shard(), Epoch(5), PriorProgress::Nothing, STOP);
+    let retry = || {
+        FencedStartup::<PgPosition>::retry(
+            shard(),
+            Epoch(5),
+            PriorProgress::Nothing,
+            STOP,
+            BROKERS.into(),
+        )
+    };
     let (mut startup, first) = retry();
     assert_eq!(first, Step::ConfirmOwnership);
     let unreachable = Fact::Ownership(Ownership::Unreachable);
