@@ -264,8 +264,9 @@ impl SourceSide {
         let desired = setting.enabled_for(sql.version_num())?;
         let existing = slot::fetch(sql, &name).await?;
         // `verify` reports a slot that is invalidated or of the wrong kind.
-        let existing = existing.filter(|slot| slot.failover != desired && !is_lost(Some(slot)));
-        let Some(existing) = existing else { return Ok(()) };
+        if existing.is_none_or(|slot| slot.failover == desired || is_lost(Some(&slot))) {
+            return Ok(());
+        }
         if self.spec.slot == Managed::Managed {
             tracing::info!(slot = name, failover = desired, "changing the slot's failover option");
             return self.source.replicate().await?.set_failover(&name, desired).await;
