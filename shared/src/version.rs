@@ -1,7 +1,7 @@
 //! Cluster versions, and the features that each one introduces.
 //!
-//! A cluster version numbers what members can read and do; release 0.1.0 is version 1, and 0.2.0
-//! is version 2. Every member reports the newest version that it supports. A feature is stored only
+//! A cluster version numbers what members can read and do; release 0.1.0 is version 1, 0.2.0 is
+//! version 2, and so on. Every member reports the newest that it supports. A feature is stored only
 //! after the cluster has been raised to its version, and is sent only to nodes that support it.
 
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::spec::{
 /// The version of release 0.1.0, which reports none.
 pub const OLDEST: u32 = 1;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 3;
+pub const NEWEST: u32 = 4;
 /// The release of this build.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The gRPC metadata key under which a member reports [`NEWEST`] when it registers or joins.

@@ -77,7 +77,8 @@ pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> 
     match format_of(state.cluster_version()) {
         7 => encode_as(7, &StateV7::from(state.clone())),
         8 => encode_as(8, &StateV8::from(state.clone())),
-        newest => encode_as(newest, state),
+        // Formats 9 and 10 both have the layout of the live types.
+        format => encode_as(format, state),
     }
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Result<ClusterState, CodecError> {
         (6, body) => decode_body::<StateV6>(body).map(Into::into),
         (7, body) => decode_body::<StateV7>(body).map(Into::into),
         (8, body) => decode_body::<StateV8>(body).map(Into::into),
-        (_newest, body) => decode_body(body),
+        (_, body) => decode_body(body),
     }
 }
 
@@ -184,6 +185,7 @@ mod tests {
             (CommandKind::Bootstrap { cluster: "c1".parse().expect("a cluster ID") }, 7),
             (CommandKind::RaiseClusterVersion { version: 2 }, 8),
             (CommandKind::RaiseClusterVersion { version: 3 }, 9),
+            (CommandKind::RaiseClusterVersion { version: 4 }, 10),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

@@ -66,7 +66,7 @@ impl Handle {
         id
     }
 
-    async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
+    pub(super) async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
         let Ok(channel) = self.channels.get(&self.dialer, &voter.address) else { return false };
         let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });
         let mut client = PeerServiceClient::new(channel);

@@ -52,8 +52,8 @@ impl Upgrade<'_> {
         self.upgrade("c1")?;
         self.upgrade("c2")?;
         self.make_leader("c1")?;
-        ensure!(self.version_and_pending()? == json!([2, true]));
-        self.ensure_refused(FINALIZE, "coordinator c3 supports only version 2")?;
+        ensure!(self.version_and_pending()? == json!([3, true]));
+        self.ensure_refused(FINALIZE, "coordinator c3 supports only version 3")?;
         let file = self.task.cluster.file(local_copy(&self.task.kafka, "written-by-new", ""));
         self.new_json(&format!("task apply -f {file}"))?;
 
@@ -64,7 +64,7 @@ impl Upgrade<'_> {
         self.upgrade("c1")
     }
 
-    /// Leaves c2, which asks for pre-votes, and c3, which does not know them, to elect a leader.
+    /// Leaves the upgraded c2 and the old c3 to elect a leader.
     fn hold_an_election_across_releases(&mut self) -> Result<()> {
         self.task.cluster.kill("c1")?;
         self.task.cluster.wait_for_leader(Some("c1"))?;
@@ -72,9 +72,7 @@ impl Upgrade<'_> {
     }
 
     fn upgrade_all_members(&mut self) -> Result<()> {
-        ["c3", "node-1", "node-2"].iter().try_for_each(|name| self.upgrade(name))?;
-        let drill = "drill run --yes --fault isolate-node --task upgrade";
-        self.ensure_refused(drill, "requires cluster version 3")
+        ["c3", "node-1", "node-2"].iter().try_for_each(|name| self.upgrade(name))
     }
 
     fn finalize_with_an_old_node(&mut self) -> Result<()> {
@@ -83,11 +81,11 @@ impl Upgrade<'_> {
         self.task.cluster.wait_for_leader(Some("c3"))?;
         self.ensure_refused(FINALIZE, "the version of coordinator c3 is unknown")?;
         self.restart("c3")?;
-        ensure!(self.version_and_pending()? == json!([2, true]));
+        ensure!(self.version_and_pending()? == json!([3, true]));
         for raised in [true, false] {
-            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 3, "raised": raised}));
+            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 4, "raised": raised}));
         }
-        ensure!(self.version_and_pending()? == json!([3, false]));
+        ensure!(self.version_and_pending()? == json!([4, false]));
         self.run_without("node-1")
     }
 
@@ -97,7 +95,7 @@ impl Upgrade<'_> {
         cluster.restart_with("c3", &self.old)?;
         cluster.wait_for_exit("c3")?;
         let log = process::tail(&cluster.folder().join("c3.restarted.log"), 2_000);
-        ensure!(log.contains("written in format 9"), "{log}");
+        ensure!(log.contains("written in format 10"), "{log}");
         cluster.restart_with("c3", &self.new)?;
         self.settle()
     }

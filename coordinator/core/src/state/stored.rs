@@ -1,7 +1,7 @@
 //! Frozen layouts of the replicated state, and their migrations to [`ClusterState`].
 //!
 //! bincode is positional, so each released format has its own list of fields here, named after the
-//! format that introduced it. The newest format is the layout of the live types.
+//! format that introduced it. Formats 9 and 10 have the layout of the live types.
 //!
 //! The lists are serde remote definitions: adding a field to a live type does not compile until its
 //! frozen layout says what older data gets instead, usually with `#[serde(skip)]` for the default.

@@ -26,7 +26,7 @@ use crate::raft::types::{
 use crate::raft::{Addressed, Identity, Member, codec};
 
 /// The fixture directory of each release, oldest first.
-pub(super) const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+pub(super) const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 const HEADER_BYTES: usize = 14;
 
 fn path(release: &str, name: &str) -> PathBuf {
@@ -133,13 +133,19 @@ fn writable_state_formats_are_written_unchanged() {
     assert!(codec::encode_state(&v9).expect("encode") == bytes);
     assert_eq!((v9.revocations().len(), v9.last_backup_ms()), (2, Some(1_790_000_082_900)));
     assert_eq!(v9, replay("0.3.0"));
+    let (v10, bytes) = read_state("0.4.0", 10);
+    assert!(codec::encode_state(&v10).expect("encode") == bytes);
+    assert_eq!(v10, replay("0.4.0"));
 }
 
 #[test]
-fn commands_of_version_3_are_refused_while_format_8_is_written() {
-    let state = replay("0.2.0");
-    for command in &commands("0.3.0")[1..] {
-        assert!(state.check_version(&command.kind).is_err(), "{command:?}");
+fn commands_of_a_version_are_refused_while_the_previous_format_is_written() {
+    for (previous, release) in [("0.2.0", "0.3.0"), ("0.3.0", "0.4.0")] {
+        let state = replay(previous);
+        // The first command raises the version.
+        for command in &commands(release)[1..] {
+            assert!(state.check_version(&command.kind).is_err(), "{command:?}");
+        }
     }
 }
 

@@ -6,6 +6,9 @@ use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_shared::version::{NEWEST, OLDEST};
 use tokio::net::TcpListener;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
 
 use super::{entry, start_leader};
 use crate::raft::log_store::LogStore;
@@ -48,6 +51,21 @@ async fn silent_learner_prevents_finalization_until_it_is_removed() {
     let change = leader.begin_change("").await.expect("leader");
     change.remove("c2", "r1".parse().expect("request ID")).await.expect("removed at version 1");
     assert_eq!(leader.upgrade_target().await, Ok(NEWEST));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_without_pre_votes_counts_as_agreeing_but_a_silent_one_does_not() {
+    let directory = TempDir::new().expect("directory");
+    let handle = start_leader(directory.path()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let address = listener.local_addr().expect("address").to_string();
+    let voter = Member { name: "c2".to_owned(), address };
+    assert!(!handle.request_pre_vote(2, &voter).await);
+
+    let mut server = Server::builder();
+    let without_services = server.add_routes(Routes::default());
+    tokio::spawn(without_services.serve_with_incoming(TcpIncoming::from(listener)));
+    assert!(handle.request_pre_vote(2, &voter).await);
 }
 
 #[tokio::test]

@@ -12,8 +12,10 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{Release, helm};
 use crate::deployment::{promtool, text};
 
-/// The commit of release 0.2.0.
-const PREVIOUS_CHART: &str = "ca9f26ed";
+/// The commit of release 0.3.0.
+const PREVIOUS_CHART: &str = "80438ad40f15f9b0f5cfb52a679b2cf931b7a6db";
+/// The commit of release 0.2.0, whose values `--reuse-values` carries through every later upgrade.
+const OLDEST_CHART: &str = "ca9f26ed983a117d262ff3e50f257e0dcb5325fe";
 
 #[test]
 fn chart_deploys_this_version_by_default() {
@@ -83,15 +85,20 @@ fn release_of_the_previous_chart_can_be_upgraded() {
     // `--reuse-values` combines the new templates with the old values.yaml.
     let script = format!(
         r#"git archive --prefix=old/ {PREVIOUS_CHART}:docker/helm | tar -xC "$0"
-           cp -RL docker/helm "$0/reused" && cp "$0/old/values.yaml" "$0/reused""#
+           for commit in {OLDEST_CHART} {PREVIOUS_CHART}; do
+               cp -RL docker/helm "$0/$commit"
+               git show "$commit:docker/helm/values.yaml" > "$0/$commit/values.yaml"
+           done"#
     );
     let mut shell = Command::new("sh");
     shell.current_dir(repository_path("")).args(["-ec", &script]).arg(folder.path());
     process::run(&mut shell).unwrap();
     let all = "podMonitor.enabled=true,prometheusRule.enabled=true,backup.enabled=true";
     for values in ["allowDrills=true", all] {
-        let reused = Release::of_chart(&folder.path().join("reused"), values);
-        assert_eq!(reused, Release::render(values));
+        for commit in [OLDEST_CHART, PREVIOUS_CHART] {
+            let reused = Release::of_chart(&folder.path().join(commit), values);
+            assert_eq!(reused, Release::render(values), "{commit}");
+        }
     }
 
     let releases = [Release::of_chart(&folder.path().join("old"), all), Release::render(all)];
@@ -101,8 +108,10 @@ fn release_of_the_previous_chart_can_be_upgraded() {
     }
     let [old, new] = [old, new].map(|it| &it["template"]["spec"]["containers"][0]["args"]);
     assert_eq!(old, new);
-    let [old, new] = releases.each_ref().map(|it| &it.spec("Deployment", "console")["selector"]);
-    assert_eq!(old, new);
+    for role in ["console", "node"] {
+        let [old, new] = releases.each_ref().map(|it| &it.spec("Deployment", role)["selector"]);
+        assert_eq!(old, new, "{role}");
+    }
 }
 
 #[test]
