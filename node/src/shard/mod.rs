@@ -11,6 +11,7 @@ pub(crate) mod supervisor;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tidewire_proto::convert::each;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::report::ShardReport;
 use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
@@ -56,8 +57,10 @@ impl Command {
             stores_acknowledgements: assign.stores_acknowledgements,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
-            snapshot_requests: assign.snapshot_requests.into_iter().map(Into::into).collect(),
-            repair_requests: assign.repair_requests.into_iter().map(Into::into).collect(),
+            snapshot_requests: each("snapshot_requests", assign.snapshot_requests)
+                .map_err(|error| bad(&error))?,
+            repair_requests: each("repair_requests", assign.repair_requests)
+                .map_err(|error| bad(&error))?,
             hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
         })))
     }

@@ -29,18 +29,7 @@ map_message!(TableReport => pb::TableReport {
 map_message!(TableActivity => pb::TableActivity { inserts, updates, deletes, last_change_ms });
 map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming]);
 map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });
-
-impl From<SnapshotRequest> for pb::SnapshotRequest {
-    fn from(SnapshotRequest { id, tables, cancel }: SnapshotRequest) -> Self {
-        Self { id, tables, cancel }
-    }
-}
-
-impl From<pb::SnapshotRequest> for SnapshotRequest {
-    fn from(pb::SnapshotRequest { id, tables, cancel }: pb::SnapshotRequest) -> Self {
-        Self { id, tables, cancel }
-    }
-}
+map_message!(SnapshotRequest => pb::SnapshotRequest { id, tables, cancel });
 
 impl From<ShardReport> for pb::ShardReport {
     fn from(report: ShardReport) -> Self {
