@@ -4,17 +4,23 @@ use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
 use tidewire_proto::transport::{NO_QUORUM_METADATA, REVOKED_CODE};
-use tidewire_shared::{TaskName, spelling};
+use tidewire_shared::{Remedy, TaskName, spelling};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use crate::raft::{Handle, ProposeError, ReadError};
 
-fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy: &str) -> Status {
+fn detailed_status(
+    code: Code,
+    label: &str,
+    object: &str,
+    message: &str,
+    remedy: impl Into<Remedy>,
+) -> Status {
     let detail = ErrorDetail {
         code: label.to_owned(),
         message: message.to_owned(),
-        remedy: remedy.to_owned(),
+        remedy: remedy.into().text().to_owned(),
         object: object.to_owned(),
         ..ErrorDetail::default()
     };
@@ -22,23 +28,23 @@ fn detailed_status(code: Code, label: &str, object: &str, message: &str, remedy:
 }
 
 /// The request had no effect and is safe to retry.
-pub(crate) fn unavailable(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unavailable(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::Unavailable, "unavailable", object, message, remedy)
 }
 
 /// An external system is unreachable, and an immediate retry is unlikely to help.
-pub(crate) fn unreachable(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unreachable(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::FailedPrecondition, "unreachable", object, message, remedy)
 }
 
 /// The object does not exist.
-pub(crate) fn not_found(object: &str, remedy: &str) -> Status {
+pub(crate) fn not_found(object: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::NotFound, "not_found", object, "does not exist", remedy)
 }
 
 /// The task does not exist.
 pub(crate) fn task_not_found(object: &str) -> Status {
-    not_found(object, "run `tidewire task list` to see existing tasks")
+    not_found(object, Remedy::run("list the existing tasks", "tidewire task list"))
 }
 
 /// The task does not exist. Suggests a task with a similar name if there is one.
@@ -47,20 +53,20 @@ pub(crate) fn unknown_task(state: &ClusterState, name: &TaskName) -> Status {
     let names = state.tasks().map(|task| task.name().as_str());
     match spelling::nearest(name.as_str(), names) {
         Some(nearest) => {
-            let remedy = format!("did you mean {nearest}? `tidewire task list` shows all tasks");
-            not_found(&object, &remedy)
+            let text = format!("did you mean {nearest}? If not, list the existing tasks");
+            not_found(&object, Remedy::run(text, "tidewire task list"))
         }
         None => task_not_found(&object),
     }
 }
 
 /// No member that could serve the request runs a release that supports it.
-pub(crate) fn unimplemented(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unimplemented(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::Unimplemented, "unimplemented", object, message, remedy)
 }
 
 /// The request is invalid.
-pub(crate) fn invalid(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn invalid(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::InvalidArgument, "invalid", object, message, remedy)
 }
 
@@ -74,32 +80,32 @@ pub(crate) fn request_id_reused() -> Status {
 }
 
 /// The object's current state does not allow the request.
-pub(crate) fn refused(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn refused(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::FailedPrecondition, "refused", object, message, remedy)
 }
 
 /// The caller sent no credentials, or invalid ones.
-pub(crate) fn unauthenticated(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn unauthenticated(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::Unauthenticated, "unauthenticated", object, message, remedy)
 }
 
 /// The caller's certificate was revoked. A member stops on this error.
-pub(crate) fn revoked(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn revoked(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::Unauthenticated, REVOKED_CODE, object, message, remedy)
 }
 
 /// The token is invalid, and the caller's address has reached the limit of failed logins.
-pub(crate) fn too_many_failed_logins(message: &str, remedy: &str) -> Status {
+pub(crate) fn too_many_failed_logins(message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::Unauthenticated, "too_many_failed_logins", "token", message, remedy)
 }
 
 /// The caller's credentials are valid but do not permit the request.
-pub(crate) fn not_allowed(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn not_allowed(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::PermissionDenied, "not_allowed", object, message, remedy)
 }
 
 /// The name is already in use.
-pub(crate) fn already_exists(object: &str, message: &str, remedy: &str) -> Status {
+pub(crate) fn already_exists(object: &str, message: &str, remedy: impl Into<Remedy>) -> Status {
     detailed_status(Code::AlreadyExists, "already_exists", object, message, remedy)
 }
 
@@ -116,13 +122,14 @@ pub(crate) fn unknown_outcome(object: &str) -> Status {
 
 /// A rewind was not recorded in the task history but may have changed positions. A retry would
 /// report the changed positions as its starting point.
-pub(crate) fn rewind_outcome_unknown(object: &str, reason: &str) -> Status {
+pub(crate) fn rewind_outcome_unknown(task: &TaskName, reason: &str) -> Status {
     detailed_status(
         Code::Unknown,
         "unknown_outcome",
-        object,
+        &format!("task {task}"),
         &format!("{reason}; the task's positions may have moved"),
-        "check them with `tidewire positions show`, and rewind again if they are wrong",
+        Remedy::run("check them", format!("tidewire positions show {task}"))
+            .then("rewind again if they are wrong"),
     )
 }
 
@@ -137,7 +144,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         RejectionCode::Invalid => (Code::InvalidArgument, "invalid"),
         RejectionCode::NotBootstrapped => (Code::Unavailable, "unavailable"),
     };
-    detailed_status(code, label, &rejection.object, &rejection.message, &rejection.remedy())
+    detailed_status(code, label, &rejection.object, &rejection.message, rejection.remedy())
 }
 
 /// No leader is known or reachable.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tidewire_proto::convert::{LEADER_METADATA, detail_of};
 use tidewire_proto::raft::v1::JoinRequest;
 use tidewire_proto::transport::{raft_client, revocation_fault};
-use tidewire_shared::{ClusterId, Fault, FaultKind, version};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, version};
 use tidewire_tls::{Dialer, handshake_fault};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
@@ -151,7 +151,7 @@ async fn try_join(
                     format!("coordinator {}", config.name),
                     status.message(),
                 )
-                .remedy(detail_of(&status).unwrap_or_default().remedy));
+                .remedy(Remedy::from_text(detail_of(&status).unwrap_or_default().remedy)));
             }
             _ => {}
         }

@@ -14,7 +14,8 @@ pub use tidewire_coordinator_core::apply::restore::{RestoreNotice, RestoreOption
 use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
-use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Secret};
+use tidewire_shared::remedy::shell_word;
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Remedy, Secret};
 
 use crate::raft::Identity;
 use crate::raft::restore::{DATA_FILES, read_state, write_sole_voter};
@@ -114,10 +115,10 @@ pub async fn restore(
 fn open_backup(path: &Path) -> Result<File, Fault> {
     File::open(path).map_err(|error| match error.kind() {
         // Restoring as the file's owner would create data that the coordinator cannot open.
-        io::ErrorKind::PermissionDenied => fault(path, error).remedy(format!(
+        io::ErrorKind::PermissionDenied => fault(path, error).remedy(Remedy::run(
             "let the shell of a user who can read it open it, and keep running the command as the \
-             coordinator's user: `tidewire cluster restore - < {}`",
-            path.display()
+             coordinator's user",
+            format!("tidewire cluster restore - < {}", shell_word(&path.to_string_lossy())),
         )),
         _ => unreadable(path, error),
     })

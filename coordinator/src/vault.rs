@@ -20,11 +20,11 @@ use tidewire_coordinator_core::state::vault::Resealed;
 use tidewire_coordinator_core::{ClusterState, Sealed};
 use tidewire_proto::task::v1 as pb;
 use tidewire_secret::AllowList;
-use tidewire_shared::{Fault, FaultKind, SecretName, SecretRef, TaskSpec};
+use tidewire_shared::{Fault, FaultKind, Remedy, SecretName, SecretRef, TaskSpec};
 
-use self::key::KEY_REMEDY;
 pub(crate) use self::key::SealKey;
 pub use self::key::create_key_file;
+use self::key::generate_key;
 use crate::config::Config;
 use crate::raft::restore::DATA_FILES;
 
@@ -141,7 +141,7 @@ impl Vault {
     ) -> Result<Sealed, Fault> {
         let key = self.key_in_use(state).ok_or_else(|| {
             fault(name, "cannot be stored because no encryption key is configured")
-                .remedy(KEY_REMEDY)
+                .remedy(generate_key("generate a key"))
         })?;
         seal_with(&key, name, secret)
     }
@@ -177,8 +177,9 @@ impl Vault {
             keys.listed.iter().chain(&keys.removed).find_map(|key| open_with(key, name, sealed))
         };
         attempt().or_else(|| self.reload().ok().and_then(|_| attempt())).ok_or_else(|| {
+            let set = Remedy::run("set it again", format!("tidewire secret set {name}"));
             fault(name, "cannot be decrypted with this coordinator's key")
-                .remedy(format!("{REMEDY}, or set it again with `tidewire secret set {name}`"))
+                .remedy(Remedy::from(REMEDY).or(set))
         })
     }
 
@@ -286,7 +287,7 @@ mod tests {
         for refusal in refusals {
             let fault = refusal.expect_err("refused");
             assert!(fault.object.starts_with("secret "), "{fault:?}");
-            assert!(fault.remedy.contains("--secret-key-file"), "{fault:?}");
+            assert!(fault.remedy.text().contains("--secret-key-file"), "{fault:?}");
         }
     }
 
@@ -333,13 +334,13 @@ mod tests {
         for text in ["", "hunter2", "c2hvcnQ="] {
             fs::write(&path, text).expect("written");
             let fault = Vault::new(Some(&path)).expect_err("no key");
-            assert!(fault.remedy.contains("/dev/urandom"), "{fault:?}");
+            assert!(fault.remedy.text().contains("/dev/urandom"), "{fault:?}");
             assert!(text.is_empty() || !format!("{fault:?}").contains(text), "{fault:?}");
         }
         Vault::new(Some(&directory.path().join("absent"))).expect_err("no file");
         let fault = Vault::default()
             .seal(&ClusterState::default(), &name("shop"), "hunter2")
             .expect_err("no key");
-        assert!(fault.remedy.contains("/dev/urandom"), "{fault:?}");
+        assert!(fault.remedy.text().contains("/dev/urandom"), "{fault:?}");
     }
 }

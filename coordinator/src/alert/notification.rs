@@ -1,10 +1,12 @@
 //! Renders alert notifications as human-readable text and as JSON.
 
+use std::iter::once;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tidewire_coordinator_core::state::alert::{ResolveReason, TaskObservation};
 use tidewire_coordinator_core::{Message, MessageKind};
-use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period};
+use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period, Remedy};
 
 /// Maximum length of error text, in characters. `task get` shows the full error.
 const MAX_ERROR_CHARS: usize = 700;
@@ -137,25 +139,36 @@ fn task_status_lines(status: &TaskObservation) -> Vec<String> {
     }
     if let Some(fault) = &status.fault {
         lines.push(format!("error: {}", truncate_line(&fault.to_string())));
-        if !fault.remedy.is_empty() {
-            lines.push(format!("do: {}", truncate_line(&fault.remedy)));
-        }
+        lines.extend(remedy_lines(&fault.remedy));
     }
     lines
+}
+
+/// Gives each step and command its own line. The leader has already limited their length.
+fn remedy_lines(remedy: &Remedy) -> Vec<String> {
+    let lines: Vec<_> = remedy.text().lines().map(printable).collect();
+    match lines.as_slice() {
+        [] => lines,
+        [only] => vec![format!("do: {only}")],
+        _ => once("do:".to_owned()).chain(lines.iter().map(|line| format!("  {line}"))).collect(),
+    }
 }
 
 fn error(fault: &Fault) -> Value {
     json!({
         "object": truncate_line(&fault.object),
         "message": truncate_line(&fault.message),
-        "remedy": truncate_line(&fault.remedy),
+        "remedy": printable(&fault.remedy.to_string()),
     })
+}
+
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Replaces control characters with spaces and truncates to `MAX_ERROR_CHARS`.
 fn truncate_line(text: &str) -> String {
-    let sanitize = |item: char| if item.is_control() { ' ' } else { item };
-    let mut truncated: String = text.chars().take(MAX_ERROR_CHARS).map(sanitize).collect();
+    let mut truncated: String = printable(text).chars().take(MAX_ERROR_CHARS).collect();
     if text.chars().nth(MAX_ERROR_CHARS).is_some() {
         truncated.push('…');
     }
@@ -222,6 +235,17 @@ pub(super) mod tests {
         let longer = Message { at_ms: 1_790_003_725_999, ..message(MessageKind::Fired) };
         assert_eq!(firing_duration(&longer), "1h 2m 5s");
         assert_eq!(resolved.fields["ending"], "task_deleted");
+    }
+
+    #[test]
+    fn steps_have_their_own_lines_in_the_text_and_one_line_in_json() {
+        let remedy = Remedy::run("drop it", "DROP TABLE t;").then("wait");
+        assert_eq!(
+            remedy_lines(&remedy),
+            ["do:", "  1. drop it:", "       DROP TABLE t;", "  2. wait"]
+        );
+        let fault = Fault::new(FaultKind::SourceState, "table t", "is lost").remedy(remedy);
+        assert_eq!(error(&fault)["remedy"], "drop it: `DROP TABLE t;`; then wait");
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(super) fn post(
     at_ms: i64,
 ) -> Post {
     let mut post = Post { url: url.to_owned(), headers: Vec::new(), body: String::new() };
-    let text = truncate(&notification.text);
+    let text = &truncate(&notification.text);
     let body = match shape {
         Shape::Plain => notification.fields.clone(),
         Shape::Slack => json!({ "text": escape_for_slack(text) }),
@@ -75,13 +75,17 @@ fn percent_encode(base64: &str) -> String {
     base64.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D")
 }
 
-/// Truncates `text` to `TEXT_MAX` bytes at a character boundary.
-fn truncate(text: &str) -> &str {
+/// Truncates `text` to `TEXT_MAX` bytes. An indented line may be a command, so it is never cut.
+fn truncate(text: &str) -> String {
+    const MARK: &str = "\n…";
     if text.len() <= TEXT_MAX {
-        return text;
+        return text.to_owned();
     }
-    let end = (0..=TEXT_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    text.split_at_checked(end).map_or("", |(start, _)| start)
+    let (start, _) = text.split_at(text.floor_char_boundary(TEXT_MAX - MARK.len()));
+    match start.rsplit_once('\n') {
+        Some((whole_lines, cut)) if cut.starts_with(' ') => format!("{whole_lines}{MARK}"),
+        _ => format!("{start}{MARK}"),
+    }
 }
 
 /// Checks whether the receiver accepted the post.
@@ -189,6 +193,8 @@ mod tests {
         let body: Value = serde_json::from_str(&post.body).expect("JSON");
         assert_eq!(body["msgtype"], "text");
         assert_eq!(body["text"]["content"].as_str().map(str::len), Some(2_000));
+        let command = format!("do:\n  delete them:\n       DELETE FROM t{};", " ".repeat(TEXT_MAX));
+        assert_eq!(truncate(&command), "do:\n  delete them:\n…");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use tidewire_coordinator_core::ClusterState;
 use tidewire_coordinator_core::state::token::{Token, TokenHash};
 use tidewire_proto::convert::CALLER_METADATA;
-use tidewire_shared::NodeName;
+use tidewire_shared::{NodeName, Remedy};
 use tidewire_tls::{ConnectionInfo, PeerIdentity, Role, TlsMode};
 use tonic::{Request, Status};
 
@@ -121,9 +121,13 @@ impl Bearer {
         } else {
             return Ok(());
         };
-        let command = if self.token.role.is_join() { "cluster join-token" } else { "token create" };
-        let remedy = format!("ask an administrator for a new one from `tidewire {command}`");
-        Err(error::unauthenticated(&format!("token {}", self.token.name), message, &remedy))
+        let role = self.token.role;
+        let command = if role.is_join() { "cluster join-token" } else { "token create NAME" };
+        let remedy = Remedy::run(
+            "ask an administrator for a new one",
+            format!("tidewire {command} --role {role}"),
+        );
+        Err(error::unauthenticated(&format!("token {}", self.token.name), message, remedy))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use tidewire_coordinator_core::state::token::Role;
+use tidewire_shared::Remedy;
 use tidewire_tls::Role as MemberRole;
 
 const VIEWER: Requirement = Requirement::Token(Role::Viewer);
@@ -120,20 +121,24 @@ impl Requirement {
     }
 
     /// Returns the advice for a caller that does not meet the requirement.
-    pub(super) fn remedy(self) -> &'static str {
+    pub(super) fn remedy(self) -> Remedy {
         match self {
-            Self::JoinToken => "create one with `tidewire cluster join-token`",
+            Self::JoinToken => Remedy::run("create one", "tidewire cluster join-token"),
             Self::AdminInEveryMode => {
                 "pass one with --token, TIDEWIRE_TOKEN or a profile; the first one comes from \
                  `tidewire cluster init` or `tidewire token generate`"
+                    .into()
             }
             Self::Member | Self::Certificate(_) => {
-                "start the process with its own --ca, --cert and --key"
+                "start the process with its own --ca, --cert and --key".into()
             }
-            Self::Nothing | Self::ViewerOrMember | Self::Token(_) => {
-                "pass such a token with --token, TIDEWIRE_TOKEN or a profile; an administrator \
-                 creates one with `tidewire token create`"
-            }
+            Self::Nothing | Self::ViewerOrMember | Self::Token(_) => Remedy::from(
+                "pass such a token with --token, TIDEWIRE_TOKEN or a profile",
+            )
+            .or(Remedy::run(
+                "ask an administrator to create one",
+                "tidewire token create NAME --role ROLE",
+            )),
         }
     }
 }

@@ -13,7 +13,7 @@ use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{NodeName, ShardId, TaskId};
+use tidewire_shared::{NodeName, Remedy, ShardId, TaskId};
 use tokio::time::{sleep, timeout};
 
 use super::{Leader, Term, WorkError, wire_hint};
@@ -68,7 +68,7 @@ impl From<WorkError> for DrillError {
     }
 }
 
-fn refused(object: &str, message: &str, remedy: &str) -> DrillError {
+fn refused(object: &str, message: &str, remedy: impl Into<Remedy>) -> DrillError {
     Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy).into()
 }
 
@@ -360,7 +360,8 @@ fn closing_step(plan: &DrillPlan) -> Option<(&NodeName, Step)> {
 }
 
 fn task_stopped() -> DrillError {
-    refused("the task", "failed, or was paused or deleted", "see `tidewire audit task`")
+    let remedy = Remedy::run("find out why", "tidewire audit task");
+    refused("the task", "failed, or was paused or deleted", remedy)
 }
 
 /// Locates the positions of the measured shards.

@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{Task, phase_of};
 use tidewire_proto::node::v1::{Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
-use tidewire_shared::{Fault, FaultKind, NodeName, Phase, TableReport, TaskId, TopicHold};
+use tidewire_shared::{Fault, FaultKind, NodeName, Phase, Remedy, TableReport, TaskId, TopicHold};
 
 use super::neighbours::other_topics;
 use super::work::copy_shards;
@@ -31,13 +31,16 @@ impl Verification {
     /// Returns the reported tables of a task, or an error if it cannot be verified right now.
     pub(crate) fn tables(leader: &Leader, task: &Task) -> Result<Vec<TableReport>, WorkError> {
         let name = task.name();
-        let wait = format!("run `tidewire task wait {name} --for caught-up`");
+        let wait = Remedy::run(
+            "wait until it has caught up",
+            format!("tidewire task wait {name} --for caught-up"),
+        );
         let (phase, report) = status(leader, task)?;
         let (Phase::Synchronizing, Some(report)) = (phase, report) else {
             let message = format!("needs a task that is Synchronizing, but the task is {phase}");
             return Err(refusal(
                 &message,
-                format!("start or resume the task if needed, then {wait}"),
+                Remedy::from("start or resume the task if needed").then(wait),
             ));
         };
         if report.snapshot_request < leader.handle().state().last_snapshot_request(name) {
@@ -130,6 +133,6 @@ fn delivered_lsn(report: &ShardReport) -> u64 {
     report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
 }
 
-fn refusal(message: &str, remedy: impl Into<tidewire_shared::Remedy>) -> WorkError {
+fn refusal(message: &str, remedy: impl Into<Remedy>) -> WorkError {
     Fault::new(FaultKind::Configuration, "verification", message).remedy(remedy).into()
 }

@@ -17,6 +17,7 @@ use std::fmt::Display;
 
 use openraft::ChangeMembers;
 use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, RequestId};
+use tidewire_shared::Remedy;
 use tokio::sync::MutexGuard;
 
 pub(super) use registration::check_not_running;
@@ -42,17 +43,22 @@ pub(crate) enum ChangeError {
     NotCommitted(String),
 }
 
-fn rejected(code: RejectionCode, name: &str, message: &str, remedy: &str) -> ChangeError {
+fn rejected(
+    code: RejectionCode,
+    name: &str,
+    message: &str,
+    remedy: impl Into<Remedy>,
+) -> ChangeError {
     let rejection = Rejection::new(code, format!("coordinator {name}"), message);
     ChangeError::Refused(Box::new(rejection.with_remedy(remedy)))
 }
 
-fn refused(name: &str, message: &str, remedy: &str) -> ChangeError {
+fn refused(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError {
     rejected(RejectionCode::Refused, name, message, remedy)
 }
 
 /// A refusal on which a starting coordinator exits. Release 0.1.0 retries after any other code.
-fn conflict(name: &str, message: &str, remedy: &str) -> ChangeError {
+fn conflict(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError {
     rejected(RejectionCode::AlreadyExists, name, message, remedy)
 }
 
@@ -218,7 +224,7 @@ impl Change<'_> {
         if names.insert(member.name.clone()) && names.len() > MEMBERS_MAX {
             let message =
                 format!("the cluster has reached the limit of {MEMBERS_MAX} coordinators");
-            let remedy = "remove one with `tidewire cluster remove-member`";
+            let remedy = Remedy::run("remove one", "tidewire cluster remove-member NAME");
             return Err(conflict(&member.name, &message, remedy));
         }
         self.audit(&member.name, &format!("{verb} at {}", member.address)).await?;
@@ -237,7 +243,10 @@ impl Change<'_> {
             Some(Member { name: owner, .. }) => Err(conflict(
                 name,
                 &format!("the address {address} belongs to coordinator {owner}"),
-                &format!("use another address, or run `tidewire cluster remove-member {owner}`"),
+                Remedy::from("use another address").or(Remedy::run(
+                    "remove that coordinator",
+                    format!("tidewire cluster remove-member {owner}"),
+                )),
             )),
         }
     }

@@ -142,7 +142,7 @@ async fn corrupt_each_page(path: &Path, expected: &[u64], vote: Option<Vote>) ->
             bytes[offset] ^= 0xFF;
             match indexes(&damaged).await {
                 Err(fault) => {
-                    assert!(fault.remedy.contains("--join"), "{fault:?}");
+                    assert!(fault.remedy.text().contains("--join"), "{fault:?}");
                     refused += 1;
                 }
                 Ok((found, read_vote)) => {
@@ -185,7 +185,7 @@ async fn a_truncated_file_is_refused() {
         replace_file(&path, &bytes[..keep]);
         let fault = Stores::open(directory.path()).expect_err("refused");
         assert!(fault.object.contains("log.redb"), "{keep}: {fault:?}");
-        assert!(fault.remedy.contains("--join"), "{keep}: {fault:?}");
+        assert!(fault.remedy.text().contains("--join"), "{keep}: {fault:?}");
     }
     std::fs::remove_file(&path).expect("remove");
     assert!(Stores::open(directory.path()).is_err(), "a lost log is refused");

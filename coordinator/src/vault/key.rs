@@ -12,13 +12,17 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::digest::{SHA256, digest};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// Key length in bytes.
 const KEY_LEN: usize = 32;
-pub(super) const KEY_REMEDY: &str = "generate a key with `head -c 32 /dev/urandom | base64 > secret.key`, copy it to every \
-     coordinator, make it readable only by the coordinator's user, and start each with \
-     --secret-key-file secret.key";
+
+/// Returns the steps that give a cluster its first key. `text` introduces the first one.
+pub(super) fn generate_key(text: &str) -> Remedy {
+    Remedy::run(text, "head -c 32 /dev/urandom | base64 > secret.key")
+        .then("copy it to every coordinator, and make it readable only by the coordinator's user")
+        .then("start each with --secret-key-file secret.key")
+}
 
 /// A ChaCha20-Poly1305 key. Its `Debug` output omits the key material.
 #[derive(Clone, Debug)]
@@ -57,7 +61,9 @@ impl SealKey {
         text.and_then(|text| Self::parse_all(&text)).map_err(|reason| {
             let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
             Fault::new(FaultKind::Configuration, format!("file {}", path.display()), reason).remedy(
-                format!("use a copy of the cluster's key file; only if it has none, {KEY_REMEDY}"),
+                generate_key(
+                    "use a copy of the cluster's key file; only if it has none, generate a key",
+                ),
             )
         })
     }

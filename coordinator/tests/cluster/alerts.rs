@@ -181,7 +181,7 @@ async fn alert_fires_and_resolves_once_across_leader_change() {
     assert_eq!((fired.kind.as_str(), fired.pushes[0].attempts), ("fired", 2));
     assert_eq!(fired.error.as_ref().map(|error| error.message.as_str()), Some("it is lost"));
     assert_is_signed(&receiver.last());
-    let remedy = "drop it; then `tidewire task resume orders`";
+    let remedy = "drop it; then resume the task: `tidewire task resume orders`";
     assert_eq!(receiver.last().json()["error"]["remedy"], remedy);
 
     eventually("c2 leads", async || transfer(&group, "c2").await.ok()).await;

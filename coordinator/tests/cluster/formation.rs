@@ -79,7 +79,7 @@ async fn port_in_use_is_reported_with_remedy() {
     let fault = tidewire_coordinator::run(config, std::future::pending()).await.expect_err("fault");
     assert_eq!(fault.object, group.address("c1"));
     assert!(fault.message.contains("in use"), "{fault:?}");
-    assert!(fault.remedy.contains("--listen"), "{fault:?}");
+    assert!(fault.remedy.text().contains("--listen"), "{fault:?}");
     group.stop("c1").await;
 }
 
@@ -90,7 +90,7 @@ async fn empty_directory_requires_bootstrap_or_join() {
     config.join.clear();
     config.listen = free_address();
     let fault = tidewire_coordinator::run(config, std::future::pending()).await.expect_err("fault");
-    assert!(fault.remedy.contains("--bootstrap"), "{fault:?}");
+    assert!(fault.remedy.text().contains("--bootstrap"), "{fault:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +107,10 @@ async fn corrupt_log_prevents_startup_with_rejoin_remedy() {
         .expect("cut");
     group.start_one("c1");
     let fault = group.fault("c1").await;
-    assert!(fault.object.contains("log.redb") && fault.remedy.contains("--join"), "{fault:?}");
+    assert!(
+        fault.object.contains("log.redb") && fault.remedy.text().contains("--join"),
+        "{fault:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -106,7 +106,7 @@ async fn errors_name_object_and_remedy() {
     assert_eq!(detail_of(&missing).expect("detail").object, "task nothing");
     group.apply("c1", "r1", "orders").await.expect("applied");
     let close = group.task("c1", "odrers").await.expect_err("missing");
-    let remedy = "did you mean orders? `tidewire task list` shows all tasks";
+    let remedy = "did you mean orders? If not, list the existing tasks:\n     tidewire task list";
     assert_eq!(detail_of(&close).expect("detail").remedy, remedy);
     let pause = TaskRequest { request_id: "r2".to_owned(), name: "orders".to_owned(), waive: None };
     let refused = group.client("c1").pause_task(pause).await.expect_err("not running");

@@ -20,7 +20,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::{PeerIdentity, Role};
@@ -212,9 +212,7 @@ impl Authority {
         if !self.has_issued(old) {
             let object = format!("certificate of {}", old.identity);
             return Err(Fault::new(FaultKind::Configuration, object, "was issued by another CA")
-                .remedy(
-                    "use that CA, or replace the certificate with `tidewire cluster issue-cert`",
-                ));
+                .remedy(Remedy::from("use that CA").or(issue_remedy("replace the certificate"))));
         }
         let cert = parse(&old.der)?;
         let first_issued = Timestamp::from_millisecond(old.first_issued_ms).map_err(internal)?;
@@ -274,9 +272,8 @@ impl MemberCertificate {
     /// Fails if the file is unreadable or the certificate names no role.
     pub fn read(file: &Path) -> Result<Self, Fault> {
         let unusable = |reason: &dyn Display| {
-            invalid_file(file, reason).remedy(
-                "check the path, or create a certificate with `tidewire cluster issue-cert`",
-            )
+            invalid_file(file, reason)
+                .remedy(Remedy::from("check the path").or(issue_remedy("create a certificate")))
         };
         let der = CertificateDer::from_pem_file(file).map_err(|error| unusable(&error))?;
         parse(&der).map_err(|fault| unusable(&fault.message))?;
@@ -340,6 +337,13 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Fault> {
     X509Certificate::from_der(der).map(|(_, cert)| cert).map_err(internal)
+}
+
+fn issue_remedy(purpose: &str) -> Remedy {
+    Remedy::run(
+        format!("{purpose} (for a coordinator, replace --node with --coordinator)"),
+        "tidewire cluster issue-cert --ca-dir CA_DIR --node NAME --out DIR",
+    )
 }
 
 fn invalid_file(file: &Path, reason: &dyn Display) -> Fault {

@@ -10,7 +10,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -61,9 +61,14 @@ impl PemFile {
             CertificateDer::pem_slice_iter(self.text.as_bytes()).collect();
         match parsed {
             Ok(all) if all.is_empty() => Err(self.fault("contains no PEM certificate").remedy(
-                "use a file with a BEGIN CERTIFICATE line; convert DER with `openssl x509 -inform der`",
+                Remedy::from("use a file with a BEGIN CERTIFICATE line").or(Remedy::run(
+                    "convert a DER file",
+                    "openssl x509 -inform der -in FILE -out NEW_FILE",
+                )),
             )),
-            Ok(all) if all.iter().all(|it| x509_parser::parse_x509_certificate(it).is_ok()) => Ok(all),
+            Ok(all) if all.iter().all(|it| x509_parser::parse_x509_certificate(it).is_ok()) => {
+                Ok(all)
+            }
             _ => Err(self.fault("is incomplete or damaged").remedy("copy the file again")),
         }
     }
@@ -98,7 +103,8 @@ impl PemFile {
 
     fn signing_key(&self) -> Result<Arc<dyn SigningKey>, Fault> {
         if self.text.contains("BEGIN ENCRYPTED") || self.text.contains(",ENCRYPTED") {
-            let remedy = "remove the passphrase with `openssl pkey -in FILE -out NEW_FILE`";
+            let remedy =
+                Remedy::run("remove the passphrase", "openssl pkey -in FILE -out NEW_FILE");
             return Err(self.fault("is encrypted").remedy(remedy));
         }
         let der = PrivateKeyDer::from_pem_slice(self.text.as_bytes()).map_err(|_| {

@@ -23,7 +23,7 @@ impl ClusterState {
         };
         let message = "is still running, and only one drill runs at a time";
         Err(Rejection::new(RejectionCode::Refused, format_args!("drill {id}"), message)
-            .with_remedy(format_args!("wait for it with `tidewire drill get {id} --wait`")))
+            .with_remedy(format!("wait for it with `tidewire drill get {id} --wait`")))
     }
 }
 

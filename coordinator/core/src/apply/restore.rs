@@ -8,7 +8,7 @@ use std::mem;
 
 use serde::Serialize;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{Desired, Epoch, Fault, FaultKind, TaskName, version};
+use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Remedy, TaskName, version};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
 use crate::state::cluster::{ClusterState, Restored};
@@ -33,7 +33,7 @@ pub struct RestoreNotice {
     /// Why it does not continue.
     pub message: String,
     /// What to do.
-    pub remedy: String,
+    pub remedy: Remedy,
 }
 
 impl ClusterState {
@@ -54,7 +54,7 @@ impl ClusterState {
             task: it.document.spec.name().clone(),
             message:
                 "the task was deleted, and its unfinished cleanup is no longer retried".to_owned(),
-            remedy: format!("remove what is still unused: {}", it.left.join("; ")),
+            remedy: format!("remove what is still unused: {}", it.left.join("; ")).into(),
         }));
         let entry = AuditEntry {
             at_ms,
@@ -117,36 +117,39 @@ fn restore_task(
         }
         task.failure = Some(Failure { fault, shard, node, quarantined: false, at_ms });
     }
-    Some(RestoreNotice {
-        task: task.name().clone(),
-        message: fault.message,
-        remedy: fault.remedy.into(),
-    })
+    Some(RestoreNotice { task: task.name().clone(), message: fault.message, remedy: fault.remedy })
 }
 
 /// Returns the message and remedy for a task whose position records cannot show that it may continue.
-fn reason_to_hold(task: &Task) -> Option<(&'static str, &'static str)> {
+fn reason_to_hold(task: &Task) -> Option<(&'static str, Remedy)> {
+    let apply = Remedy::run("apply the task's current document", "tidewire task apply -f FILE");
     Some(match task.desired {
         Desired::Stopped | Desired::Terminated => return None,
         Desired::Deleted => (
             "the task was being deleted, and is now terminated",
-            "run `tidewire task delete <task>`, unless another task has taken over its slot",
+            Remedy::run(
+                "delete it, unless another task has taken over its slot",
+                "tidewire task delete <task>",
+            ),
         ),
         _ if !task.started_before() => (
             "the backup has no position for the task, which may have run and been deleted since",
-            "check that the task is still wanted",
+            "check that the task is still wanted".into(),
         ),
         _ if task.spec.delivery() == Delivery::ExactlyOnce => return None,
         _ if task.spec.as_postgres().is_some() => (
             "an at_least_once task has only the position in the backup, and its slot may be ahead",
-            "apply the task's current document, and run `tidewire task rewind <task> --to slot`, \
-             which loses nothing if only this task has used the slot",
+            apply.then(Remedy::run(
+                "rewind to the slot, which loses nothing if only this task has used it",
+                "tidewire task rewind <task> --to slot",
+            )),
         ),
         _ => (
             "an at_least_once task has only the offsets in the backup, so it would repeat everything \
              that it copied since",
-            "apply the task's current document, and accept the repeats or skip them with \
-             `tidewire task rewind <task>`",
+            apply
+                .then("accept the repeats")
+                .or(Remedy::run("skip them", "tidewire task rewind <task> --to POSITION")),
         ),
     })
 }

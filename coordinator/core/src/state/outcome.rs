@@ -3,7 +3,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{ChannelName, ConnectionName, Epoch, NodeName, SecretName, ShardId, TaskId};
+use tidewire_shared::{
+    ChannelName, ConnectionName, Epoch, NodeName, Remedy, SecretName, ShardId, TaskId,
+};
 
 use super::task::action::TaskAction;
 
@@ -50,7 +52,7 @@ pub struct Rejection {
     /// The actions that are allowed instead, if a user action was rejected.
     pub legal: Vec<TaskAction>,
     /// A specific remedy that replaces the one derived from `code` and `legal`.
-    pub advice: String,
+    pub advice: Remedy,
 }
 
 impl Rejection {
@@ -61,14 +63,17 @@ impl Rejection {
             object: object.to_string(),
             message: message.to_string(),
             legal: Vec::new(),
-            advice: String::new(),
+            advice: Remedy::default(),
         }
     }
 
     /// Replaces the default remedy.
+    ///
+    /// The rejection of an applied command is stored in the replicated state, so its remedy must
+    /// keep the released wording. Otherwise members of two releases would diverge.
     #[must_use]
-    pub fn with_remedy(mut self, advice: impl fmt::Display) -> Self {
-        self.advice = advice.to_string();
+    pub fn with_remedy(mut self, advice: impl Into<Remedy>) -> Self {
+        self.advice = advice.into();
         self
     }
 
@@ -91,7 +96,7 @@ impl Rejection {
 
     pub(crate) fn no_secret(name: &SecretName) -> Self {
         let object = format_args!("secret {name}").to_string();
-        Self::new(RejectionCode::NotFound, object, "no such secret").with_remedy(format_args!(
+        Self::new(RejectionCode::NotFound, object, "no such secret").with_remedy(format!(
             "set it with `tidewire secret set {name}`, or see `tidewire secret list`"
         ))
     }
@@ -102,30 +107,33 @@ impl Rejection {
             .with_remedy("register it with `tidewire alert apply`, or see `tidewire alert list`")
     }
 
-    /// Returns the suggested fix, or an empty string if there is none.
+    /// Returns the suggested fix, which may be empty.
     #[must_use]
-    pub fn remedy(&self) -> String {
+    pub fn remedy(&self) -> Remedy {
         match self.code {
             _ if !self.advice.is_empty() => self.advice.clone(),
             RejectionCode::Refused if !self.legal.is_empty() => {
                 let actions: Vec<&str> = self.legal.iter().map(|legal| legal.as_str()).collect();
-                format!("allowed actions: {}", actions.join(", "))
+                format!("allowed actions: {}", actions.join(", ")).into()
             }
-            RejectionCode::NotBootstrapped => "bootstrap the cluster first".to_owned(),
+            RejectionCode::NotBootstrapped => "bootstrap the cluster first".into(),
             RejectionCode::AlreadyExists => {
-                "choose another name, or delete the old one first".to_owned()
+                "choose another name, or delete the old one first".into()
             }
             RejectionCode::NoConnection => {
-                "register it with `tidewire connection apply`, or see `tidewire connection list`"
-                    .to_owned()
+                Remedy::run("register it", "tidewire connection apply -f FILE")
+                    .or(Remedy::run("check the name", "tidewire connection list"))
             }
             RejectionCode::InUse => {
-                "switch these tasks to another connection, or delete them first".to_owned()
+                "switch these tasks to another connection, or delete them first".into()
             }
             RejectionCode::NotFound => {
-                "check the name with `tidewire task list` or `tidewire nodes list`".to_owned()
+                Remedy::run("check the name of the task", "tidewire task list")
+                    .or(Remedy::run("check the name of the node", "tidewire nodes list"))
             }
-            RejectionCode::Refused | RejectionCode::Invalid | RejectionCode::Stale => String::new(),
+            RejectionCode::Refused | RejectionCode::Invalid | RejectionCode::Stale => {
+                Remedy::default()
+            }
         }
     }
 }

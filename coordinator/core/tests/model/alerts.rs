@@ -353,7 +353,7 @@ fn precheck_alert_lists_failed_items() {
     let observation = fixture.messages().remove(0).seen.clone().expect("seen");
     let fault = observation.fault.expect("why");
     assert_eq!(fault.to_string(), "precheck: failed checks: wal_level, source_account");
-    assert_eq!(fault.remedy, "repair wal_level");
+    assert_eq!(fault.remedy.text(), "repair wal_level");
 }
 
 #[test]

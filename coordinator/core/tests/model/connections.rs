@@ -179,7 +179,7 @@ fn connection_needed_for_cleanup_cannot_be_deleted() {
     submit(&mut cluster, CommandKind::RemoveTask { task: sample::task(0), left }).expect("removed");
     let refused = delete(&mut cluster, "shop-db").expect_err("refused");
     assert_eq!(refused.message, "still needed to clean up the leftovers of deleted tasks task-0");
-    assert!(refused.remedy().contains("task list --leftovers"), "{}", refused.remedy());
+    assert!(refused.remedy().text().contains("task list --leftovers"), "{}", refused.remedy());
     cluster.until("the leftovers are dropped", |it| it.state.leftovers().next().is_none());
     assert_eq!(delete(&mut cluster, "shop-db"), Ok(Outcome::Done));
 }

@@ -36,7 +36,7 @@ impl Cluster {
     fn command(&mut self, kind: CommandKind) -> CommandResult {
         let command = Command::internal(self.now.wall_ms, kind).requested_by("ann@laptop");
         let outcome = apply(&mut self.state, &command);
-        outcome.map_err(|it| (it.code, it.message.clone(), it.remedy()))
+        outcome.map_err(|it| (it.code, it.message.clone(), it.remedy().text().to_owned()))
     }
 
     fn request(&mut self, action: TaskAction) -> CommandResult {

@@ -33,7 +33,7 @@ impl Cluster {
 
     fn try_apply(&mut self, kind: CommandKind) -> Result<Outcome, (RejectionCode, String)> {
         let outcome = apply(&mut self.state, &Command::internal(0, kind));
-        outcome.map_err(|it| (it.code, it.remedy()))
+        outcome.map_err(|it| (it.code, it.remedy().text().to_owned()))
     }
 
     fn set_desired(&mut self, action: TaskAction) {

@@ -32,7 +32,7 @@ impl Cluster {
     fn rejection_of(&mut self, action: TaskAction) -> Option<(RejectionCode, String)> {
         let kind = CommandKind::SetDesired { task: self.task(0), action };
         let outcome = apply(&mut self.state, &Command::internal(0, kind));
-        outcome.err().map(|rejection| (rejection.code, rejection.remedy()))
+        outcome.err().map(|rejection| (rejection.code, rejection.remedy().text().to_owned()))
     }
 
     fn phase(&self) -> Phase {

@@ -79,7 +79,11 @@ fn reference_to_missing_secret_is_rejected() {
     for refusal in refusals {
         let refused = refusal.expect_err("refused");
         assert_eq!((refused.code.as_str(), refused.object.as_str()), ("not_found", "secret shop"));
-        assert!(refused.remedy().contains("`tidewire secret set shop`"), "{}", refused.remedy());
+        assert!(
+            refused.remedy().text().contains("`tidewire secret set shop`"),
+            "{}",
+            refused.remedy()
+        );
     }
     create(&mut cluster, 0, sample::spec("task-0")).expect("created");
     let spec = sample::with_secret("task-0", "shop");

@@ -115,7 +115,7 @@ fn only_running_exactly_once_cdc_tasks_accept_requests() {
     ] {
         let refused = request(&mut cluster, &[], false).expect_err("refused");
         assert!(refused.message.contains(message), "{refused:?}");
-        assert!(refused.remedy().contains(remedy), "{refused:?}");
+        assert!(refused.remedy().text().contains(remedy), "{refused:?}");
         assert_eq!(stored(&cluster), []);
     }
 }

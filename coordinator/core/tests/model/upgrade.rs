@@ -68,7 +68,7 @@ fn gated_key_is_refused_until_the_version_rises() {
         let mut cluster = Cluster::new();
         assert_eq!(cluster.state.check_version(&apply_connection(false)), Ok(()));
         let refused = cluster.state.check_version(&command).expect_err("version 1");
-        assert!(refused.remedy().contains("finalize-upgrade"), "{refused:?}");
+        assert!(refused.remedy().text().contains("finalize-upgrade"), "{refused:?}");
         cluster.propose(CommandKind::RaiseClusterVersion { version: 2 });
         assert_eq!(cluster.state.check_version(&command), Ok(()));
     }

@@ -11,7 +11,7 @@ use tidewire_proto::convert::parsed;
 use tidewire_proto::enroll::v1 as pb;
 use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
 use tidewire_proto::enroll::v1::enrollment_service_server::EnrollmentService;
-use tidewire_shared::{NodeName, Period};
+use tidewire_shared::{NodeName, Period, Remedy};
 use tidewire_tls::issue::Authority;
 use tidewire_tls::{ConnectionInfo, Credentials, Expiry, PeerIdentity, Role};
 use tonic::{Request, Response, Status};
@@ -93,11 +93,11 @@ impl Service {
         leader: Leader,
         request: pb::CreateJoinTokenRequest,
     ) -> Result<pb::CreateJoinTokenResponse, Status> {
-        let role = token_role(member_role(&request.role)?);
+        let role = member_role(&request.role)?;
         let ca_fingerprint = credentials(&leader)?.ca_fingerprint().to_vec();
-        self.authority(&leader)?;
+        self.authority(&leader, role, "NAME")?;
         let (secret, token) =
-            token::issue(&leader, None, role, Some(Period(request.ttl_ms))).await?;
+            token::issue(&leader, None, token_role(role), Some(Period(request.ttl_ms))).await?;
         let (name, expires_at_ms) =
             (token.name.to_string(), token.expires_at_ms.unwrap_or_default());
         Ok(pb::CreateJoinTokenResponse { name, secret, ca_fingerprint, expires_at_ms })
@@ -125,11 +125,13 @@ impl Service {
             && bearer.token.created_at_ms <= revocation.issued_until_ms
         {
             let message = "it was revoked after this join token was created";
-            let remedy =
-                format!("create a new one with `tidewire cluster join-token --role {role}`");
-            return Err(error::not_allowed(&identity.to_string(), message, &remedy));
+            let remedy = Remedy::run(
+                "create a new one",
+                format!("tidewire cluster join-token --role {role}"),
+            );
+            return Err(error::not_allowed(&identity.to_string(), message, remedy));
         }
-        let authority = self.authority(&leader)?;
+        let authority = self.authority(&leader, role, name.as_str())?;
         let certificate = authority
             .sign(&request.signing_request, &identity, &[request.host])
             .map_err(|fault| error::invalid(&fault.object, &fault.message, &fault.remedy))?;
@@ -143,11 +145,16 @@ impl Service {
         Ok(pb::EnrollResponse { certificate, ca_certificates, ca_key, secret_key })
     }
 
-    fn authority(&self, leader: &Leader) -> Result<Authority, Status> {
+    fn authority(&self, leader: &Leader, role: Role, name: &str) -> Result<Authority, Status> {
         let object = format!("coordinator {}", leader.handle().identity().name);
-        let remedy = "set caKeyFile on every coordinator, or issue the member's certificate \
-                      offline with `tidewire cluster issue-cert` or your own CA";
-        let refused = |reason: &str| error::refused(&object, reason, remedy);
+        let issue = Remedy::run(
+            "issue the certificate offline",
+            format!("tidewire cluster issue-cert --ca-dir CA_DIR --{role} {name} --out DIR"),
+        );
+        let remedy = Remedy::from("set caKeyFile on every coordinator")
+            .or(issue)
+            .or("issue it with your own CA");
+        let refused = |reason: &str| error::refused(&object, reason, &remedy);
         let loaded = self.authority_files.load().ok_or_else(|| refused("has no CA key"))?;
         loaded.map_err(|it| refused(&format!("{}: {}", it.object, it.message)))
     }

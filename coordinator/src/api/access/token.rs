@@ -8,7 +8,7 @@ use tidewire_proto::token::v1::token_lookup_service_client::TokenLookupServiceCl
 use tidewire_proto::token::v1::token_lookup_service_server::TokenLookupService;
 use tidewire_proto::token::v1::token_service_client::TokenServiceClient;
 use tidewire_proto::token::v1::token_service_server::TokenService;
-use tidewire_shared::{NodeName, Period, TokenName};
+use tidewire_shared::{NodeName, Period, Remedy, TokenName};
 use tonic::Status;
 
 use crate::api::context::{propose, request_id};
@@ -47,7 +47,10 @@ async fn create(
 ) -> Result<pb::CreateTokenResponse, Status> {
     let role: Role = parsed("role", &request.role)?;
     if role.is_join() {
-        let remedy = "use viewer, operator or admin, or run `tidewire cluster join-token`";
+        let remedy = Remedy::from("use viewer, operator or admin").or(Remedy::run(
+            "create a join token",
+            format!("tidewire cluster join-token --role {role}"),
+        ));
         return Err(error::invalid("role", "is not the role of an API token", remedy));
     }
     let name = parsed("name", &request.name)?;
@@ -105,8 +108,9 @@ pub(crate) async fn redeem(
         Caller::Bearer(bearer) if bearer.token.role == role => bearer.hash.clone(),
         _ => {
             let message = format!("the join token is not valid for a {role}");
-            let remedy = format!("create one with `tidewire cluster join-token --role {role}`");
-            return Err(error::not_allowed(&object, &message, &remedy));
+            let remedy =
+                Remedy::run("create one", format!("tidewire cluster join-token --role {role}"));
+            return Err(error::not_allowed(&object, &message, remedy));
         }
     };
     let command = TokenCommand::Redeem { hash, role, member: member.clone() };

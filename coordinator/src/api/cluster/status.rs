@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use tidewire_coordinator_core::{ClusterState, CommandKind, DrainCause, Outcome};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
-use tidewire_shared::NodeName;
+use tidewire_shared::{NodeName, Remedy};
 use tonic::Status;
 
 use crate::api::context::{propose, request_id, with_term};
@@ -113,10 +113,10 @@ pub(crate) async fn remove_node(
     let node: NodeName = parsed("name", &request.name)?;
     let object = format!("node {node}");
     if leader.has_open_session(&node) {
-        let remedy = format!(
-            "stop the node first; `tidewire nodes drain {node}` moves its shards to other nodes"
-        );
-        return Err(error::refused(&object, "the node is still running", &remedy));
+        let remedy =
+            Remedy::run("move its shards to other nodes", format!("tidewire nodes drain {node}"))
+                .then("stop the node");
+        return Err(error::refused(&object, "the node is still running", remedy));
     }
     propose(&leader, request_id, CommandKind::ForgetNode { node }, &object).await?;
     Ok(pb::RemoveNodeResponse {})

@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Message, PushStatus, 
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
 use tidewire_proto::convert::{ConvertError, parsed};
-use tidewire_shared::{Channel, ChannelName, TaskName};
+use tidewire_shared::{Channel, ChannelName, Remedy, TaskName};
 use tonic::Status;
 
 use crate::alert::{Notification, delivery_status, subject};
@@ -128,7 +128,8 @@ pub(crate) async fn test(
 fn channel_not_found(name: &ChannelName) -> Status {
     error::not_found(
         &format!("channel {name}"),
-        "register it with `tidewire alert apply`, or see `tidewire alert list`",
+        Remedy::run("register it", "tidewire alert apply -f FILE")
+            .or(Remedy::run("check the name", "tidewire alert list")),
     )
 }
 

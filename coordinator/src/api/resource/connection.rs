@@ -8,7 +8,7 @@ use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::ConnectionWork;
 use tidewire_shared::connection::Endpoint;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Connection, ConnectionName, RetryClass, TaskName};
+use tidewire_shared::{Connection, ConnectionName, Remedy, RetryClass, TaskName};
 use tonic::Status;
 
 use crate::api::context::{propose, request_id, work_failed};
@@ -160,7 +160,8 @@ async fn run_on_node<O: Order>(
 fn connection_not_found(name: &ConnectionName) -> Status {
     error::not_found(
         &format!("connection {name}"),
-        "register it with `tidewire connection apply`, or see `tidewire connection list`",
+        Remedy::run("register it", "tidewire connection apply -f FILE")
+            .or(Remedy::run("check the name", "tidewire connection list")),
     )
 }
 

@@ -55,6 +55,7 @@ pub(crate) async fn step(
         .await
         .map_err(|it| work_failed(&object, it))?;
     prepare_findings(&mut facts.findings, &request, task.name());
+    let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
     let situation = Situation {
         request: &request,
         facts: &facts,
@@ -62,6 +63,7 @@ pub(crate) async fn step(
         translated: &translated,
         problems: &problems,
         is_running: task.may_run(),
+        target_brokers: &spec.target().brokers,
     };
     let Step { stage, activity, obstacles, change } = situation.step();
     let warnings = situation.warnings();
@@ -78,7 +80,7 @@ pub(crate) async fn step(
         let kind = CommandKind::SetDesired { task: id, action: TaskAction::Pause };
         propose(&leader, request_id(String::new())?, kind, &object).await?;
     }
-    let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
+
     Ok(CutOverTaskResponse {
         stage: stage.into(),
         activity,

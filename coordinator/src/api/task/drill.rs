@@ -7,6 +7,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
 use tidewire_proto::drill::v1::drill_service_server::DrillService;
+use tidewire_shared::Remedy;
 use tidewire_shared::drill::DrillFault;
 use tonic::Status;
 
@@ -95,7 +96,7 @@ async fn first_possible_plan(
         None => error::refused(
             "cluster",
             "has no running task, so a drill would have nothing to measure",
-            "start one with `tidewire apply -f FILE --start --wait`",
+            Remedy::run("start one", "tidewire apply -f FILE --start --wait"),
         ),
     })
 }
@@ -104,7 +105,8 @@ async fn get(leader: Leader, request: pb::GetDrillRequest) -> Result<pb::Drill, 
     let (state, id) = (leader.handle().state(), request.id);
     let drill = state.drills().rfind(|drill| id.is_empty() || drill.id.to_string() == id);
     let object = format!("drill {id}");
-    drill.map(view).ok_or_else(|| error::not_found(object.trim_end(), "see `tidewire drill list`"))
+    let remedy = Remedy::run("list the drills", "tidewire drill list");
+    drill.map(view).ok_or_else(|| error::not_found(object.trim_end(), remedy))
 }
 
 async fn list(leader: Leader, _: pb::ListDrillsRequest) -> Result<pb::ListDrillsResponse, Status> {

@@ -5,7 +5,7 @@ use tidewire_coordinator_core::state::activity::LogLine;
 use tidewire_coordinator_core::{CommandKind, Revision, RevisionVerdict, Task};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::{NodeName, Remedy, ShardId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -116,10 +116,9 @@ fn only_shard(task: &Task) -> Result<ShardId, Status> {
             let message =
                 format!("has {} shards, which must be moved individually", task.shard_count());
             let number = first.map_or(0, |shard| shard.index);
-            let remedy = format!(
-                "specify a shard, such as {name}/{number}; `tidewire task get {name}` lists them"
-            );
-            Err(error::invalid(&format!("task {name}"), &message, &remedy))
+            let remedy = Remedy::run("list the shards", format!("tidewire task get {name}"))
+                .then(format!("specify a shard, such as {name}/{number}"));
+            Err(error::invalid(&format!("task {name}"), &message, remedy))
         }
     }
 }
@@ -141,7 +140,8 @@ pub(crate) async fn forget_leftovers(
         left.document.spec.name().as_str() == request.name || id.as_str() == request.name
     });
     let Some((id, left)) = found else {
-        return Err(error::not_found(&object, "see `tidewire task list --leftovers`"));
+        let remedy = Remedy::run("list the leftovers", "tidewire task list --leftovers");
+        return Err(error::not_found(&object, remedy));
     };
     let kind = CommandKind::ForgetLeftovers { task: id.clone() };
     propose(&leader, request_id, kind, &object).await?;

@@ -13,7 +13,8 @@ use tidewire_proto::convert::{each, required};
 use tidewire_proto::node::v1::{RewindCopy, RewindDone, RewindLog, Rewound, ShardAtRest};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
-    CopyRewindTarget, Fault, FaultKind, Lsn, RetryClass, ShardId, TaskId, TaskSpec, WalRewindTarget,
+    CopyRewindTarget, Fault, FaultKind, Lsn, Remedy, RetryClass, ShardId, TaskId, TaskName,
+    TaskSpec, WalRewindTarget,
 };
 use tokio::time::timeout;
 use tonic::Status;
@@ -44,7 +45,7 @@ pub(crate) async fn rewind(
         task.id().clone(),
         object.clone(),
     ));
-    rewound.await.map_err(|_| unknown_outcome(&object))?
+    rewound.await.map_err(|_| unknown_outcome(task.name()))?
 }
 
 /// A shard has one position record for all of its topics, and only one writer of it at a time.
@@ -60,10 +61,9 @@ async fn rewind_between_pause_and_resume(
     };
     let name = request.name.clone();
     let left_paused = |_| {
-        let remedy = format!(
-            "check `tidewire positions show {name}`, then run `tidewire task resume {name}`"
-        );
-        error::refused(&object, "was paused for the rewind, and may still be paused", &remedy)
+        let remedy = Remedy::run("check its positions", format!("tidewire positions show {name}"))
+            .then(Remedy::run("resume the task", format!("tidewire task resume {name}")));
+        error::refused(&object, "was paused for the rewind, and may still be paused", remedy)
     };
     set(TaskAction::Pause).await?;
     let rewound = rewind_stopped(leader.clone(), request).await;
@@ -108,11 +108,11 @@ async fn rewind_stopped(
             let failed = done.failed;
             if let Some(fault) = failed {
                 let fault: Fault = required("failed", Some(fault))?;
-                return Err(record_partial(&leader, kind, fault, &object).await);
+                return Err(record_partial(&leader, kind, fault, task.name()).await);
             }
             let command = Command::requested(clock::wall_ms(), request_id, kind);
             let recorded = leader.handle().propose(command.requested_by(leader.caller())).await;
-            recorded.map_err(|error| record_failed(error, &object))?;
+            recorded.map_err(|error| record_failed(error, task.name()))?;
         }
     }
     Ok(pb::RewindTaskResponse { task: Some(view_task(&leader, &id, &object)?), moved })
@@ -120,35 +120,40 @@ async fn rewind_stopped(
 
 /// Records the positions moved before an error. Omits the request ID so that a retry moves the
 /// remaining positions.
-async fn record_partial(leader: &Leader, kind: CommandKind, fault: Fault, object: &str) -> Status {
+async fn record_partial(
+    leader: &Leader,
+    kind: CommandKind,
+    fault: Fault,
+    task: &TaskName,
+) -> Status {
     let command = Command::internal(clock::wall_ms(), kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
-        Ok(_) => rewind_failed(fault.into(), object),
-        Err(error) => record_failed(error, object),
+        Ok(_) => rewind_failed(fault.into(), task),
+        Err(error) => record_failed(error, task),
     }
 }
 
 /// Returns the status for a rewind that could not be recorded in the Raft log.
-fn record_failed(error: ProposeError, object: &str) -> Status {
+fn record_failed(error: ProposeError, task: &TaskName) -> Status {
     match error {
         ProposeError::Rejected(rejection) => error::rejected(&rejection),
-        ProposeError::NotLeader(_) | ProposeError::Unknown => unknown_outcome(object),
+        ProposeError::NotLeader(_) | ProposeError::Unknown => unknown_outcome(task),
     }
 }
 
-fn unknown_outcome(object: &str) -> Status {
-    error::rewind_outcome_unknown(object, "the outcome is unknown")
+fn unknown_outcome(task: &TaskName) -> Status {
+    error::rewind_outcome_unknown(task, "the outcome is unknown")
 }
 
 /// Returns the status for a failed rewind. After a timeout or connection error the outcome is
 /// unknown, so clients must not retry automatically.
-fn rewind_failed(error: WorkError, object: &str) -> Status {
+fn rewind_failed(error: WorkError, task: &TaskName) -> Status {
     match error {
-        WorkError::ResponseLost | WorkError::UnexpectedResponse => unknown_outcome(object),
+        WorkError::ResponseLost | WorkError::UnexpectedResponse => unknown_outcome(task),
         WorkError::Failed(fault) if fault.retry_class() == RetryClass::Connection => {
-            error::rewind_outcome_unknown(object, &fault.to_string())
+            error::rewind_outcome_unknown(task, &fault.to_string())
         }
-        error => work_failed(object, error),
+        error => work_failed(&format!("task {task}"), error),
     }
 }
 
@@ -208,7 +213,7 @@ impl StoppedTask<'_> {
             if request.look_only {
                 work_failed(object, error)
             } else {
-                rewind_failed(error, object)
+                rewind_failed(error, self.task.name())
             }
         })
     }
@@ -239,7 +244,7 @@ impl StoppedTask<'_> {
             places: request.places.clone(),
             before: self.task.predecessors().iter().map(wire_generation).collect(),
         };
-        self.leader.run_order(order).await.map_err(|error| rewind_failed(error, object))
+        self.leader.run_order(order).await.map_err(|error| rewind_failed(error, self.task.name()))
     }
 
     fn stopped_shard(&self, id: &ShardId) -> Option<ShardAtRest> {
@@ -285,7 +290,7 @@ impl StoppedTask<'_> {
                 .remedy("pause the task, wait until it is Paused, then rewind it again");
                 Err(work_failed(object, fault.into()))
             }
-            Err(ProposeError::Unknown) => Err(unknown_outcome(object)),
+            Err(ProposeError::Unknown) => Err(unknown_outcome(self.task.name())),
             Err(error) => Err(error::propose_failed(self.leader.handle(), object, error).await),
         }
     }

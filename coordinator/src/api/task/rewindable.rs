@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{ClusterState, Task, settled_phase};
-use tidewire_shared::{Desired, Epoch, Phase, ShardId, TopicHold};
+use tidewire_shared::{Desired, Epoch, Phase, Remedy, ShardId, TopicHold};
 use tonic::Status;
 
 use crate::leader::Term;
@@ -52,8 +52,9 @@ pub(crate) fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, 
         } else {
             ""
         };
-        let remedy = format!("run `tidewire task pause {name} --wait`, then rewind it{only}");
-        return Err(error::refused(object, "only a paused or failed task can be rewound", &remedy));
+        let remedy = Remedy::run("pause the task", format!("tidewire task pause {name} --wait"))
+            .then(format!("rewind it{only}"));
+        return Err(error::refused(object, "only a paused or failed task can be rewound", remedy));
     }
     if is_owned(task) {
         return Err(error::refused(
@@ -64,10 +65,10 @@ pub(crate) fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, 
     }
     if task.shards().all(|(_, shard)| shard.epoch() == Epoch::default()) {
         let verb = if task.desired() == Desired::Paused { "resume" } else { "start" };
-        let remedy = format!(
-            "run `tidewire task {verb} {name}` first, and pause the task once it is running"
-        );
-        return Err(error::refused(object, "the task has no position yet", &remedy));
+        let remedy =
+            Remedy::run(format!("{verb} the task"), format!("tidewire task {verb} {name}"))
+                .then("pause it once it is running");
+        return Err(error::refused(object, "the task has no position yet", remedy));
     }
     Ok(task.shards().map(|(id, _)| id).collect())
 }

@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Phase, TableReport};
+use tidewire_shared::{Phase, Remedy, TableReport};
 use tonic::Status;
 
 use super::table_lookup::find_published;
@@ -118,7 +118,8 @@ fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(),
     Err(error::refused(
         &format!("task {name}"),
         &format!("runs on node {node}, which does not support {feature}"),
-        &format!("upgrade the node, or run `tidewire task move {name} --to NODE`"),
+        Remedy::from("upgrade the node")
+            .or(Remedy::run("move the task", format!("tidewire task move {name} --to NODE"))),
     ))
 }
 
@@ -135,6 +136,7 @@ fn reported_tables(observed: &Observed, task: &Task) -> Result<Vec<TableReport>,
     Err(status(
         &format!("task {name}"),
         &format!("is {phase} and has not reported its tables"),
-        &format!("retry after `tidewire task wait {name} --for Synchronizing`"),
+        Remedy::run("wait for the task", format!("tidewire task wait {name} --for Synchronizing"))
+            .then("retry"),
     ))
 }

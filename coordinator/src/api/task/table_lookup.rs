@@ -1,7 +1,7 @@
 //! Finds the table that a user names among those that a task reports.
 
 use tidewire_document::parse_table_reference;
-use tidewire_shared::{TableReport, TaskName, spelling};
+use tidewire_shared::{Remedy, TableReport, TaskName, spelling};
 use tonic::Status;
 
 use crate::error;
@@ -47,7 +47,7 @@ pub(super) fn find_published<'t>(
         several => {
             let names: Vec<_> = several.iter().take(CANDIDATES_MAX).map(|it| &*it.name).collect();
             let message = format!("matches {} tables of task {task}", several.len());
-            Err(error::invalid(&object, &message, &format!("add the schema: {}", names.join(", "))))
+            Err(error::invalid(&object, &message, format!("add the schema: {}", names.join(", "))))
         }
     }
 }
@@ -61,18 +61,24 @@ fn unknown_table(tables: &[TableReport], text: &str, task: &TaskName) -> Status 
     let wanted = unqualified(text).trim_matches('"');
     let nearest = spelling::nearest(wanted, tables.iter().map(|it| unqualified(&it.name)))
         .and_then(|nearest| tables.iter().find(|it| unqualified(&it.name) == nearest));
-    let hint = nearest.map(|it| format!("did you mean {}? ", it.name)).unwrap_or_default();
-    let remedy = format!("{hint}`tidewire task get {task} -o json` lists the task's tables");
-    error::not_found(&format!("table {text} in task {task}"), &remedy)
+    let hint = nearest.map(|it| format!("did you mean {}? If not, ", it.name)).unwrap_or_default();
+    let remedy = Remedy::run(
+        format!("{hint}list the task's tables"),
+        format!("tidewire task get {task} -o json"),
+    );
+    error::not_found(&format!("table {text} in task {task}"), remedy)
 }
 
 fn unpublished_table(table: &TableReport, task: &TaskName) -> Status {
     let cause = table.fault.as_ref().map(|it| format!(": {}", it.message)).unwrap_or_default();
-    let remedy = format!("retry when it is published; see `tidewire task get {task}`");
+    let remedy = Remedy::run(
+        "retry when it is published, which the status shows",
+        format!("tidewire task get {task}"),
+    );
     error::refused(
         &format!("table {}", table.name),
         &format!("is not published yet{cause}"),
-        &remedy,
+        remedy,
     )
 }
 
@@ -123,7 +129,7 @@ mod tests {
             ("ordres", "not_found: did you mean public.orders? "),
             ("sales.orders", "not_found: did you mean public.orders? "),
             ("Users", "not_found: did you mean public.Users? "),
-            ("public.zzz", "not_found: `tidewire task get shop -o json`"),
+            ("public.zzz", "not_found: list the task's tables"),
             ("log", "invalid: add the schema: public.log, audit.log"),
             ("locked", "refused: retry when it is published"),
             ("shop.public.orders", "invalid: use TABLE or SCHEMA.TABLE"),

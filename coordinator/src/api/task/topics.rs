@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{CommandKind, Task, TopicHolds};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{TopicHold, spelling, topic_name};
+use tidewire_shared::{Remedy, TopicHold, spelling, topic_name};
 use tonic::Status;
 
 use super::loop_check::check_resume;
@@ -69,12 +69,12 @@ fn check_known(
     }
     let known = reported.into_iter().flatten().copied().chain(holds.keys().map(String::as_str));
     let remedy = match spelling::nearest(topic, known) {
-        Some(nearest) => format!("did you mean {nearest}?"),
-        None => format!(
-            "use its exact name on the source; `tidewire positions show {}` lists them",
-            task.name()
+        Some(nearest) => format!("did you mean {nearest}?").into(),
+        None => Remedy::run(
+            "look up its exact name on the source",
+            format!("tidewire positions show {}", task.name()),
         ),
     };
     let shown: String = topic.chars().take(topic_name::MAX_LENGTH).collect();
-    Err(error::not_found(&format!("source topic {shown} of task {}", task.name()), &remedy))
+    Err(error::not_found(&format!("source topic {shown} of task {}", task.name()), remedy))
 }

@@ -3,7 +3,7 @@
 use tidewire_coordinator_core::{Command, CommandKind, RequestId};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
-use tidewire_shared::{TaskId, spelling};
+use tidewire_shared::{Remedy, TaskId, spelling};
 use tonic::Status;
 
 use crate::api::context::propose;
@@ -101,11 +101,11 @@ fn require_known(item: &str) -> Result<(), Status> {
         return Ok(());
     }
     let nearest = spelling::nearest(item, item_rules().iter().map(|rule| rule.name));
-    let hint = nearest.map(|name| format!("did you mean {name}? ")).unwrap_or_default();
+    let hint = nearest.map(|name| format!("did you mean {name}? If not, ")).unwrap_or_default();
     Err(error::invalid(
         &format!("precheck item {item}"),
         "there is no such item",
-        &format!("{hint}`tidewire task precheck` lists all of them"),
+        Remedy::run(format!("{hint}list the items"), "tidewire task precheck NAME"),
     ))
 }
 
@@ -141,7 +141,8 @@ mod tests {
             Code::InvalidArgument,
             "precheck item topic_polcy".to_owned(),
             "there is no such item".to_owned(),
-            "did you mean topic_policy? `tidewire task precheck` lists all of them".to_owned(),
+            "did you mean topic_policy? If not, list the items:\n     tidewire task precheck NAME"
+                .to_owned(),
         );
         assert_eq!(refused(&["topic_polcy"], &[]), expected);
         assert_eq!(refused(&[], &["topic_polcy"]), expected);

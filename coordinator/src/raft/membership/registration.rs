@@ -16,7 +16,7 @@ use tidewire_proto::peer::v1::{AnnounceRequest, AnnounceResponse};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_proto::transport::revocation_fault;
-use tidewire_shared::{ClusterId, Fault, FaultKind};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy};
 use tidewire_tls::Dialer;
 use tonic::{Code, Status};
 
@@ -91,7 +91,7 @@ impl Handle {
                 Err(status) if status.code() == Code::AlreadyExists => {
                     let detail = detail_of(&status).unwrap_or_default();
                     return fault(FaultKind::Configuration, detail.message)
-                        .remedy(tidewire_shared::Remedy::from_text(detail.remedy));
+                        .remedy(Remedy::from_text(detail.remedy));
                 }
                 Err(status) if moved && outage.fail(clock::mono_ms()).is_some() => tracing::warn!(
                     address,

@@ -16,7 +16,7 @@ use openraft::raft::AppendEntriesRequest;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::peer::v1::EndTermRequest;
 use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
-use tidewire_shared::version;
+use tidewire_shared::{Remedy, version};
 
 use super::{Change, ChangeError, refused};
 use crate::raft::handle::{Handle, MemberStatus};
@@ -48,11 +48,11 @@ impl Participants {
     ) -> Result<Self, ChangeError> {
         let mut others: Vec<_> = members.iter().filter(|it| it.name != leader).cloned().collect();
         let refusal =
-            |message: &str, remedy: &str| refused(named.unwrap_or(leader), message, remedy);
+            |message: &str, remedy: Remedy| refused(named.unwrap_or(leader), message, remedy);
         if let Some(member) = others.iter().find(|it| Some(it.name.as_str()) == named)
             && let Some(cause) = obstacle(member)
         {
-            let remedy = "choose a healthy follower from `tidewire cluster members`";
+            let remedy = Remedy::run("choose a healthy follower", "tidewire cluster members");
             return Err(refusal(&format!("it cannot become the leader: it {cause}"), remedy));
         }
         others.retain(|it| it.role.is_voter());
@@ -63,7 +63,7 @@ impl Participants {
         others.retain(|it| obstacle(it).is_none());
         if others.len() < votes_needed {
             let message = format!("too few other voters can elect a new leader{causes}");
-            return Err(refusal(&message, "add, start or upgrade other coordinators first"));
+            return Err(refusal(&message, "add, start or upgrade other coordinators first".into()));
         }
         others.sort_by_key(|it| (Some(it.name.as_str()) != named, it.lag));
         Ok(Self { successor: others.remove(0), others })
@@ -116,7 +116,8 @@ impl Change<'_> {
         };
         let _paused = tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_| {
             let message = format!("it did not catch up with the log within {CATCH_UP_TIMEOUT:?}");
-            refused(&successor.name, &message, "retry when `tidewire cluster members` shows no lag")
+            let remedy = Remedy::run("retry when it shows no lag", "tidewire cluster members");
+            refused(&successor.name, &message, remedy)
         })?;
         handle.in_time(handle.end_term(term, false)).await?;
         join_all(others.iter().map(|voter| handle.send_end_term(voter, term, false))).await;

@@ -150,7 +150,10 @@ async fn log_purged_beyond_the_snapshot_is_refused() {
     open_snapshots(&directory).save(snapshot(3)).await.expect("write");
     open_log(&directory).purge(entry(20).log_id).await.expect("purge");
     let fault = start(directory.path(), FOLLOWER).await.expect_err("entries 4 to 20 are lost");
-    assert!(fault.message.contains("up to 20") && fault.remedy.contains("--join"), "{fault:?}");
+    assert!(
+        fault.message.contains("up to 20") && fault.remedy.text().contains("--join"),
+        "{fault:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -85,6 +85,6 @@ async fn directory_finalized_by_a_later_release_is_refused_but_not_called_damage
     for directory in [in_log, in_snapshot] {
         let fault = Stores::open(directory.path()).expect_err("a later format");
         assert!(fault.message.starts_with("written in format"), "{fault:?}");
-        assert!(fault.remedy.contains("cannot be rolled back"), "{fault:?}");
+        assert!(fault.remedy.text().contains("cannot be rolled back"), "{fault:?}");
     }
 }

@@ -69,5 +69,5 @@ async fn tls_is_never_downgraded() {
         plain.assert_fails(&dialer, "http://localhost", "does not use TLS").await;
     }
     let fault = Dialer::plaintext().channel(&format!("HTTPS://localhost:{}", plain.port));
-    assert!(fault.unwrap_err().remedy.contains("--ca"));
+    assert!(fault.unwrap_err().remedy.text().contains("--ca"));
 }

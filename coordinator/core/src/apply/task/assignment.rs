@@ -91,9 +91,7 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
     let object = format!("node {to}");
     if node.is_draining() {
         return Err(Rejection::new(RejectionCode::Refused, object, "the node is draining")
-            .with_remedy(format_args!(
-                "run `tidewire nodes resume {to}`, or choose another node"
-            )));
+            .with_remedy(format!("run `tidewire nodes resume {to}`, or choose another node")));
     }
     let full = state.load_of(to) >= node.capacity;
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::precheck::{CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Phase, TaskId, TaskSpec};
+use tidewire_shared::{Desired, Phase, Remedy, TaskId, TaskSpec};
 
 use super::refused;
 use super::reshard::{check_reshard_allowed, resize_if_never_run};
@@ -54,8 +54,9 @@ pub(crate) fn modify(
     let ran = task.has_run();
     if ran && let Some((key, reason)) = changed_immutable_key(&current, &requested) {
         let message = format!("`{key}` cannot change after the task has run: {reason}");
-        return Err(refused(task, message, &[])
-            .with_remedy(format_args!("keep the current value of `{key}`, or create a new task")));
+        // The text is stored, so it must stay the same even if the key has control characters.
+        let remedy = format!("keep the current value of `{key}`, or create a new task");
+        return Err(refused(task, message, &[]).with_remedy(Remedy::from_text(remedy)));
     }
     check_reshard_allowed(task, spec.shards())?;
     let number = task.newest_revision.saturating_add(1);

@@ -66,7 +66,7 @@ pub(super) fn check_reshard_allowed(task: &Task, count: u32) -> Result<(), Rejec
     }
     let name = task.name();
     let message = "`shards` cannot change again until every shard has started";
-    Err(refused(task, message, &[]).with_remedy(format_args!(
+    Err(refused(task, message, &[]).with_remedy(format!(
         "run the task until all shards have started; `tidewire task get {name} -o wide` shows \
          which have not"
     )))

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{AlertName, AlertRule, Fault, Phase, TaskId};
+use tidewire_shared::remedy::Step;
+use tidewire_shared::{AlertName, AlertRule, Fault, Phase, Remedy, TaskId};
 
 use super::facts::{Facts, evaluate, facts};
 use crate::leader::observed::Observed;
@@ -16,6 +17,8 @@ const MAX_EVALUATION_GAP_MS: u64 = 5_000;
 
 /// Maximum number of characters kept from each field of an error.
 const TEXT_MAX: usize = 1_000;
+/// The same for a remedy, which notifications do not truncate again.
+const REMEDY_MAX: usize = 700;
 
 impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
@@ -35,7 +38,20 @@ impl From<Facts> for TaskObservation {
 fn truncated(fault: Fault) -> Fault {
     let truncate = |text: String| text.chars().take(TEXT_MAX).collect::<String>();
     let Fault { kind, object, message, remedy, .. } = fault;
-    Fault::new(kind, truncate(object), truncate(message)).remedy(truncate(remedy.into()))
+    Fault::new(kind, truncate(object), truncate(message)).remedy(shortened(remedy))
+}
+
+/// Reduces a long remedy to its prose, because part of a command could be mistaken for all of it.
+fn shortened(remedy: Remedy) -> Remedy {
+    if remedy.text().chars().count() <= REMEDY_MAX {
+        return remedy;
+    }
+    let describe = |step: Step| {
+        Vec::from_iter(step.choices.into_iter().map(|choice| choice.text)).join(", or ")
+    };
+    let prose = Vec::from_iter(remedy.steps().into_iter().map(describe)).join("; then ");
+    let start: String = prose.chars().take(REMEDY_MAX).collect();
+    format!("{start}… (the task's status has the whole remedy)").into()
 }
 
 /// The phase of an alert.
@@ -184,5 +200,24 @@ impl AlertEvaluator {
             Some(AlertTransition { task, alert, step: TransitionKind::Ends(reason), seen: None })
         };
         state.alerts().firing().filter_map(orphan).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_kept_whole_or_left_out() {
+        let grant = |count| {
+            Remedy::from("grant access")
+                .commands(vec!["GRANT SELECT ON t TO a;"; count])
+                .then("wait")
+        };
+        assert_eq!(shortened(grant(2)), grant(2));
+        assert_eq!(
+            shortened(grant(100)).text(),
+            "grant access; then wait… (the task's status has the whole remedy)"
+        );
     }
 }

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tidewire_shared::NodeName;
 use tidewire_shared::drill::DrillFault;
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::version::Feature;
+use tidewire_shared::{NodeName, Remedy};
 
 use super::view::LeaderView;
 use crate::leader::phase::phase_of;
@@ -77,7 +77,7 @@ pub fn plan(
     })
 }
 
-fn refused(object: impl std::fmt::Display, message: &str, remedy: &str) -> Rejection {
+fn refused(object: impl std::fmt::Display, message: &str, remedy: impl Into<Remedy>) -> Rejection {
     Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy)
 }
 
@@ -91,14 +91,15 @@ fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejecti
     {
         let message = format!("is degraded, so a drill could not measure it: {obstacle}");
         let remedy = obstacle.of_task(task.name()).remedy;
-        return Err(refused(format_args!("task {}", task.name()), &message, &remedy));
+        return Err(refused(format_args!("task {}", task.name()), &message, remedy));
     }
     owner.filter(|_| streams).ok_or_else(|| {
         let (name, phase) = (task.name(), phase_of(task, view.observed));
         refused(
             format_args!("task {name}"),
             &format!("is not streaming (phase {phase}), so a drill could not measure it"),
-            &format!("start or resume it; `tidewire task get {name}` shows its state"),
+            Remedy::run("check its state", format!("tidewire task get {name}"))
+                .then("start or resume it"),
         )
     })
 }
@@ -125,8 +126,9 @@ fn place_shards(
     let name = victim.name();
     let object = format!("node {name}");
     if victim.is_draining() {
-        let remedy = format!("wait for its shards to move, or run `tidewire nodes resume {name}`");
-        return Err(refused(object, "is already draining", &remedy));
+        let remedy = Remedy::from("wait for its shards to move")
+            .or(Remedy::run("end the drain", format!("tidewire nodes resume {name}")));
+        return Err(refused(object, "is already draining", remedy));
     }
     for (id, task, shard) in state.shards().filter(|(_, task, it)| task.may_run() && it.is_on(name))
     {

@@ -4,7 +4,7 @@
 //! with time. A shard is *stranded* when it should run but has had no live owner for longer than a
 //! failover takes. Task status, indicators and alerts all read these values, so that they agree.
 
-use tidewire_shared::{Desired, Fault, FaultKind, Phase, ShardId};
+use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, ShardId};
 
 use super::Observed;
 use crate::leader::delay::{Delay, DelayBasis, ShardHealth};
@@ -106,8 +106,9 @@ impl Observed {
             } else {
                 "cannot run because no node is connected"
             };
+            let check = Remedy::run("check for full or drained nodes", "tidewire nodes list");
             Fault::new(FaultKind::NodeState, format!("shard {}", id.index), message)
-                .remedy("start a node, or check `tidewire nodes list` for full or drained nodes")
+                .remedy(Remedy::from("start a node").or(check))
         })
     }
 

@@ -3,8 +3,8 @@
 //! The cluster version decides what may enter the Raft log. The leader checks it before it proposes
 //! a command; applying a command does not.
 
-use tidewire_shared::TaskSpec;
 use tidewire_shared::version::Feature;
+use tidewire_shared::{Remedy, TaskSpec};
 
 use super::connection::connection_names;
 use crate::state::cluster::ClusterState;
@@ -86,8 +86,9 @@ impl ClusterState {
             "{feature} requires cluster version {}, but the current version is {current}",
             feature.version
         );
+        let finalize = Remedy::run("finalize the upgrade", "tidewire cluster finalize-upgrade");
         Err(Rejection::new(RejectionCode::Refused, "cluster", message)
-            .with_remedy("upgrade all coordinators, then run `tidewire cluster finalize-upgrade`"))
+            .with_remedy(Remedy::from("upgrade all coordinators").then(finalize)))
     }
 
     /// Returns the newest feature that a node needs to run a spec in this cluster, counting its

@@ -32,6 +32,7 @@ pub(super) struct Situation<'a> {
     pub(super) translated: &'a [String],
     pub(super) problems: &'a [TopicProblem],
     pub(super) is_running: bool,
+    pub(super) target_brokers: &'a [String],
 }
 
 #[derive(Debug, Default)]

@@ -6,13 +6,11 @@ use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::NamePattern;
-use tidewire_shared::{Fault, FaultKind, TaskName, TopicHold};
+use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold};
 
 use super::{Situation, lag};
 
 const STOP_ON_TARGET: &str = "stop its consumers on the target until the cutover is complete";
-const DELETE_ON_TARGET: &str =
-    "if it has not moved, delete those offsets with `kafka-consumer-groups.sh --delete-offsets`";
 
 impl Situation<'_> {
     pub(super) fn obstacles(&self) -> Vec<Fault> {
@@ -31,11 +29,10 @@ impl Situation<'_> {
     pub(super) fn open_findings(&self) -> impl Iterator<Item = Fault> {
         self.facts.findings.iter().filter(|it| !it.is_accepted).filter_map(|finding| {
             let fault = parsed(finding.fault.as_ref())?;
-            let remedy = format!(
-                "{}; or accept this with --accept {}",
-                fault.remedy,
-                shell_word(&finding.name)
-            );
+            let remedy = fault
+                .remedy
+                .clone()
+                .or(format!("accept this with --accept {}", shell_word(&finding.name)));
             Some(fault.remedy(remedy))
         })
     }
@@ -49,24 +46,21 @@ impl Situation<'_> {
             } else if at.has_producer {
                 (
                     "is still being written to, or has an open transaction",
-                    "stop its producers".to_owned(),
+                    "stop its producers".into(),
                 )
             } else if at.end_offset.is_none() || at.end_offset < at.copied_offset {
                 (
                     "was deleted, recreated or truncated after it was copied",
-                    "exclude it from the task, or add --force".to_owned(),
+                    "exclude it from the task, or add --force".into(),
                 )
             } else if lag(at) == 0 {
                 return None;
             } else if self.holds.get(&at.topic) == Some(&TopicHold::Paused) {
-                (
-                    "is paused and not completely copied",
-                    format!("run `tidewire task resume <task> --topic {}`", at.topic),
-                )
+                ("is paused and not completely copied", resume_topic("resume the topic", &at.topic))
             } else if !self.is_running {
                 (
                     "is not completely copied, and the task is not running",
-                    "run `tidewire task resume <task>`".to_owned(),
+                    Remedy::run("resume the task", "tidewire task resume <task>"),
                 )
             } else {
                 return None;
@@ -78,20 +72,24 @@ impl Situation<'_> {
     }
 
     fn group_obstacles(&self) -> Vec<Fault> {
-        let fault = |group: &Group, message: &str, remedy: &str| {
+        let fault = |group: &Group, message: &str, remedy: Remedy| {
             Fault::new(FaultKind::TargetState, format!("consumer group {}", group.name), message)
                 .remedy(remedy)
         };
         let active = self.groups(GroupState::Outdated).filter(|group| group.is_active_on_target);
         let active = active.map(|it| {
-            fault(it, "has members on the target, so its offsets cannot be written", STOP_ON_TARGET)
+            fault(
+                it,
+                "has members on the target, so its offsets cannot be written",
+                STOP_ON_TARGET.into(),
+            )
         });
         let in_both = self.groups(GroupState::Moved).filter(|group| group.is_consuming);
         let in_both = in_both.map(|it| {
             fault(
                 it,
                 "consumes from the source, but has committed offsets on the target",
-                DELETE_ON_TARGET,
+                self.delete_on_target(it),
             )
         });
         let obstacles: Vec<_> = active.chain(in_both).collect();
@@ -102,14 +100,32 @@ impl Situation<'_> {
         obstacles.into_iter().chain(failed).collect()
     }
 
+    /// Returns the step that deletes the offsets that a group has committed on the target.
+    fn delete_on_target(&self, group: &Group) -> Remedy {
+        let is_moved = |at: &&Partition| {
+            group.offsets.iter().any(|it| it.topic == at.topic && it.state() == GroupState::Moved)
+        };
+        let partitions = self.facts.partitions.iter().filter(is_moved);
+        let topics: BTreeSet<_> =
+            partitions.map(|at| format!("--topic {}", at.target_topic)).collect();
+        let command = format!(
+            "kafka-consumer-groups.sh --bootstrap-server {} --delete-offsets --group {} {}",
+            self.target_brokers.join(","),
+            shell_word(&group.name),
+            Vec::from_iter(topics).join(" ")
+        );
+        Remedy::run("if it has not moved, delete those offsets", command)
+    }
+
     /// Returns an error for each topic whose source has grown since it was cut over.
     pub(super) fn late_records(&self) -> Vec<Fault> {
         let behind = self.facts.partitions.iter().filter(|at| lag(at) > 0);
         let fault = |topic: &String| {
-            topic_fault(topic, "has records that its cutover did not copy").remedy(format!(
-                "stop its producers; to copy the records, run `tidewire task resume <task> --topic {topic}`, \
-                 resume the task if it is paused, and cut over again"
-            ))
+            topic_fault(topic, "has records that its cutover did not copy").remedy(
+                Remedy::from("stop its producers")
+                    .then(resume_topic("to copy the records, resume the topic", topic))
+                    .then("resume the task if it is paused, and cut over again"),
+            )
         };
         behind.map(|at| &at.topic).collect::<BTreeSet<_>>().into_iter().map(fault).collect()
     }
@@ -220,6 +236,10 @@ pub(in crate::api::task::cutover) fn explain(
 fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
     let unreadable = |error| Fault::new(FaultKind::Internal, "the node's error", error);
     fault.map(|fault| Fault::try_from(fault.clone()).unwrap_or_else(unreadable))
+}
+
+fn resume_topic(text: &str, topic: &str) -> Remedy {
+    Remedy::run(text, format!("tidewire task resume <task> --topic {topic}"))
 }
 
 fn topic_fault(topic: &str, message: &str) -> Fault {

@@ -11,6 +11,7 @@ struct Case {
     holds: TopicHolds,
     translated: Vec<String>,
     is_running: bool,
+    target_brokers: Vec<String>,
 }
 
 impl Case {
@@ -38,6 +39,7 @@ impl Case {
             holds: hold.map(|hold| (topic.clone(), hold)).into_iter().collect(),
             translated: (hold == Some(CuttingOver)).then_some(topic).into_iter().collect(),
             is_running: true,
+            target_brokers: vec!["k1:9092".into(), "k2:9092".into()],
         }
     }
 
@@ -47,8 +49,16 @@ impl Case {
     }
 
     fn situation(&self) -> Situation<'_> {
-        let Self { request, facts, holds, translated, is_running } = self;
-        Situation { request, facts, holds, translated, problems: &[], is_running: *is_running }
+        let Self { request, facts, holds, translated, is_running, target_brokers } = self;
+        Situation {
+            request,
+            facts,
+            holds,
+            translated,
+            problems: &[],
+            is_running: *is_running,
+            target_brokers,
+        }
     }
 
     /// Returns the stage, and the topic's new hold if it changes.
@@ -93,6 +103,20 @@ fn stopped_topic_is_copied_again_if_its_source_grows() {
     assert_eq!(
         grown.with(|it| it.facts.partitions[0].has_producer = true).step(),
         (Stage::Blocked, Some(None))
+    );
+}
+
+#[test]
+fn group_that_consumes_from_both_clusters_gets_a_complete_command() {
+    let case = Case::new(None).with(|it| {
+        it.facts.partitions[0].target_topic = "west.orders".into();
+        it.facts.groups[0].offsets[0].set_state(GroupState::Moved);
+        it.facts.groups[0].is_consuming = true;
+    });
+    assert_eq!(
+        case.situation().step().obstacles[0].remedy.steps()[0].choices[0].commands,
+        ["kafka-consumer-groups.sh --bootstrap-server k1:9092,k2:9092 --delete-offsets \
+          --group app --topic west.orders"]
     );
 }
 
