@@ -5,9 +5,13 @@ pub(crate) mod auth;
 pub mod earlier_position;
 pub(crate) mod exactly_once;
 pub(crate) mod network;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod topics;
 
 pub use exactly_once::TopicId;
+
+use std::collections::HashSet;
 
 use tidewire_shared::precheck::{CheckItem, CheckResult, Setting};
 use tidewire_shared::{Fault, Remedy, RetryClass};
@@ -114,10 +118,37 @@ pub(crate) fn lines(entries: &[String]) -> String {
     join_truncated(entries, MAX_LINES, "\n")
 }
 
+/// Joins up to `MAX_LINES` distinct remedies into one, and appends the number omitted.
+pub(crate) fn combined(remedies: &[Remedy]) -> Remedy {
+    let mut seen = HashSet::new();
+    let mut distinct = remedies.iter().filter(|it| !it.is_empty() && seen.insert(*it));
+    let first = distinct.by_ref().take(MAX_LINES).fold(Remedy::default(), Remedy::then);
+    match distinct.count() {
+        0 => first,
+        more => first.then(format!("run the precheck again to see {more} more")),
+    }
+}
+
 fn join_truncated(entries: &[String], limit: usize, separator: &str) -> String {
     let first = entries.get(..limit).unwrap_or(entries).join(separator);
     match entries.len().saturating_sub(limit) {
         0 => first,
         more => format!("{first}{separator}and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_list_reports_omitted_count() {
+        let many: Vec<String> = (0..22).map(|number| format!("t{number}")).collect();
+        assert_eq!(listed(&many, ", "), "t0, t1, t2, and 19 more");
+        assert_eq!(listed(&many[..2], ", "), "t0, t1");
+        assert_eq!(lines(&many), "t0\nt1\nt2\nt3\nt4\nand 17 more");
+        let twice = Vec::from_iter(many.iter().chain(&many).map(Remedy::from));
+        let steps = "1. t0\n2. t1\n3. t2\n4. t3\n5. t4\n6. run the precheck again to see 17 more";
+        assert_eq!(combined(&twice).text(), steps);
     }
 }

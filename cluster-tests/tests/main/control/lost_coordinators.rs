@@ -67,7 +67,7 @@ fn insert_only_tables_continue_in_a_second_task() -> Result<()> {
     task.insert(3..=3);
 
     let remedy = earlier_position_remedy(&task, &task.document);
-    let copy_slot = remedy.rsplit('`').nth(1).unwrap();
+    let copy_slot = remedy.lines().find(|line| line.trim().starts_with("SELECT")).unwrap();
     task.sql(copy_slot);
     let slots: Vec<_> = copy_slot.split('\'').skip(1).step_by(2).collect();
     let second = amend(&task.document, &remedy.replace(slots[0], slots[1]));

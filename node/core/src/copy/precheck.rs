@@ -16,7 +16,7 @@ mod start;
 use std::collections::BTreeMap;
 
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{KafkaSecurity, KafkaTask};
+use tidewire_shared::spec::KafkaTask;
 
 use super::facts::{CopyPrecheck, CopyTopicFacts};
 use super::{CopiedTopic, selected_topics};
@@ -166,16 +166,6 @@ impl CopyContext<'_> {
         let missing = self.copies.iter().filter(|it| self.facts.target.is_missing(&it.target));
         missing.map(|copied| (copied, self.facts.source.topic(&copied.source.name)))
     }
-
-    /// Returns the command that changes a setting of a target topic.
-    fn alter_config_command(&self, copy: &str, setting: &str) -> String {
-        topics::alter_config_command(&self.task.target.brokers, copy, setting)
-    }
-}
-
-/// Returns the ACL principal, or `User:NAME` if it is unknown.
-fn principal(security: &KafkaSecurity) -> String {
-    security.principal().unwrap_or_else(|| "User:NAME".to_owned())
 }
 
 /// Formats a count followed by the singular or plural text.

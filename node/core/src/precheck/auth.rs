@@ -1,10 +1,16 @@
 //! Reports how a task connects and authenticates to a Kafka cluster.
 
 use tidewire_shared::precheck::CheckItem;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{Finding, counted};
+
+/// Returns the ACL principal as a shell word, or `User:NAME` if it is unknown.
+pub(crate) fn principal(security: &KafkaSecurity) -> String {
+    shell_word(security.principal().as_deref().unwrap_or("User:NAME"))
+}
 
 /// Describes a successful login and warns if a password or token is sent unencrypted.
 fn login(side: &str, security: &KafkaSecurity) -> Finding {

@@ -1,9 +1,10 @@
 //! Checks the target's requirements for exactly-once delivery: transactions and the positions
 //! topic.
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, Remedy};
 
 use super::Finding;
+use super::topics::alter_config;
 use crate::delivery::startup::lost_positions_remedy;
 use crate::facts::{Release, TopicFacts, topic_ids_differ};
 
@@ -12,6 +13,7 @@ pub type TopicId = (i64, i64);
 
 /// The target facts that exactly-once delivery depends on.
 pub(crate) struct ExactlyOnceFacts<'a> {
+    pub(crate) brokers: &'a [String],
     /// The brokers' feature level, if known.
     pub(crate) release: Option<Release>,
     pub(crate) transactions: &'a Result<(), Fault>,
@@ -44,8 +46,11 @@ impl ExactlyOnceFacts<'_> {
                 "the task's positions topic is missing or has a different topic ID",
                 "the task's position is unknown: the target is a different cluster, or the topic \
                  was deleted",
-                tidewire_shared::Remedy::from("use brokers of the cluster that the task wrote to")
-                    .or(lost_positions_remedy()),
+                Remedy::from(
+                    "use brokers of the cluster that the task wrote to; take the further steps \
+                     only if the topic was deleted",
+                )
+                .then(lost_positions_remedy()),
             ),
             Ok(None) => {
                 Finding::pass("transactions work; the positions topic will be created at startup")
@@ -58,11 +63,7 @@ impl ExactlyOnceFacts<'_> {
             Ok(Some(topic)) if topic.cleanup_policy.trim() != "compact" => Finding::fail(
                 format!("{} has cleanup.policy {}", topic.name, topic.cleanup_policy),
                 "positions would expire, and the task could not resume",
-                format!(
-                    "kafka-configs.sh --alter --entity-type topics --entity-name {} --add-config \
-                     cleanup.policy=compact",
-                    topic.name
-                ),
+                alter_config(self.brokers, &topic.name, "cleanup.policy=compact"),
             ),
             Ok(Some(topic)) => Finding::pass(format!(
                 "transactions work; {} has {} partitions",

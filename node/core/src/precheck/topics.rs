@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::Remedy;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::NamePattern;
 
-use super::{Finding, lines, listed};
+use super::{Finding, combined, lines, listed};
 use crate::facts::{OtherTask, PartitionHealth};
 
 /// Returns an overridable failure if there are any collisions.
-pub(crate) fn collision_finding(problems: &[String], remedy: &str) -> Finding {
+pub(crate) fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> Finding {
     if problems.is_empty() {
         return Finding::pass("no other task writes to these topics");
     }
@@ -72,16 +74,21 @@ pub(crate) fn blocked_reason(
 
 /// Returns the failure for topics whose writes would block.
 pub(crate) fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
-    let brokers = brokers.join(",");
+    let options = ["--unavailable-partitions", "--under-min-isr-partitions"];
     Finding::fail(
         lines(problems),
         "writes would block until enough brokers are available",
-        format!(
-            "start the brokers listed by `kafka-topics.sh --bootstrap-server {brokers} \
-             --describe --unavailable-partitions` and `--under-min-isr-partitions`"
-        ),
+        start_brokers(brokers, &options),
     )
     .overridable()
+}
+
+/// Tells how to find and start the brokers of the partitions that each of `options` selects.
+pub(crate) fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
+    let commands = options.iter().map(|it| topics_command(brokers, &format!("--describe {it}")));
+    Remedy::from("list the affected partitions")
+        .commands(commands)
+        .then("start the brokers that hold their replicas")
 }
 
 /// A configuration problem and its remedy.
@@ -90,20 +97,20 @@ pub(crate) struct Problem {
     /// Whether the user may override the problem.
     pub(crate) overridable: bool,
     pub(crate) what: String,
-    pub(crate) remedy: String,
+    pub(crate) remedy: Remedy,
 }
 
 impl Problem {
-    pub(crate) fn warn(what: String, remedy: String) -> Self {
-        Self { fails: false, overridable: true, what, remedy }
+    pub(crate) fn warn(what: String, remedy: impl Into<Remedy>) -> Self {
+        Self { fails: false, overridable: true, what, remedy: remedy.into() }
     }
 
-    pub(crate) fn fail(what: String, remedy: String) -> Self {
-        Self { fails: true, overridable: false, what, remedy }
+    pub(crate) fn fail(what: String, remedy: impl Into<Remedy>) -> Self {
+        Self { fails: true, overridable: false, what, remedy: remedy.into() }
     }
 
-    pub(crate) fn overridable(what: String, remedy: String) -> Self {
-        Self { fails: true, overridable: true, what, remedy }
+    pub(crate) fn overridable(what: String, remedy: impl Into<Remedy>) -> Self {
+        Self { fails: true, overridable: true, what, remedy: remedy.into() }
     }
 
     /// Combines problems into one finding with the severity of the worst.
@@ -112,7 +119,8 @@ impl Problem {
         let overridable = problems.iter().all(|it| it.overridable);
         let (found, remedies): (Vec<_>, Vec<_>) =
             problems.into_iter().map(|it| (it.what, it.remedy)).unzip();
-        let (found, remedy) = (lines(&found), lines(&remedies));
+        let found = lines(&found);
+        let remedy = combined(&remedies);
         match fails {
             true => Finding { overridable, ..Finding::fail(found, failure, remedy) },
             false => Finding::warn(found, warning, remedy),
@@ -120,7 +128,18 @@ impl Problem {
     }
 }
 
-/// Returns the command that changes a setting of a topic.
+/// Returns a `kafka-topics.sh` command.
+pub(crate) fn topics_command(brokers: &[String], arguments: &str) -> String {
+    format!("kafka-topics.sh --bootstrap-server {} {arguments}", brokers.join(","))
+}
+
+/// Returns the step that changes a setting of a topic. `setting` has the form `name=value`.
+pub(crate) fn alter_config(brokers: &[String], topic: &str, setting: &str) -> Remedy {
+    let command = alter_config_command(brokers, topic, &shell_word(setting));
+    Remedy::run(format!("change the setting of {topic}"), command)
+}
+
+/// Returns the command that changes settings of a topic. `setting` must be a shell word.
 pub(crate) fn alter_config_command(brokers: &[String], topic: &str, setting: &str) -> String {
     format!(
         "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {topic} \

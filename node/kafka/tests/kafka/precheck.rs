@@ -98,12 +98,12 @@ fn topic_problems_are_reported_until_repaired() {
     assert_eq!(summary(&item), (&*format!("{topic} does not exist"), Fail, false));
     let bootstrap = kafka.bootstrap();
     let create = format!("kafka-topics.sh --bootstrap-server {bootstrap} --create --topic {topic}");
-    assert_eq!(item.remedy, create);
+    assert_eq!(item.remedy.steps()[0].choices[0].commands, [create]);
 
     spec.target.create_topics =
         Some(CreateTopics { partitions: 3, replication_factor: 3, ..Default::default() });
     let item = only_finding(&spec, "topics_exist");
-    assert_eq!(item.remedy, "set target.createTopics.replicationFactor: 1");
+    assert_eq!(item.remedy.text(), "set target.createTopics.replicationFactor: 1");
     spec.target.create_topics =
         Some(CreateTopics { partitions: 3, replication_factor: 1, ..Default::default() });
     assert_eq!(non_passing(&spec), [], "the task creates the topic at startup");
@@ -121,7 +121,7 @@ fn topic_problems_are_reported_until_repaired() {
              1048576"
     );
     assert_eq!(summary(&item), (&*found, Fail, true));
-    assert!(item.remedy.contains("max.message.bytes=1064960"), "{item:?}");
+    assert!(item.remedy.text().contains("max.message.bytes=1064960"), "{item:?}");
     set("max.message.bytes", None);
     set("min.insync.replicas", Some("2"));
     let item = only_finding(&spec, "topic_policy");
@@ -151,7 +151,7 @@ fn rejects_positions_topic_with_delete_policy() {
     let item = only_finding(&spec, "target_transactions");
     assert_eq!(summary(&item), (&*format!("topic {positions}"), CheckResult::Fail, false));
     assert_eq!(item.message, "cleanup.policy is `delete`: retention would delete positions");
-    assert!(item.remedy.contains("cleanup.policy=compact"), "{item:?}");
+    assert!(item.remedy.text().contains("cleanup.policy=compact"), "{item:?}");
     set_config(&kafka, positions, "cleanup.policy", Some("compact"));
     assert_eq!(non_passing(&spec), []);
 }
@@ -181,10 +181,10 @@ fn transactions_require_acls() {
     assert_eq!((item.result, item.overridable), (CheckResult::Fail, false), "{item:?}");
     let remedy =
         "grant the task's user Describe and Write on transactional ids that begin with `tidewire-`";
-    assert_eq!(item.remedy, remedy, "{item:?}");
+    assert_eq!(item.remedy.text(), remedy, "{item:?}");
     kafka.allow_transactions(&principal, "DESCRIBE", "tidewire-").expect("allowed");
     assert_eq!(
-        only_finding(&spec, "target_transactions").remedy,
+        only_finding(&spec, "target_transactions").remedy.text(),
         remedy,
         "Describe alone is not enough"
     );
@@ -201,7 +201,7 @@ fn transactions_require_a_sufficient_max_timeout() {
     let item = only_finding(&spec, "target_transactions");
     assert_eq!((item.result, item.overridable), (CheckResult::Fail, false), "{item:?}");
     let remedy = "raise transaction.max.timeout.ms on the brokers to at least 30000";
-    assert_eq!(item.remedy, remedy, "{item:?}");
+    assert_eq!(item.remedy.text(), remedy, "{item:?}");
     let settings = crate::broker::settings(&short_timeout);
     let mut producer = TransactionalProducer::create(&settings, "id").expect("producer");
     let fault = producer.init(REQUEST_TIMEOUT).expect_err("refused");

@@ -69,10 +69,16 @@ async fn only(spec: &PostgresTask, name: &str) -> CheckItem {
     item
 }
 
-/// Runs a remedy that is SQL, statement by statement, as an administrator would.
-async fn repair(server: &Postgres, remedy: &str) {
+/// Returns the commands of an item's remedy.
+fn commands(item: &CheckItem) -> Vec<String> {
+    let choices = item.remedy.steps().into_iter().flat_map(|step| step.choices);
+    choices.flat_map(|choice| choice.commands).collect()
+}
+
+/// Runs the SQL statements of an item's remedy one by one, as an administrator would.
+async fn repair(server: &Postgres, item: &CheckItem) {
     let address = server.address().clone();
-    let statements: Vec<String> = remedy.split_inclusive(';').map(str::to_owned).collect();
+    let statements = commands(item);
     let run = move || {
         let mut client = address.connect().expect("connect");
         for statement in statements {
@@ -90,8 +96,8 @@ async fn assert_and_repair(
 ) {
     let (name, result, found, remedy) = expected;
     let item = only(spec, name).await;
-    assert_eq!((item.result, &*item.found, &*item.remedy), (result, found, remedy), "{item:?}");
-    repair(server, remedy).await;
+    assert_eq!((item.result, &*item.found, &*commands(&item).join(" ")), (result, found, remedy));
+    repair(server, &item).await;
     assert_eq!(problems(spec).await, [], "after {remedy}");
 }
 
@@ -203,9 +209,8 @@ async fn environment_problems_are_reported() {
     let found = format!("prepared transaction 'half' in {database}, 0 s");
     assert_eq!((item.result, &item.found), (CheckResult::Warn, &found));
     assert_eq!(item.message, "slot creation will wait for these transactions to finish");
-    let remedy = item.remedy.strip_prefix("end the transactions: ").expect("a statement");
-    assert_eq!(remedy, "COMMIT PREPARED 'half';");
-    repair(&server, remedy).await;
+    assert_eq!(commands(&item), ["COMMIT PREPARED 'half';"]);
+    repair(&server, &item).await;
     assert_eq!(problems(&spec).await, []);
 
     sql(&server, "SELECT pg_create_logical_replication_slot('tidewire_other_0', 'pgoutput')").await;
@@ -228,8 +233,8 @@ async fn environment_problems_are_reported() {
     tokio::task::spawn_blocking(run).await.expect("slot");
     let item = only(&spec, "slot_state").await;
     assert_eq!(item.message, format!("the slot belongs to database other, not {database}"));
-    assert_eq!(item.remedy, format!("SELECT pg_drop_replication_slot('{SLOT}');"));
-    repair(&server, &item.remedy).await;
+    assert_eq!(commands(&item), [format!("SELECT pg_drop_replication_slot('{SLOT}');")]);
+    repair(&server, &item).await;
 
     sql(
         &server,
@@ -246,7 +251,7 @@ async fn environment_problems_are_reported() {
     old.source.slot_failover = SlotFailover::Off;
     old.source.heartbeat.mode = HeartbeatMode::Off;
     let item = only(&old, "heartbeat_rights").await;
-    assert_eq!(item.remedy, "set source.heartbeat.mode: auto");
+    assert_eq!(item.remedy.text(), "set source.heartbeat.mode: auto");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,13 +288,15 @@ async fn existing_publication_and_heartbeat_table_are_checked() {
         (item.result, &*item.found),
         (CheckResult::Warn, "\"public\".\"t\" has a row filter")
     );
+    repair(&server, &item).await;
+    assert_eq!(problems(&spec).await, []);
     sql(&server, "DROP PUBLICATION \"shop pub\"").await;
 
     let mut spec = task(&server, &["t"]);
     spec.source.slot_failover = SlotFailover::On;
     let item = only(&spec, "slot_failover").await;
     assert_eq!(item.message, "failover slots require PostgreSQL 17 or later");
-    assert_eq!(item.remedy, "set source.slot.failover: auto, or upgrade the server");
+    assert_eq!(item.remedy.text(), "set source.slot.failover: auto, or upgrade the server");
     spec.source.slot_failover = SlotFailover::Auto;
 
     spec.source.heartbeat.mode = HeartbeatMode::Table;
@@ -339,10 +346,10 @@ async fn exhausted_limits_name_the_setting() {
     let facts: Vec<_> = problems(&spec)
         .await
         .into_iter()
-        .map(|item| (item.name, item.result, item.found, item.remedy))
+        .map(|item| (item.name.clone(), item.result, item.found.clone(), commands(&item)))
         .collect();
-    let raise = |setting| format!("ALTER SYSTEM SET {setting} = 11; then restart the server");
-    let level = "ALTER SYSTEM SET wal_level = logical; then restart the server";
+    let raise = |setting| format!("ALTER SYSTEM SET {setting} = 11;");
+    let level = "ALTER SYSTEM SET wal_level = logical;";
     let full = "1 of 1 used";
     let expected = [
         ("wal_level", "replica", level.to_owned()),
@@ -350,11 +357,11 @@ async fn exhausted_limits_name_the_setting() {
         ("wal_senders", full, raise("max_wal_senders")),
     ];
     let expected =
-        expected.map(|(name, found, remedy)| (name.into(), Fail, found.to_owned(), remedy.into()));
+        expected.map(|(name, found, remedy)| (name.into(), Fail, found.to_owned(), vec![remedy]));
     assert_eq!(facts, expected);
     let full = source.replicate().await.expect_err("the only WAL sender is in use");
     assert_eq!(full.kind, FaultKind::SourceBusy, "must be retryable: {full}");
-    assert!(full.remedy.contains("max_wal_senders"), "{full:?}");
+    assert!(full.remedy.text().contains("max_wal_senders"), "{full:?}");
     drop(held);
 }
 
@@ -421,10 +428,7 @@ async fn unreserved_slot_warns_before_it_is_lost() {
     assert_eq!(item.result, CheckResult::Warn, "{item:?}");
     assert!(item.found.contains("wal_status unreserved, holds "), "{item:?}");
     assert!(item.found.ends_with("max_slot_wal_keep_size 16MiB"), "{item:?}");
-    let statement = item.remedy.split_inclusive(';').take(2).collect::<Vec<_>>();
-    for statement in statement {
-        sql(&server, statement).await;
-    }
+    repair(&server, &item).await;
     reloaded().await;
     assert_eq!(state().await.result, CheckResult::Pass, "the remedy repairs it");
     keep_little().await;

@@ -82,7 +82,8 @@ fn precheck_gives_the_grant_for_the_schema_of_a_key_type() {
     let mut task = restricted("keyschema", schema, "SELECT ON t", "t").create();
     let grant = r#"GRANT USAGE ON SCHEMA "extensions" TO "keyschema";"#;
     let (_, checks) = cluster().precheck(&task.document);
-    assert!(checks.iter().any(|it| it["result"] == "fail" && it["remedy"] == grant), "{checks:?}");
+    let failed = checks.iter().find(|it| it["result"] == "fail").unwrap();
+    assert_mentions(failed["remedy"].as_str().unwrap(), &[grant]);
     task.sql(grant);
     task.launch("");
     assert_topic_equals(&mut task, "t");

@@ -1,8 +1,10 @@
 //! Reports child tables whose rows appear in a task's table but whose changes are not captured.
 
+use tidewire_shared::Remedy;
+
 use crate::cdc::facts::ChildTable;
 use crate::cdc::identifier::qualified;
-use crate::precheck::{Finding, lines};
+use crate::precheck::{Finding, combined, lines};
 
 /// The task log warning for child tables whose changes are not captured, if there are any.
 #[must_use]
@@ -22,19 +24,20 @@ pub(super) fn check(children: &[ChildTable]) -> Finding {
                 format!(
                     "add '{}' to objects[].tables, or a pattern that matches it",
                     name.replace('\'', "''")
-                ),
+                )
+                .into(),
             )
         } else {
             (
                 format!("{name}, a child of {parent}, is unlogged or foreign"),
-                format!("keep the rows of {name} in a logged table"),
+                format!("keep the rows of {name} in a logged table").into(),
             )
         }
     };
-    let (found, remedies): (Vec<_>, Vec<_>) = children.iter().map(describe).unzip();
+    let (found, remedies): (Vec<_>, Vec<Remedy>) = children.iter().map(describe).unzip();
     Finding::warn(
         lines(&found),
         "changes to a child's rows are not delivered, even if the statement names the parent",
-        lines(&remedies),
+        combined(&remedies),
     )
 }

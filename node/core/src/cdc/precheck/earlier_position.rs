@@ -2,7 +2,7 @@
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{Managed, PostgresTask, StartAt};
-use tidewire_shared::{PgPosition, PublicationMark, ShardId};
+use tidewire_shared::{PgPosition, PublicationMark, Remedy, ShardId};
 
 use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
 use crate::precheck::Finding;
@@ -84,7 +84,7 @@ impl CdcSuccessor<'_> {
     }
 
     /// Explains how to continue from `position`. Managed objects are named after `creator`.
-    fn remedy(&self, position: &PgPosition, creator: &ShardId) -> String {
+    fn remedy(&self, position: &PgPosition, creator: &ShardId) -> Remedy {
         let (source, lsn, managed) = (&self.spec.source, position.lsn, creator.slot_name());
         let named = self
             .source
@@ -95,12 +95,15 @@ impl CdcSuccessor<'_> {
             Some(slot) => &slot.name,
             None if self.source.environment.other_slots.contains(&managed) => &managed,
             None => {
-                return format!(
-                    "slot {} no longer holds the changes since {lsn}. If another slot does, name it and its \
-                     publication as existing and set start: {{lsn: {lsn}}}. Otherwise pass --override \
-                     {ITEM} to accept the gap, and reload the tables downstream",
+                let name_another = format!(
+                    "slot {} no longer holds the changes since {lsn}; if another slot does, name it \
+                     and its publication as existing and set start: {{lsn: {lsn}}}",
                     source.slot.name(&managed)
                 );
+                return Remedy::from(name_another).or(Remedy::run(
+                    "accept the gap, and reload the tables downstream",
+                    format!("tidewire task apply -f FILE --start --override {ITEM}"),
+                ));
             }
         };
         let is_used = |mark: &PublicationMark| !mark.tables.is_empty() || !mark.schemas.is_empty();
@@ -112,19 +115,26 @@ impl CdcSuccessor<'_> {
         } else {
             &managed
         });
-        let second_task = match changes && inserts {
-            false => String::new(),
-            true => format!(
-                " Insert-only tables have their own publication: before starting, run `SELECT \
-                 pg_copy_logical_replication_slot('{slot}', '{inserts_publication}')` and move them to a \
-                 second task with the same start, whose slot and publication are {inserts_publication}."
-            ),
-        };
-        format!(
-            "{STOP_OLD_NODES}, keep its slot, and apply the task with `source.slot: {{mode: existing, name: \
-             {slot}}}`, `source.publication: {{mode: existing, name: {publication}}}` and `start: {{lsn: \
-             {lsn}}}`.{second_task} The task does not alter an existing publication, so add future \
-             tables to it yourself, even those that match a pattern"
+        let mut remedy = Remedy::from(format!("{STOP_OLD_NODES}, and keep its slot"));
+        if changes && inserts {
+            let copy_slot = Remedy::run(
+                "copy the slot for the insert-only tables, which have their own publication",
+                format!(
+                    "SELECT pg_copy_logical_replication_slot('{slot}', '{inserts_publication}');"
+                ),
+            );
+            remedy = remedy.then(copy_slot).then(format!(
+                "move these tables to a second task with the same start, whose slot and \
+                 publication are {inserts_publication}"
+            ));
+        }
+        let apply = Remedy::apply(format!(
+            "set `source.slot: {{mode: existing, name: {slot}}}`, `source.publication: {{mode: \
+             existing, name: {publication}}}` and `start: {{lsn: {lsn}}}`"
+        ));
+        remedy.then(apply).then(
+            "add future tables to the publication yourself, even those that match a pattern, \
+             because the task does not alter an existing publication",
         )
     }
 }

@@ -1,13 +1,14 @@
 //! Checks the source's environment: open transactions, failover, WAL retention, heartbeat
 //! privileges and clock skew.
 
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover, TableName};
-use tidewire_shared::{ByteSize, Period};
+use tidewire_shared::{ByteSize, Period, Remedy};
 
-use super::SourceInput;
+use super::{RELOAD, SourceInput};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::{Finding, listed};
+use crate::precheck::{Finding, MAX_LISTED, listed};
 
 /// Transaction age at which to warn that slot creation will be delayed.
 const NEW_SLOT_MAX_AGE_MS: u64 = 10_000;
@@ -42,7 +43,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
             None => it.description.clone(),
         })
         .collect();
-    let statements: Vec<_> = long.iter().map(|it| it.end_statement.clone()).collect();
+    let statements = long.iter().take(MAX_LISTED).map(|it| &it.end_statement);
     let message = if is_new_slot {
         "slot creation will wait for these transactions to finish"
     } else {
@@ -51,7 +52,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
     Finding::warn(
         listed(&found, "; "),
         message,
-        format!("end the transactions: {}", listed(&statements, " ")),
+        Remedy::from("end the transactions").commands(statements),
     )
 }
 
@@ -107,7 +108,8 @@ fn check_failover_setup(
     let (known, unknown): (Vec<&String>, Vec<&String>) = awaited.iter().partition(exists);
     let set = |names: &[&str]| {
         let names = names.join(", ").replace('\'', "''");
-        format!("ALTER SYSTEM SET synchronized_standby_slots = '{names}'; SELECT pg_reload_conf();")
+        let statement = format!("ALTER SYSTEM SET synchronized_standby_slots = '{names}';");
+        Remedy::run("list the slots of the standbys in the setting", statement).commands([RELOAD])
     };
     if let Some(first) = unknown.first() {
         let known: Vec<&str> = known.iter().map(|name| name.as_str()).collect();
@@ -124,10 +126,9 @@ fn check_failover_setup(
     {
         let found = format!("slot {} does not have failover enabled", slot.name);
         let message = "a promoted standby would not have the slot, and the task could not resume";
-        let remedy = format!(
-            "psql \"replication=database …\" -c 'ALTER_REPLICATION_SLOT {} (FAILOVER true)', with \
-             the task paused",
-            identifier(&slot.name)
+        let remedy = Remedy::run(
+            "enable failover on the slot, with the task paused",
+            enable_failover_command(input.spec, &slot.name),
         );
         return match input.spec.source.slot_failover {
             SlotFailover::On => Finding::fail(found, message, remedy),
@@ -145,21 +146,32 @@ fn check_failover_setup(
     Finding::pass(if standbys.is_empty() { "no standby".to_owned() } else { attached })
 }
 
+/// `ALTER_REPLICATION_SLOT` is not SQL, and needs a replication connection to the primary.
+fn enable_failover_command(spec: &PostgresTask, slot: &str) -> String {
+    let source = &spec.source;
+    let hosts = source.hosts.join(",");
+    let uri = format!("postgresql://{hosts}?replication=database&target_session_attrs=read-write");
+    let statement = format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", identifier(slot));
+    let [database, user, uri, statement] =
+        [&source.database, &source.user, &uri, &statement].map(|it| shell_word(it));
+    format!("PGDATABASE={database} psql -U {user} -d {uri} -c {statement}")
+}
+
 /// Warns about settings that let the server remove WAL that the slot needs.
 pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
     let environment = &facts.environment;
     let budget = spec.source.wal_budget.limit;
-    let (mut found, mut remedies) = (Vec::new(), Vec::new());
+    let (mut found, mut statements) = (Vec::new(), Vec::new());
     if let Some(limit) = environment.wal_keep_bytes.filter(|bytes| *bytes < budget.0).map(ByteSize)
     {
         found.push(format!("max_slot_wal_keep_size {limit}, source.walBudget.limit {budget}"));
         let megabytes = budget.0.div_ceil(1 << 20);
-        remedies.push(format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{megabytes}MB';"));
+        statements.push(format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{megabytes}MB';"));
     }
     if environment.idle_slot_timeout_ms > 0 {
         let timeout = Period(environment.idle_slot_timeout_ms);
         found.push(format!("idle_replication_slot_timeout {timeout}"));
-        remedies.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0;".to_owned());
+        statements.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0;".to_owned());
     }
     if found.is_empty() {
         let setting = environment.wal_keep_bytes.map_or_else(
@@ -168,12 +180,11 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
         );
         return Finding::pass(setting);
     }
-    remedies.push("SELECT pg_reload_conf();".to_owned());
     Finding::warn(
         found.join("; "),
         "the server can remove WAL that a paused or slow task still needs, after which the task \
          cannot resume",
-        remedies.join(" "),
+        Remedy::from("let the server keep the WAL").commands(statements).commands([RELOAD]),
     )
 }
 
@@ -193,14 +204,13 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
             if refused.is_empty() {
                 return Finding::pass("the role can emit logical messages");
             }
-            let grants: Vec<_> = refused
+            let grants = refused
                 .iter()
-                .map(|function| format!("GRANT EXECUTE ON FUNCTION {function} TO {role};"))
-                .collect();
+                .map(|function| format!("GRANT EXECUTE ON FUNCTION {function} TO {role};"));
             Finding::fail(
                 format!("role {role} may not call {}", refused.join(", ")),
                 "the task could not write its heartbeat",
-                grants.join(" "),
+                Remedy::from("let the role emit logical messages").commands(grants),
             )
         }
         HeartbeatMode::Table => match heartbeat.target_table() {
@@ -223,31 +233,31 @@ fn check_writable(
 ) -> Result<String, Finding> {
     let (table, schema) = (qualified(named), identifier(&named.schema));
     let privileges = facts.environment.heartbeat;
-    let (found, remedy) = match (privileges.table, privileges.schema) {
+    let (found, statements) = match (privileges.table, privileges.schema) {
         (Some(true), _) if privileges.usage => return Ok(format!("{table} is writable")),
         (None, Some(true)) => return Ok(format!("{table} will be created at startup")),
         (None, None) if facts.may_create => {
             return Ok(format!("{schema} and {table} will be created at startup"));
         }
         (Some(_), _) => {
-            let grant_usage = match privileges.usage {
-                true => String::new(),
-                false => format!("GRANT USAGE ON SCHEMA {schema} TO {role}; "),
-            };
+            let usage =
+                (!privileges.usage).then(|| format!("GRANT USAGE ON SCHEMA {schema} TO {role};"));
+            let write = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};");
             (
                 format!("role {role} may not write {table}"),
-                format!("{grant_usage}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"),
+                usage.into_iter().chain([write]).collect(),
             )
         }
         (None, Some(false)) => (
             format!("role {role} may not create in schema {schema}"),
-            format!("GRANT USAGE, CREATE ON SCHEMA {schema} TO {role};"),
+            vec![format!("GRANT USAGE, CREATE ON SCHEMA {schema} TO {role};")],
         ),
         (None, None) => (
             format!("schema {schema} does not exist, and role {role} may not create it"),
-            format!("CREATE SCHEMA {schema} AUTHORIZATION {role};"),
+            vec![format!("CREATE SCHEMA {schema} AUTHORIZATION {role};")],
         ),
     };
+    let remedy = Remedy::from("give the role access to the heartbeat table").commands(statements);
     Err(Finding::fail(found, "the task could not write its heartbeat", remedy))
 }
 
@@ -269,17 +279,20 @@ fn unpublished(
         Managed::Managed if privileges.table.is_none() || privileges.owned => return None,
         Managed::Managed => (
             format!("role {role} cannot publish {table} because it is not the owner"),
-            format!("ALTER TABLE {table} OWNER TO {role};"),
+            Remedy::run("make the role the owner", format!("ALTER TABLE {table} OWNER TO {role};")),
         ),
         // The `publication` item reports a missing publication.
         Managed::Existing(_) if facts.publication.is_none() => return None,
         Managed::Existing(name) => {
             let publication = identifier(name);
-            let add = format!("ALTER PUBLICATION {publication} ADD TABLE ONLY {table};");
+            let add = Remedy::run(
+                "publish the table",
+                format!("ALTER PUBLICATION {publication} ADD TABLE ONLY {table};"),
+            );
             let remedy = match privileges.table {
                 Some(_) => add,
                 None => {
-                    format!("create the table as shown in docs/guides/postgresql.md, then {add}")
+                    Remedy::from("create the table as shown in docs/guides/postgresql.md").then(add)
                 }
             };
             (format!("publication {publication} does not include {table}"), remedy)

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::WalRewindTarget;
 use tidewire_shared::spec::{Managed, Operations, PostgresTask};
+use tidewire_shared::{Remedy, WalRewindTarget};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, tables};
@@ -11,7 +11,7 @@ use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
 use crate::cdc::remedy::rewind_remedy;
-use crate::precheck::{Finding, counted, lines, listed};
+use crate::precheck::{Finding, combined, counted, lines, listed};
 
 /// Checks a managed or existing publication.
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
@@ -41,7 +41,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             (true, true) => Finding::fail(
                 format!("publication {name} does not exist"),
                 "the publication was dropped or renamed, and later changes may be lost",
-                super::then_restart(&rewind_remedy(
+                super::then_restart(rewind_remedy(
                     "continue without the lost changes",
                     WalRewindTarget::Now,
                 )),
@@ -49,7 +49,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             (false, _) => Finding::fail(
                 format!("publication {name} does not exist"),
                 "source.publication.mode is existing, so the task does not create it",
-                format!("{};", create_statement(input, facts)),
+                Remedy::run("create the publication", create_statement(input, facts)),
             ),
         };
     };
@@ -60,12 +60,10 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     }
     let (problems, remedies) = omissions(input, facts, published);
     if !problems.is_empty() {
-        let set: Vec<_> =
-            remedies.iter().map(|what| format!("ALTER PUBLICATION {name} {what};")).collect();
         return Finding::fail(
             lines(&problems),
             "the publication would silently omit changes that the task selects",
-            lines(&set),
+            combined(&remedies),
         );
     }
     if !input.started_before && facts.slot_predates_publication {
@@ -77,18 +75,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
              publication",
         );
     }
-    let filtered_tables = filtered_tables(input, published);
-    if !filtered_tables.is_empty() {
-        return Finding::warn(
-            lines(&filtered_tables),
-            "the publication filters out rows or columns",
-            format!(
-                "ALTER PUBLICATION {name} SET TABLE ONLY … without WHERE or a column list, to \
-                 publish everything"
-            ),
-        );
-    }
-    Finding::pass(found)
+    filtered_tables(input, published).unwrap_or_else(|| Finding::pass(found))
 }
 
 /// Whether the spec uses an existing slot that a Tidewire task created.
@@ -106,7 +93,7 @@ fn create_statement(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
         _ => "",
     };
     format!(
-        "CREATE PUBLICATION {} FOR TABLE {} WITH (publish = '{operations}'{via_root})",
+        "CREATE PUBLICATION {} FOR TABLE {} WITH (publish = '{operations}'{via_root});",
         identifier(input.publication),
         tables.join(", ")
     )
@@ -117,12 +104,15 @@ fn operations(spec: &PostgresTask) -> Vec<Operations> {
     spec.objects.iter().map(|rule| rule.operations).collect()
 }
 
-/// Returns what the publication is missing and the ALTER PUBLICATION clauses that add it.
+/// Returns what the publication is missing and the steps that add it.
 fn omissions(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     published: &PublicationFacts,
-) -> (Vec<String>, Vec<String>) {
+) -> (Vec<String>, Vec<Remedy>) {
+    let alter = |text: &str, clause: &str| {
+        Remedy::run(text, format!("ALTER PUBLICATION {} {clause};", identifier(input.publication)))
+    };
     let (mut problems, mut remedies) = (Vec::new(), Vec::new());
     let mut wanted = operations(input.spec);
     let missing = published.missing(&wanted);
@@ -130,12 +120,13 @@ fn omissions(
         problems.push(format!("the publication does not publish {}", missing.join(", ")));
         // Other subscribers may depend on the operations that it already publishes.
         wanted.push(published.operations());
-        remedies.push(format!("SET (publish = '{}')", operation_names(&wanted).join(", ")));
+        let clause = format!("SET (publish = '{}')", operation_names(&wanted).join(", "));
+        remedies.push(alter("publish the missing operations", &clause));
     }
     let mut partitioned = tables::present(input, facts).filter(|(table, _)| table.kind == 'p');
     if facts.server.version_num >= 130_000 && !published.via_root && partitioned.next().is_some() {
         problems.push("the publication publishes partitions instead of their roots".to_owned());
-        remedies.push("SET (publish_via_partition_root = true)".to_owned());
+        remedies.push(alter("publish the roots", "SET (publish_via_partition_root = true)"));
         // The table list cannot be compared until roots are published.
         return (problems, remedies);
     }
@@ -143,25 +134,33 @@ fn omissions(
     for (table, _) in tables::present(input, facts).filter(|(it, _)| !members.contains(&it.name)) {
         let name = qualified(&table.name);
         problems.push(format!("the publication does not include {name}"));
-        remedies.push(format!("ADD TABLE ONLY {name}"));
+        remedies.push(alter("publish the table", &format!("ADD TABLE ONLY {name}")));
     }
     (problems, remedies)
 }
 
-/// Describes the selected tables that have a row filter or column list.
-fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Vec<String> {
-    let mut filtered_tables = Vec::new();
+/// Warns about selected tables that have a row filter or column list.
+fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Option<Finding> {
+    let (mut found, mut filtered) = (Vec::new(), Vec::new());
     let members: BTreeMap<_, _> = published.tables.iter().map(|it| (&it.name, it)).collect();
-    for name in tables::selected(input) {
-        let Some(table) = members.get(name) else { continue };
-        if table.row_filter.is_some() {
-            filtered_tables.push(format!("{} has a row filter", qualified(name)));
-        }
-        if table.columns.is_some() {
-            filtered_tables.push(format!("{} has a column list", qualified(name)));
+    for table in tables::selected(input).filter_map(|name| members.get(name)) {
+        let name = qualified(&table.name);
+        found.extend(table.row_filter.as_ref().map(|_| format!("{name} has a row filter")));
+        found.extend(table.columns.as_ref().map(|_| format!("{name} has a column list")));
+        if table.row_filter.is_some() || table.columns.is_some() {
+            filtered.push(format!("ONLY {name}"));
         }
     }
-    filtered_tables
+    if filtered.is_empty() {
+        return None;
+    }
+    // SET TABLE would also remove the tables that the task does not select.
+    let alter = format!("ALTER PUBLICATION {}", identifier(input.publication));
+    let [drop, add] =
+        ["DROP", "ADD"].map(|verb| format!("{alter} {verb} TABLE {};", filtered.join(", ")));
+    let remedy = Remedy::from("to publish everything, add the tables again in one transaction")
+        .commands(["BEGIN;", &drop, &add, "COMMIT;"]);
+    Some(Finding::warn(lines(&found), "the publication filters out rows or columns", remedy))
 }
 
 /// The warning for partitions whose attribute numbers differ from their root's. If the catalog

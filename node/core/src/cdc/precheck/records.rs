@@ -1,11 +1,12 @@
 //! Warns about tables whose records will be missing a key or a value.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
 
 use super::{SourceInput, tables};
 use crate::cdc::facts::{SourcePrecheck, TableFacts};
 use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::{Finding, lines};
+use crate::precheck::{Finding, combined, lines};
 
 const DEFERRABLE: &str = "a DEFERRABLE primary key is not used as the record key, because rows can \
     share its value within a transaction: records have a null key and are not partitioned by it";
@@ -20,16 +21,17 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         let columns: Vec<_> = table.deferrable_key.iter().map(|it| identifier(it)).collect();
         found.push(format!("{name} has a DEFERRABLE primary key"));
         messages.push(DEFERRABLE);
-        remedies.push(format!(
-            "CREATE UNIQUE INDEX ON {name} ({}); this ends deferred checking, and changes the \
-             keys and partitions of a running task, which should catch up first. \
-             To spread records without keys, set partitionBy",
-            columns.join(", ")
-        ));
+        let index = Remedy::run(
+            "add a unique index; this ends deferred checking, and changes the keys and partitions \
+             of a running task, which should catch up first",
+            format!("CREATE UNIQUE INDEX ON {name} ({});", columns.join(", ")),
+        );
+        remedies.push(index.or("set partitionBy to spread records without keys"));
     }
     for (table, _) in tables::present(input, facts).filter(|it| loses_values(it.0, it.1)) {
         let name = qualified(&table.name);
-        let partitions = if table.kind == 'p' { " and the same for each partition" } else { "" };
+        let partitions =
+            if table.kind == 'p' { " of the table, and likewise of each partition" } else { "" };
         // From 18 on, FULL makes UPDATE fail on a table with an unpublished generated column.
         let generated = table.columns.iter().any(|column| column.generated);
         found.push(format!("{name} holds TOASTed values"));
@@ -40,8 +42,12 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
                     "have consumers of {name} keep the previous value, and set keyChange: keep; \
                  REPLICA IDENTITY FULL would make UPDATE fail while a column is unpublished"
                 )
+                .into()
             } else {
-                format!("ALTER TABLE {name} REPLICA IDENTITY FULL;{partitions}")
+                Remedy::run(
+                    format!("set the replica identity{partitions}"),
+                    format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"),
+                )
             },
         );
     }
@@ -49,7 +55,7 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         return Finding::pass("every table has a replica identity");
     }
     messages.dedup();
-    Finding::warn(lines(&found), messages.join("; "), lines(&remedies))
+    Finding::warn(lines(&found), messages.join("; "), combined(&remedies))
 }
 
 fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>) -> bool {

@@ -1,5 +1,6 @@
 //! Checks that snapshots can read every row, and warns about tables that get a weaker guarantee.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::SnapshotMode;
 
 use super::{SourceInput, tables};
@@ -11,21 +12,32 @@ use crate::precheck::{Finding, lines};
 const KEYLESS: &str = "in a table without a key, a row that changes during the snapshot can be \
     delivered twice, or not at all if the task leaves out updates";
 
-/// Returns the statement that allows `role` to read all rows of a table.
+/// Tells how to allow `role` to read all rows of a table.
 #[must_use]
-pub fn read_remedy(table: &TableFacts, role: &str) -> String {
+pub fn read_remedy(table: &TableFacts, role: &str) -> Remedy {
     let (name, role) = (qualified(&table.name), identifier(role));
     match (table.row_security, table.unusable_key_schemas.first(), table.selectable, table.kind) {
-        (true, ..) => format!("ALTER ROLE {role} BYPASSRLS;"),
-        (_, Some(schema), ..) => format!("GRANT USAGE ON SCHEMA {} TO {role};", identifier(schema)),
-        (.., true, 'p') => {
-            format!("GRANT SELECT on every partition of {name} TO {role}, or give it a primary key")
-        }
+        (true, ..) => Remedy::run(
+            "exempt the role from row-level security",
+            format!("ALTER ROLE {role} BYPASSRLS;"),
+        ),
+        (_, Some(schema), ..) => Remedy::run(
+            "let the role use the schema of the key's type",
+            format!("GRANT USAGE ON SCHEMA {} TO {role};", identifier(schema)),
+        ),
+        (.., true, 'p') => Remedy::run(
+            format!("let the role read every partition of {name}"),
+            format!("GRANT SELECT ON PARTITION_NAME TO {role};"),
+        )
+        .or("give the table a primary key"),
         // A table without a usable key is read in `ctid` order.
-        _ if !table.readable_columns.is_empty() => {
-            format!("GRANT SELECT (ctid) ON {name} TO {role};")
+        _ if !table.readable_columns.is_empty() => Remedy::run(
+            "let the role read row locations",
+            format!("GRANT SELECT (ctid) ON {name} TO {role};"),
+        ),
+        _ => {
+            Remedy::run("let the role read the table", format!("GRANT SELECT ON {name} TO {role};"))
         }
-        _ => format!("GRANT SELECT ON {name} TO {role};"),
     }
 }
 

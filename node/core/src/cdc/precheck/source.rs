@@ -2,14 +2,15 @@
 
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{Managed, PostgresTask, StartAt, WalBudget};
-use tidewire_shared::{ByteSize, Fault, Lsn};
+use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
-use super::{child_tables, columns, publication, snapshot, synchronous_standby, tables};
+use super::{RELOAD, child_tables, columns, publication, snapshot, synchronous_standby, tables};
 use crate::cdc::facts::{SlotFacts, SlotOwner, SourcePrecheck};
 use crate::cdc::identifier::identifier;
 use crate::cdc::objects::{ListedTable, ResolvedTable};
 use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
+use crate::cdc::remedy::terminate_remedy;
 use crate::precheck::Finding;
 
 /// Input to the source precheck.
@@ -151,7 +152,10 @@ fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
         return Finding::fail(
             format!("role {user} has no CREATE on database {database}"),
             "the role cannot create the publication",
-            format!("GRANT CREATE ON DATABASE {database} TO {user};"),
+            Remedy::run(
+                "grant the privilege",
+                format!("GRANT CREATE ON DATABASE {database} TO {user};"),
+            ),
         );
     }
     if facts.may_replicate.is_none() {
@@ -164,23 +168,26 @@ fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     Finding::pass(format!("role {user} may replicate"))
 }
 
-/// The statement that allows `role`, a quoted identifier, to replicate.
+/// How to allow `role`, a quoted identifier, to replicate.
 #[must_use]
-pub fn grant_replication(role: &str, rds: bool) -> String {
-    if rds {
+pub fn grant_replication(role: &str, rds: bool) -> Remedy {
+    let statement = if rds {
         format!("GRANT rds_replication TO {role};")
     } else {
         format!("ALTER ROLE {role} REPLICATION;")
-    }
+    };
+    Remedy::run("let the role replicate", statement)
 }
 
 /// How to set `wal_level` to `logical`.
 #[must_use]
-pub fn enable_logical_wal(rds: bool) -> &'static str {
+pub fn enable_logical_wal(rds: bool) -> Remedy {
     if rds {
-        "set rds.logical_replication = 1 in the parameter group; then reboot the instance"
+        Remedy::from("set rds.logical_replication = 1 in the parameter group")
+            .then("reboot the instance")
     } else {
-        "ALTER SYSTEM SET wal_level = logical; then restart the server"
+        Remedy::run("change the setting", "ALTER SYSTEM SET wal_level = logical;")
+            .then("restart the server")
     }
 }
 
@@ -206,7 +213,8 @@ fn capacity((limit, used): (u32, u32), ours: bool, setting: &str) -> Finding {
     Finding::fail(
         found,
         format!("the server has reached {setting}"),
-        format!("ALTER SYSTEM SET {setting} = {larger}; then restart the server"),
+        Remedy::run("raise the limit", format!("ALTER SYSTEM SET {setting} = {larger};"))
+            .then("restart the server"),
     )
 }
 
@@ -219,18 +227,18 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
             Managed::Existing(_) => {
                 // Changes written after the slot is created but before the publication exists
                 // cannot be decoded.
-                let first = match facts.publication {
-                    None => "after creating the publication: ",
-                    Some(_) => "",
+                let text = match facts.publication {
+                    None => "create the slot, after creating the publication",
+                    Some(_) => "create the slot",
                 };
+                let create = format!(
+                    "SELECT pg_create_logical_replication_slot('{}', 'pgoutput');",
+                    name.replace('\'', "''")
+                );
                 return Finding::fail(
                     format!("slot {name} does not exist"),
                     "source.slot.mode is existing, so the task does not create it",
-                    format!(
-                        "{first}SELECT pg_create_logical_replication_slot('{}', 'pgoutput'); or \
-                         set source.slot: {{mode: managed}}",
-                        name.replace('\'', "''")
-                    ),
+                    Remedy::run(text, create).or("set source.slot: {mode: managed}"),
                 );
             }
         }
@@ -251,7 +259,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
             let remedy = if may_serve_another_consumer(input, slot) {
                 USE_ANOTHER_SLOT.into()
             } else {
-                drop_statement(slot)
+                Remedy::run("remove the slot", drop_statement(slot))
             };
             Finding::fail(describe_slot(slot, facts), message, remedy)
         }
@@ -261,19 +269,21 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
             describe_slot(slot, facts),
             "the next checkpoint removes WAL that the slot needs; unless the task reads it \
              first, the task cannot resume",
-            format!(
-                "ALTER SYSTEM SET max_slot_wal_keep_size = '{}MB'; SELECT pg_reload_conf(); then let the \
-                 task run",
-                match input.spec.source.wal_budget.limit {
-                    ByteSize(0) => WalBudget::default().limit,
-                    limit => limit,
-                }
-                .0
-                .div_ceil(1 << 20)
-            ),
+            keep_more_wal(input.spec),
         ),
         _ => finding,
     }
+}
+
+/// Raises `max_slot_wal_keep_size` to the task's WAL budget, or to the default if it has none.
+fn keep_more_wal(spec: &PostgresTask) -> Remedy {
+    let budget = match spec.source.wal_budget.limit {
+        ByteSize(0) => WalBudget::default().limit,
+        limit => limit,
+    };
+    let megabytes = budget.0.div_ceil(1 << 20);
+    let statement = format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{megabytes}MB';");
+    Remedy::run("raise the limit", statement).commands([RELOAD]).then("let the task run")
 }
 
 /// Reports that a previously started task has no slot, either because it was dropped or because the
@@ -292,11 +302,11 @@ fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
                 before.database,
                 before.hosts.join(", ")
             ),
-            format!(
-                "correct source.hosts and source.database; only if the database has moved and \
-                 the slot is lost: {}",
-                lost_wal_remedy(input, facts)
-            ),
+            Remedy::from(
+                "correct source.hosts and source.database; take the further steps only if the \
+                 database has moved and the slot is lost",
+            )
+            .then(lost_wal_remedy(input, facts)),
         );
     }
     Finding::fail(
@@ -333,9 +343,11 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
         Some(SlotOwner { task, deleted: false, .. }) => Some(Finding::fail(
             format!("slot {} of task {task}", slot.name),
             "this task would consume changes that the other task needs",
-            format!(
-                "run `tidewire task terminate {task}` to continue from its position; or {USE_ANOTHER_SLOT}"
-            ),
+            Remedy::run(
+                "terminate that task to continue from its position",
+                format!("tidewire task terminate {task}"),
+            )
+            .or(USE_ANOTHER_SLOT),
         )),
         Some(SlotOwner { task, deleted: true, .. }) => Some(Finding::fail(
             format!("slot {} of the deleted task {task}", slot.name),
@@ -347,19 +359,17 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
             Finding::fail(
                 format!("slot {} is in use by backend {pid} `{client}`", slot.name),
                 "a slot cannot be shared: changes consumed by one client are lost to the others",
-                format!(
-                    "stop that client, or SELECT pg_terminate_backend({pid}); or {USE_ANOTHER_SLOT}"
-                ),
+                Remedy::from("stop that client").or(terminate_remedy(pid)).or(USE_ANOTHER_SLOT),
             )
         }),
     }
 }
 
 /// Returns the remedy for a previously started task whose slot no longer has the required WAL.
-fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
+fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Remedy {
     confirmed_lsn(ExpectedSlot::new(input.slot, &input.spec.source), facts.slot.as_ref(), None)
         .err()
-        .map_or_else(String::new, |it| super::then_restart(&it.remedy))
+        .map_or_else(Remedy::default, |it| super::then_restart(it.remedy))
 }
 
 /// Checks that the start LSN is within the range that the slot can provide.

@@ -2,6 +2,8 @@
 //!
 //! The wildcard in `synchronous_standby_names` matches every WAL sender, including logical ones.
 
+use tidewire_shared::Remedy;
+
 use crate::precheck::Finding;
 
 /// The task log warning if this value of `synchronous_standby_names` matches a task.
@@ -19,8 +21,10 @@ pub(super) fn check(setting: &str) -> Finding {
         found,
         "the task can become a synchronous standby; commits are then acknowledged without a \
          replica, and hang while Kafka is unavailable",
-        "replace * in synchronous_standby_names with the application_name of each standby, then \
-         SELECT pg_reload_conf();",
+        Remedy::from(
+            "replace * in synchronous_standby_names with the application_name of each standby",
+        )
+        .then(Remedy::run("reload the configuration", super::RELOAD)),
     )
     .overridable()
 }

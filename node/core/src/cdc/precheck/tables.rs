@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::spec::{
     Managed, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, TableName, TablePattern,
 };
-use tidewire_shared::spelling;
+use tidewire_shared::{Remedy, spelling};
 
 use super::{SourceInput, selection};
 use crate::cdc::facts::{ColumnFacts, MismatchedPartition, SourcePrecheck, TableFacts, UniqueKey};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{has_replica_identity, unpublished_identity_column};
-use crate::precheck::{Finding, MAX_LINES, counted, lines, listed};
+use crate::precheck::{Finding, MAX_LINES, combined, counted, lines, listed};
+
+const SET_IDENTITY: &str = "set the replica identity";
 
 /// Returns the names of the selected tables.
 pub(super) fn selected<'a>(input: &SourceInput<'a>) -> impl Iterator<Item = &'a TableName> {
@@ -42,7 +44,7 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     let facts: BTreeMap<_, _> = observed.tables.iter().map(|table| (&table.name, table)).collect();
     for name in selected(input) {
         let quoted = qualified(name);
-        let (what, repairs) = match facts.get(name) {
+        let (what, repairs): (_, Vec<Remedy>) = match facts.get(name) {
             None => {
                 let is_shown = problems.len() < MAX_LINES;
                 let similar = is_shown.then(|| similar_table(name, &observed.all_tables)).flatten();
@@ -50,27 +52,35 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
                     similar.map(|it| format!("did you mean {it}? Otherwise ")).unwrap_or_default();
                 (
                     "does not exist".to_owned(),
-                    vec![format!("{suggestion}create {quoted}, or remove it from objects")],
+                    vec![format!("{suggestion}create {quoted}, or remove it from objects").into()],
                 )
             }
             Some(table) if is_system_table(table) => {
                 let what = "is a system table and cannot be published".to_owned();
-                (what, vec![format!("remove {quoted} from objects")])
+                (what, vec![format!("remove {quoted} from objects").into()])
             }
             Some(table) if !matches!(table.kind, 'r' | 'p' | 'f') => {
-                ("is not a table".to_owned(), vec![format!("remove {quoted} from objects")])
+                ("is not a table".to_owned(), vec![format!("remove {quoted} from objects").into()])
             }
             Some(table) => {
                 let publishes = !managed || table.owned || published.contains(name);
                 let needs = |column: &str| selection::needs_column(input.spec, name, column);
                 let (missing, grants) = missing_privileges(table, publishes, needs, &role);
-                (missing.join(", "), grants)
+                let mut steps =
+                    Vec::from_iter(grants.iter().map(|it| Remedy::run("give the role access", it)));
+                if let Some(change_owner) =
+                    steps.last_mut().filter(|_| !publishes && table.superuser_owned)
+                {
+                    *change_owner = change_owner.clone().or(format!(
+                        "create a publication as {} and set it in source.publication",
+                        identifier(&table.owner)
+                    ));
+                }
+                (missing.join(", "), steps)
             }
         };
         problems.extend((!what.is_empty()).then(|| format!("{quoted} {what}")));
-        // Tables with the same schema or owner share a remedy.
-        remedies
-            .extend(repairs.into_iter().filter(|it| !remedies.contains(it)).collect::<Vec<_>>());
+        remedies.extend(repairs);
     }
     if problems.is_empty()
         && let Some(idle) = unmatched_patterns(input)
@@ -80,7 +90,11 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     if problems.is_empty() {
         return Finding::pass(counted(selected(input).count(), "table"));
     }
-    Finding::fail(lines(&problems), "the task cannot publish all of its tables", lines(&remedies))
+    Finding::fail(
+        lines(&problems),
+        "the task cannot publish all of its tables",
+        combined(&remedies),
+    )
 }
 
 /// Returns the table that `name` probably misspells, preferring one in the same schema.
@@ -111,11 +125,7 @@ pub fn missing_privileges(
         grants.push(match table.superuser_owned {
             false => format!("GRANT {owner} TO {role};"),
             // Membership in a superuser role would give the task superuser privileges.
-            true => format!(
-                "ALTER TABLE {} OWNER TO {role}; or create a publication as {owner} and set it \
-                 in source.publication",
-                qualified(&table.name)
-            ),
+            true => format!("ALTER TABLE {} OWNER TO {role};", qualified(&table.name)),
         });
     } else if let Some(grant) = select_grant(table, needs_column, role) {
         missing.push("is not readable by the role".to_owned());
@@ -221,16 +231,29 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         if !missing.is_empty() {
             incomplete = true;
             problems.extend(missing.into_iter().map(|what| format!("{name}: {what}")));
-            remedies.push(format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"));
+            remedies.push(Remedy::run(
+                SET_IDENTITY,
+                format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"),
+            ));
         } else if let Some((_, statement)) = identified {
-            remedies.push(statement);
+            remedies.push(match statement {
+                Some(statement) => Remedy::run(SET_IDENTITY, statement),
+                None => format!(
+                    "set operations: [insert, truncate] for {name}, or remove it from objects"
+                )
+                .into(),
+            });
         }
     }
     for partition in &observed.mismatched_partitions {
         incomplete = true;
         let (name, root) = (qualified(&partition.name), qualified(&partition.root));
         problems.push(format!("partition {name} has a different replica identity than {root}"));
-        remedies.push(match_root_identity_sql(partition));
+        let text = match partition.root_identity {
+            'd' | 'f' => SET_IDENTITY,
+            _ => "set the replica identity to the index attached to the root's identity index",
+        };
+        remedies.push(Remedy::run(text, match_root_identity_sql(partition)));
     }
     let harm = "publishing such tables would make the application's UPDATE and DELETE fail";
     let loss =
@@ -241,7 +264,7 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         (false, true) => loss.to_owned(),
         (true, true) => format!("{harm}; {loss}"),
     };
-    Finding::fail(lines(&problems), message, lines(&remedies))
+    Finding::fail(lines(&problems), message, combined(&remedies))
 }
 
 /// Whether `table` is a system table, which `tables_exist` reports.
@@ -278,7 +301,7 @@ pub fn match_root_identity_sql(partition: &MismatchedPartition) -> String {
     let identity = match partition.root_identity {
         'd' => "DEFAULT",
         'f' => "FULL",
-        _ => "USING INDEX (the index attached to the root's identity index)",
+        _ => "USING INDEX PARTITION_INDEX",
     };
     format!("ALTER TABLE {} REPLICA IDENTITY {identity};", qualified(&partition.name))
 }
@@ -351,12 +374,19 @@ fn hidden_columns<'a>(
 /// The statement that gives a table the narrowest replica identity it can have on a server of this version.
 #[must_use]
 pub fn replica_identity_remedy(table: &TableFacts, version_num: u32) -> String {
-    narrowest(table, version_num).1
+    // No existing key is usable, so the user has to choose columns that are not generated.
+    narrowest(table, version_num).1.unwrap_or_else(|| {
+        format!(
+            "ALTER TABLE {} ADD CONSTRAINT KEY_NAME UNIQUE (NOT_NULL_COLUMNS), REPLICA IDENTITY \
+             USING INDEX KEY_NAME;",
+            qualified(&table.name)
+        )
+    })
 }
 
-/// Returns the table with its narrowest usable replica identity, and the statement that sets it. If
-/// every identity would include a generated column, returns advice instead of a statement.
-fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, String) {
+/// Returns the table with its narrowest usable replica identity, and the statement that sets it.
+/// There is none if every identity would include a generated column.
+fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, Option<String>) {
     let mut table = original.clone();
     table.unique_keys.retain(|key| is_stored(original, key));
     table.unique_keys.iter_mut().for_each(|key| key.replica_identity = false);
@@ -364,12 +394,7 @@ fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, String) {
     let full = version_num < 180_000 || !table.columns.iter().any(|column| column.generated);
     let keys = table.unique_keys.iter_mut().filter(|key| key.not_null);
     let (identity, how) = match keys.min_by(|a, b| a.name.cmp(&b.name)) {
-        None if !primary && !full => {
-            let name = qualified(&table.name);
-            let how =
-                format!("set operations: [insert, truncate] for {name}, or remove it from objects");
-            return (table, how);
-        }
+        None if !primary && !full => return (table, None),
         _ if primary => ('d', "DEFAULT".to_owned()),
         Some(key) => {
             key.replica_identity = true;
@@ -379,7 +404,7 @@ fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, String) {
     };
     table.identity = identity;
     let statement = format!("ALTER TABLE {} REPLICA IDENTITY {how};", qualified(&table.name));
-    (table, statement)
+    (table, Some(statement))
 }
 
 /// Rejects temporary, unlogged and foreign tables, whose changes are not in the WAL.
@@ -388,9 +413,12 @@ pub(super) fn logged(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Find
     for (table, _) in present(input, observed) {
         let name = qualified(&table.name);
         let (kind, remedy) = match (table.kind, table.persistence) {
-            ('f', _) => ("foreign", format!("remove {name} from objects;")),
-            (_, 'u') => ("unlogged", format!("ALTER TABLE {name} SET LOGGED;")),
-            (_, 't') => ("temporary", format!("remove {name} from objects;")),
+            ('f', _) => ("foreign", format!("remove {name} from objects").into()),
+            (_, 'u') => (
+                "unlogged",
+                Remedy::run("make the table logged", format!("ALTER TABLE {name} SET LOGGED;")),
+            ),
+            (_, 't') => ("temporary", format!("remove {name} from objects").into()),
             _ => continue,
         };
         problems.push(format!("{name} is {kind}"));
@@ -402,6 +430,6 @@ pub(super) fn logged(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Find
     Finding::fail(
         lines(&problems),
         "changes to these tables are not written to the WAL",
-        lines(&remedies),
+        combined(&remedies),
     )
 }

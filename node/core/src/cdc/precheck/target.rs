@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey};
-use tidewire_shared::{ByteSize, Fault, FaultKind};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy};
 
 use super::tables::key;
 use super::topics;
@@ -12,10 +12,10 @@ use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects::ResolvedTable;
 use crate::facts::{OtherTask, Release, TopicFacts};
-use crate::precheck::auth::connection;
+use crate::precheck::auth::{connection, principal};
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
-use crate::precheck::topics::{Problem, alter_config_command};
-use crate::precheck::{Finding, counted, lines, network};
+use crate::precheck::topics::{Problem, alter_config, topics_command};
+use crate::precheck::{Finding, combined, counted, lines, network};
 
 /// Input to the target precheck.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +76,7 @@ fn transactions(input: &TargetInput<'_>) -> Finding {
     }
     let observed = input.observed;
     ExactlyOnceFacts {
+        brokers: &input.spec.target.brokers,
         release: observed.release,
         transactions: &observed.transactions,
         positions_topic: &observed.positions_topic,
@@ -148,15 +149,14 @@ fn exist(input: &TargetInput<'_>) -> Finding {
             Some(Ok(Some(_))) => {}
             Some(Err(fault)) => {
                 failures.push(format!("{name}: {}", fault.message));
-                remedies.push(String::from(&fault.remedy));
+                remedies.push(fault.remedy.clone());
             }
             Some(Ok(None)) | None if spec.target.create_topics.is_some() => {}
             Some(Ok(None)) | None => {
                 failures.push(format!("{name} does not exist"));
-                remedies.push(format!(
-                    "kafka-topics.sh --bootstrap-server {} --create --topic {name}",
-                    spec.target.brokers.join(",")
-                ));
+                let create =
+                    topics_command(&spec.target.brokers, &format!("--create --topic {name}"));
+                remedies.push(Remedy::run("create the topic", create));
             }
         }
     }
@@ -180,11 +180,10 @@ fn exist(input: &TargetInput<'_>) -> Finding {
             }
         });
     }
-    let (found, remedy) = (lines(&failures), lines(&remedies));
     let finding = Finding::fail(
-        found,
+        lines(&failures),
         "the task does not create topics unless target.createTopics.enabled is true",
-        remedy,
+        combined(&remedies),
     );
     match spec.target.create_topics {
         Some(_) => finding,
@@ -210,12 +209,14 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
         refused.iter().map(|(topic, fault)| format!("{topic}: {}", fault.message)).collect();
     let remedy = if first.remedy.is_empty() {
         let brokers = spec.target.brokers.join(",");
-        format!(
-            "kafka-acls.sh --bootstrap-server {brokers} --add --allow-principal User:NAME --producer \
-             --topic {topic}"
-        )
+        let command = format!(
+            "kafka-acls.sh --bootstrap-server {brokers} --add --allow-principal {} --producer \
+             --topic {topic}",
+            principal(&spec.target.security)
+        );
+        Remedy::run("let the task's user write to the topic", command)
     } else {
-        first.remedy.clone().into()
+        first.remedy.clone()
     };
     Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
 }
@@ -265,7 +266,7 @@ const OLD_MESSAGE_BYTES: u64 = 1_000_012;
 
 fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> Vec<Problem> {
     let (spec, name) = (input.spec, &topic.name);
-    let set = |setting: &str| alter_config_command(&spec.target.brokers, name, setting);
+    let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
     if topic.cleanup_policy.split(',').any(|policy| policy.trim() == "compact") {
         problems.push(compaction_problem(input, topic, set("cleanup.policy=delete")));
@@ -321,7 +322,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
     problems
 }
 
-fn compaction_problem(input: &TargetInput<'_>, topic: &TopicFacts, remedy: String) -> Problem {
+fn compaction_problem(input: &TargetInput<'_>, topic: &TopicFacts, remedy: Remedy) -> Problem {
     let what = format!("{} is compacted (cleanup.policy {})", topic.name, topic.cleanup_policy);
     let Some((why, certain)) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the row.

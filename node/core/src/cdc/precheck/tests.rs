@@ -1,26 +1,129 @@
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{
-    BadRecord, Managed, NamePattern, ObjectRule, PostgresTask, RecordKey, StartAt, TableName,
-    TablePattern, TlsMode,
-};
+use tidewire_shared::precheck::{CheckItem, CheckResult, item_rules};
+use tidewire_shared::spec::{Managed, ObjectRule, Operations, PostgresTask, TableName, TlsMode};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
 use super::*;
 use crate::cdc::facts::{
-    MismatchedPartition, ServerFacts, SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck,
-    TableFacts, TargetPrecheck, UniqueKey,
+    ColumnFacts, PublicationFacts, PublishedTable, ServerFacts, SlotFacts, SlotOwner,
+    SourceEnvironment, SourcePrecheck, TableFacts, TargetPrecheck, TypeFacts, UniqueKey,
 };
 use crate::cdc::objects::resolve;
-use crate::facts::{ClusterFacts, Release, TopicFacts};
+use crate::facts::{ClusterFacts, OtherTask, Release, TopicFacts};
+use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
+use crate::precheck::testing::{Checker, Precheck, cases, wording};
 
 mod environment;
 mod publication;
 mod selection;
+mod source;
 mod tables;
 mod topics;
 
-fn orders() -> TableName {
-    TableName { schema: "public".into(), table: "Orders".into() }
+type Check = Checker<Setup>;
+
+/// A task that replicates `public."Orders"` to topic `orders`, and the facts about both ends.
+struct Setup {
+    spec: PostgresTask,
+    before: Option<PostgresTask>,
+    started_before: bool,
+    slot_owners: Vec<SlotOwner>,
+    other_tasks: Vec<OtherTask>,
+    source: SourcePrecheck,
+    /// Replaces the facts about the source.
+    source_fault: Option<Fault>,
+    target: TargetPrecheck,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            spec: spec(),
+            before: None,
+            started_before: false,
+            slot_owners: Vec::new(),
+            other_tasks: Vec::new(),
+            source: source(),
+            source_fault: None,
+            target: target(),
+        }
+    }
+}
+
+impl Precheck for Setup {
+    fn run(&self) -> Vec<CheckItem> {
+        let tables = resolve(&self.spec.objects, "shop", &[]);
+        let facts = self.source_fault.as_ref().map_or(Ok(&self.source), Err);
+        let mut items = check_source(&SourceInput {
+            spec: &self.spec,
+            tables: &tables,
+            listed: &[],
+            slot: SLOT,
+            publication: SLOT,
+            started_before: self.started_before,
+            before: self.before.as_ref(),
+            slot_owners: &self.slot_owners,
+            facts,
+        });
+        items.extend(check_target(&TargetInput {
+            spec: &self.spec,
+            tables: &tables,
+            positions_in: None,
+            other_tasks: &self.other_tasks,
+            source: facts.ok(),
+            observed: &self.target,
+        }));
+        items
+    }
+}
+
+impl Setup {
+    fn rule(&mut self) -> &mut ObjectRule {
+        &mut self.spec.objects[0]
+    }
+
+    fn table(&mut self) -> &mut TableFacts {
+        &mut self.source.tables[0]
+    }
+
+    fn environment(&mut self) -> &mut SourceEnvironment {
+        &mut self.source.environment
+    }
+
+    fn topic(&mut self) -> &mut TopicFacts {
+        self.target.topics[0].1.as_mut().expect("a lookup").as_mut().expect("a topic")
+    }
+
+    /// Makes the task one that has run, with its slot and publication.
+    fn started(&mut self) {
+        self.started_before = true;
+        self.source.slot = Some(slot());
+        self.source.publication = Some(published(&["Orders"]));
+    }
+
+    fn use_existing_slot(&mut self, slot: SlotFacts) {
+        self.spec.source.slot = Managed::Existing(slot.name.clone());
+        self.source.slot = Some(slot);
+    }
+}
+
+/// The name of the task's slot and publication.
+const SLOT: &str = "tidewire_k";
+
+fn public(table: &str) -> TableName {
+    TableName { schema: "public".into(), table: table.into() }
+}
+
+fn column(name: &str, oid: u32) -> ColumnFacts {
+    ColumnFacts {
+        name: name.into(),
+        type_oid: oid,
+        type_modifier: -1,
+        not_null: false,
+        generated: false,
+        is_virtual: false,
+        default: None,
+        base: TypeFacts { oid, schema: "pg_catalog".into(), kind: 'b', ..TypeFacts::default() },
+    }
 }
 
 fn spec() -> PostgresTask {
@@ -29,7 +132,7 @@ fn spec() -> PostgresTask {
     task.source.user = "tide".into();
     task.source.tls.mode = TlsMode::Disable;
     task.target.brokers = vec!["k:9092".into()];
-    task.objects[0].tables = vec![orders()];
+    task.objects[0].tables = vec![public("Orders")];
     task
 }
 
@@ -66,7 +169,7 @@ fn source() -> SourcePrecheck {
         publication: None,
         slot_predates_publication: false,
         tables: vec![TableFacts {
-            name: orders(),
+            name: public("Orders"),
             oid: 1,
             kind: 'r',
             persistence: 'p',
@@ -89,7 +192,7 @@ fn source() -> SourcePrecheck {
 
 fn slot() -> SlotFacts {
     SlotFacts {
-        name: "tidewire_k".into(),
+        name: SLOT.into(),
         plugin: "pgoutput".into(),
         database: "shop".into(),
         temporary: false,
@@ -105,73 +208,61 @@ fn slot() -> SlotFacts {
     }
 }
 
-fn items(started_before: bool, change: impl FnOnce(&mut SourcePrecheck)) -> Vec<CheckItem> {
-    let mut facts = source();
-    change(&mut facts);
-    run_checks(&spec(), started_before, &facts)
+fn topic() -> TopicFacts {
+    TopicFacts {
+        name: "orders".into(),
+        id: (1, 2),
+        partitions: 4,
+        cleanup_policy: "delete".into(),
+        max_message_bytes: 1_048_588,
+        min_insync_replicas: 1,
+        replication_factor: 1,
+        unclean_elections: false,
+    }
 }
 
-fn run_checks(spec: &PostgresTask, started_before: bool, facts: &SourcePrecheck) -> Vec<CheckItem> {
-    run_with_slot_owners(spec, started_before, &[], facts)
+fn target() -> TargetPrecheck {
+    TargetPrecheck {
+        brokers: Ok(1),
+        cluster: ClusterFacts {
+            id: Some("k".into()),
+            addresses: vec!["k:9092".into()],
+            link: None,
+        },
+        release: Some(Release::V2_8),
+        health: Vec::new(),
+        topics: vec![("orders".into(), Ok(Some(topic())))],
+        writable: vec![("orders".into(), Ok(()))],
+        transactions: Ok(()),
+        positions_topic: Ok(None),
+    }
 }
 
-/// Like [`run_checks`], with slots owned by other tasks.
-fn run_with_slot_owners(
-    spec: &PostgresTask,
-    started_before: bool,
-    slot_owners: &[SlotOwner],
-    facts: &SourcePrecheck,
-) -> Vec<CheckItem> {
-    let tables = resolve(&spec.objects, "shop", &[]);
-    check_source(&SourceInput {
-        spec,
-        tables: &tables,
-        listed: &[],
-        slot: "tidewire_k",
-        publication: "tidewire_k",
-        started_before,
-        before: None,
-        slot_owners,
-        facts: Ok(facts),
-    })
-}
-
-fn run_target_checks(spec: &PostgresTask, facts: &TargetPrecheck) -> Vec<CheckItem> {
-    let tables = resolve(&spec.objects, "shop", &[]);
-    check_target(&TargetInput {
-        spec,
-        tables: &tables,
-        positions_in: None,
-        other_tasks: &[],
-        source: None,
-        observed: facts,
-    })
-}
-
-/// Returns the user-visible fields of an item.
-fn fields(item: &CheckItem) -> (&str, CheckResult, &str, &str, &str, bool) {
-    let CheckItem { name, result, found, message, remedy, overridable, .. } = item;
-    (name, *result, found, message, remedy, *overridable)
-}
-
-fn named(items: Vec<CheckItem>, name: &str) -> CheckItem {
-    let item = items.into_iter().find(|item| item.name == name);
-    item.expect(name)
-}
-
-/// Asserts that exactly one item does not pass, and returns it.
-fn only(items: Vec<CheckItem>) -> CheckItem {
-    let mut problems: Vec<_> =
-        items.into_iter().filter(|item| item.result != CheckResult::Pass).collect();
-    assert_eq!(problems.len(), 1, "{problems:?}");
-    let item = problems.remove(0);
-    assert!(!item.remedy.is_empty() && !item.found.is_empty() && !item.message.is_empty());
-    item
+fn published(tables: &[&str]) -> PublicationFacts {
+    let table = |name: &&str| PublishedTable {
+        name: public(name),
+        oid: 1,
+        row_filter: None,
+        columns: None,
+        generated: Vec::new(),
+    };
+    PublicationFacts {
+        oid: 9,
+        name: "shop_pub".into(),
+        all_tables: false,
+        insert: true,
+        update: true,
+        delete: true,
+        truncate: false,
+        via_root: true,
+        tables: tables.iter().map(table).collect(),
+    }
 }
 
 #[test]
-fn valid_source_passes_all_checks() {
-    let items = items(false, |_| {});
+fn valid_task_passes_all_checks_in_rule_order() {
+    let items = Setup::default().run();
+    assert!(items.iter().all(|item| item.result == CheckResult::Pass), "{items:?}");
     let names: Vec<_> = items.iter().map(|item| item.name.as_str()).collect();
     let expected = [
         "source_connect",
@@ -198,362 +289,20 @@ fn valid_source_passes_all_checks() {
         "slots_on_database",
         "clock_skew",
     ];
-    assert_eq!(names, expected);
-    assert!(items.iter().all(|item| item.result == CheckResult::Pass), "{items:?}");
+    assert_eq!(names[..expected.len()], expected);
+    let rules = item_rules().iter().map(|rule| rule.name);
+    assert_eq!(names, Vec::from_iter(rules.filter(|rule| names.contains(rule))));
 }
 
 #[test]
-fn each_source_problem_fails_its_own_item() {
-    type Change = fn(&mut SourcePrecheck);
-    let cases: [(&str, Change); 16] = [
-        ("source_connect", |facts| facts.server.in_recovery = true),
-        ("source_version", |facts| facts.server.version_num = 100_023),
-        ("source_account", |facts| facts.may_replicate = Some(false)),
-        ("source_account", |facts| facts.may_create = false),
-        ("wal_level", |facts| facts.server.wal_level = "replica".into()),
-        ("replication_slots", |facts| facts.slots = (3, 3)),
-        ("wal_senders", |facts| facts.wal_senders = (3, 3)),
-        ("slot_state", |facts| {
-            facts.slot = Some(SlotFacts { plugin: "wal2json".into(), ..slot() })
-        }),
-        ("tables_exist", |facts| facts.tables.clear()),
-        ("tables_exist", |facts| facts.tables[0].selectable = false),
-        ("tables_keyed", |facts| facts.tables[0].unique_keys.clear()),
-        ("tables_keyed", |facts| {
-            let other = UniqueKey { columns: vec!["code".into()], ..key("code", false, true) };
-            facts.tables[0].identity = 'i';
-            facts.tables[0].unique_keys.push(UniqueKey { replica_identity: true, ..other });
-        }),
-        ("tables_keyed", |facts| {
-            let root_identity = facts.tables[0].identity;
-            let name = TableName { schema: "public".into(), table: "orders_2026".into() };
-            facts.mismatched_partitions.push(MismatchedPartition {
-                name,
-                root: orders(),
-                root_identity,
-            });
-        }),
-        ("tables_logged", |facts| facts.tables[0].persistence = 'u'),
-        ("tables_logged", |facts| {
-            (facts.tables[0].kind, facts.tables[0].identity) = ('f', 'n');
-            facts.tables[0].unique_keys.clear();
-        }),
-        ("column_types", |facts| facts.encoding = "SQL_ASCII".into()),
-    ];
-    for (name, change) in cases {
-        let item = only(items(false, change));
-        assert_eq!((item.name.as_str(), item.result), (name, CheckResult::Fail), "{item:?}");
-    }
-    for warned in [190_000, 110_022, 120_022, 170_005] {
-        let item = only(items(false, |facts| facts.server.version_num = warned));
-        assert_eq!((item.name.as_str(), item.result), ("source_version", CheckResult::Warn));
-    }
-    for fine in [130_022, 170_006, 180_000] {
-        let all = items(false, |facts| facts.server.version_num = fine);
-        assert!(all.iter().all(|item| item.result == CheckResult::Pass), "{fine}: {all:?}");
-    }
-}
-
-#[test]
-fn partition_by_columns_must_be_in_replica_identity() {
-    let mut spec = spec();
-    spec.objects[0].partition_by = vec!["tenant".into()];
-    let check = |identity: char| {
-        let mut facts = source();
-        facts.tables[0].identity = identity;
-        facts.tables[0].columns = vec![environment::column("tenant", 23)];
-        run_checks(&spec, false, &facts)
-    };
-    let item = only(check('d'));
-    assert_eq!(item.name, "tables_keyed");
-    assert!(item.found.contains("tenant") && item.remedy.ends_with("FULL;"), "{item:?}");
-    assert!(check('f').iter().all(|item| item.result == CheckResult::Pass));
-}
-
-#[test]
-fn existing_slot_must_exist() {
-    let mut spec = spec();
-    spec.source.slot = Managed::Existing("tidewire_k".into());
-    let absent = named(run_checks(&spec, false, &source()), "slot_state");
-    assert_eq!(absent.result, CheckResult::Fail);
-    assert!(
-        absent.remedy.contains("pg_create_logical_replication_slot('tidewire_k'"),
-        "{absent:?}"
-    );
-}
-
-#[test]
-fn remedy_does_not_drop_another_consumers_slot() {
-    let mut spec = spec();
-    spec.source.slot = Managed::Existing("debezium".into());
-    let check = |slot: SlotFacts| {
-        let facts = SourcePrecheck { slot: Some(slot), ..source() };
-        named(run_checks(&spec, false, &facts), "slot_state")
-    };
-    let theirs = || SlotFacts { name: "debezium".into(), ..slot() };
-    for slot in [
-        SlotFacts { database: "billing".into(), ..theirs() },
-        SlotFacts { plugin: "wal2json".into(), ..theirs() },
-    ] {
-        let item = check(slot);
-        assert_eq!(item.result, CheckResult::Fail);
-        assert!(item.remedy.starts_with("use a different slot"), "{item:?}");
-    }
-    let lost = check(SlotFacts { wal_status: "lost".into(), ..theirs() });
-    assert_eq!(lost.remedy, "SELECT pg_drop_replication_slot('debezium');");
-}
-
-#[test]
-fn publication_newer_than_slot_warns() {
-    let mut spec = spec();
-    spec.source.slot = Managed::Existing("tidewire_k".into());
-    spec.source.publication = Managed::Existing("tidewire_k".into());
-    let check = |publication_is_younger, started_before| {
-        let publication = publication::published(&["Orders"]);
-        let (slot, publication) = (Some(slot()), Some(publication));
-        let facts = SourcePrecheck {
-            slot,
-            publication,
-            slot_predates_publication: publication_is_younger,
-            ..source()
-        };
-        named(run_checks(&spec, started_before, &facts), "publication").result
-    };
-    assert_eq!(check(true, false), CheckResult::Warn);
-    assert_eq!(check(false, false), CheckResult::Pass);
-    assert_eq!(check(true, true), CheckResult::Pass, "the task is already past that LSN");
-}
-
-#[test]
-fn slot_in_use_fails() {
-    let mut spec = spec();
-    spec.source.slot = Managed::Existing("tidewire_k".into());
-    let facts = |active_pid| SourcePrecheck {
-        slot: Some(SlotFacts {
-            active_pid,
-            active_application: Some("psql".into()),
-            confirmed_flush: Some(Lsn(0x100)),
-            ..slot()
-        }),
-        ..source()
-    };
-    let check = |owners: &[SlotOwner], active_pid| {
-        named(run_with_slot_owners(&spec, false, owners, &facts(active_pid)), "slot_state")
-    };
-    let owner = |slot: &str, deleted| SlotOwner { slot: slot.into(), task: "old".into(), deleted };
-    assert_eq!(check(&[owner("tidewire_j", false)], None).result, CheckResult::Pass);
-    for (owners, active, fragments) in [
-        (vec![owner("tidewire_k", false)], None, ["task old", "tidewire task terminate old"]),
-        (vec![owner("tidewire_k", true)], None, ["deleted task old", "use a different slot"]),
-        (vec![], Some(42), ["backend 42 `psql`", "pg_terminate_backend(42)"]),
-    ] {
-        let item = check(&owners, active);
-        assert_eq!((item.result, item.overridable), (CheckResult::Fail, false));
-        assert!(
-            item.found.contains(fragments[0]) && item.remedy.contains(fragments[1]),
-            "{item:?}"
-        );
-    }
-    let later = named(run_with_slot_owners(&spec, true, &[], &facts(Some(42))), "slot_state");
-    assert_eq!(later.result, CheckResult::Pass, "its own session");
-}
-
-#[test]
-fn unreserved_slot_reports_retained_wal() {
-    let mut facts = source();
-    facts.publication = publication::published(&["Orders"]).into();
-    facts.server.flush_lsn = Lsn(96 << 20);
-    facts.environment.wal_keep_bytes = Some(16 << 20);
-    let (restart_lsn, confirmed_flush) = (Some(Lsn(32 << 20)), Some(Lsn(32 << 20)));
-    let mut check = |status: &str| {
-        let wal_status = status.to_owned();
-        facts.slot = Some(SlotFacts { wal_status, restart_lsn, confirmed_flush, ..slot() });
-        named(run_checks(&spec(), true, &facts), "slot_state")
-    };
-    for fine in ["reserved", "extended", ""] {
-        assert_eq!(check(fine).result, CheckResult::Pass, "{fine}");
-    }
-    let numbers = "wal_status unreserved, holds 64MiB of WAL, max_slot_wal_keep_size 16MiB";
-    let item = check("unreserved");
-    assert_eq!(item.result, CheckResult::Warn);
-    assert!(item.found.ends_with(numbers), "{item:?}");
-    assert!(
-        item.remedy.contains("ALTER SYSTEM SET max_slot_wal_keep_size = '51200MB'"),
-        "{item:?}"
-    );
-    let lost = check("lost");
-    assert_eq!(lost.result, CheckResult::Fail);
-    assert!(lost.found.ends_with("max_slot_wal_keep_size 16MiB"), "{lost:?}");
-}
-
-#[test]
-fn start_lsn_must_be_in_slot_range() {
-    let mut spec = spec();
-    let confirmed_flush = Some(Lsn(0x100));
-    let facts = SourcePrecheck { slot: Some(SlotFacts { confirmed_flush, ..slot() }), ..source() };
-    let mut check = |start: u64, started_before: bool| {
-        spec.start = StartAt::Lsn(Lsn(start));
-        named(run_checks(&spec, started_before, &facts), "slot_state")
-    };
-    assert_eq!(check(0x100, false).result, CheckResult::Pass);
-    assert_eq!(check(0x200, false).result, CheckResult::Pass, "the end of the WAL");
-    for outside in [0xFF, 0x201] {
-        let item = check(outside, false);
-        assert_eq!(item.result, CheckResult::Fail, "{outside}");
-        assert!(item.found.contains("from 0/100 to 0/200") && item.remedy.contains("start: now"));
-        assert_eq!(
-            check(outside, true).result,
-            CheckResult::Pass,
-            "start is ignored after the first run"
-        );
-    }
-}
-
-#[test]
-fn unmatched_pattern_warns() {
-    let mut spec = spec();
-    let name = |glob: &str| NamePattern::Glob(glob.into());
-    spec.objects[0].patterns = vec![
-        TablePattern { schema: name("publc"), table: name("*") },
-        TablePattern { schema: name("public"), table: name("Ord*") },
-    ];
-    spec.objects[0].exclude = vec![TablePattern { schema: name("public"), table: name("Odrers*") }];
-    let item = only(run_checks(&spec, false, &source()));
-    assert_eq!((item.name.as_str(), item.result), ("tables_exist", CheckResult::Warn));
-    assert_eq!(
-        item.found,
-        "1 table; no table matches `publc.*`; no table is excluded by `public.Odrers*`"
-    );
-}
-
-#[test]
-fn started_task_requires_its_slot() {
-    let published = || Some(publication::published(&["Orders"]));
-    let item = only(items(true, |facts| facts.publication = published()));
-    assert_eq!(item.name, "slot_state");
-    let healthy = items(true, |facts| {
-        facts.publication = published();
-        facts.slot = Some(slot());
-        facts.slots = (3, 3);
-    });
-    assert!(healthy.iter().all(|item| item.result == CheckResult::Pass), "{healthy:?}");
-}
-
-#[test]
-fn the_narrowest_identity_is_proposed() {
-    let remedy = |identity: char, keys: Vec<UniqueKey>| {
-        only(items(false, |facts| {
-            facts.tables[0].identity = identity;
-            facts.tables[0].unique_keys = keys;
-        }))
-        .remedy
-    };
-    let table = "ALTER TABLE \"public\".\"Orders\" REPLICA IDENTITY";
-    assert_eq!(remedy('n', vec![key("pk", true, true)]), format!("{table} DEFAULT;"));
-    assert_eq!(
-        remedy('d', vec![key("b", false, true), key("a", false, false)]),
-        format!("{table} USING INDEX \"b\";")
-    );
-    assert_eq!(remedy('d', vec![key("a", false, false)]), format!("{table} FULL;"));
-}
-
-#[test]
-fn unreachable_source_produces_one_item() {
-    let fault = Fault::new(FaultKind::SourceUnreachable, "db:5432", "refused").remedy("start it");
-    let (slot, publication, started_before) = ("s", "p", false);
-    let spec = spec();
-    let items = check_source(&SourceInput {
-        spec: &spec,
-        tables: &[],
-        listed: &[],
-        slot,
-        publication,
-        started_before,
-        before: None,
-        slot_owners: &[],
-        facts: Err(&fault),
-    });
-    assert_eq!(items.len(), 1);
-    assert_eq!(only(items).name, "source_connect");
-}
-
-fn topic() -> TopicFacts {
-    TopicFacts {
-        name: "orders".into(),
-        id: (1, 2),
-        partitions: 4,
-        cleanup_policy: "delete".into(),
-        max_message_bytes: 1_048_588,
-        min_insync_replicas: 1,
-        replication_factor: 1,
-        unclean_elections: false,
-    }
-}
-
-fn target(topic: Option<TopicFacts>) -> TargetPrecheck {
-    TargetPrecheck {
-        brokers: Ok(1),
-        cluster: ClusterFacts {
-            id: Some("k".into()),
-            addresses: vec!["k:9092".into()],
-            link: None,
-        },
-        release: Some(Release::V2_8),
-        health: Vec::new(),
-        topics: vec![("orders".into(), Ok(topic))],
-        writable: vec![("orders".into(), Ok(()))],
-        transactions: Ok(()),
-        positions_topic: Ok(None),
-    }
-}
-
-#[test]
-fn each_target_problem_has_its_own_item() {
-    use CheckResult::{Fail, Warn};
-    assert!(
-        run_target_checks(&spec(), &target(Some(topic())))
-            .iter()
-            .all(|i| i.result == CheckResult::Pass)
-    );
-    let fault = || Fault::new(FaultKind::TargetDenied, "topic orders", "denied").remedy("grant it");
-    let away = Fault::new(FaultKind::TargetUnreachable, "brokers k:9092", "away").remedy("start");
-    let mut keyless = spec();
-    keyless.format.key = RecordKey::None;
-    let compact = || Some(TopicFacts { cleanup_policy: "compact".into(), ..topic() });
-    let small = Some(TopicFacts { max_message_bytes: 1_000, ..topic() });
-    let strict = Some(TopicFacts { min_insync_replicas: 2, ..topic() });
-    let unclean = Some(TopicFacts { unclean_elections: true, replication_factor: 3, ..topic() });
-    let fine = || target(Some(topic()));
+fn wording_is_current() {
     let cases = [
-        ("target_connect", Fail, spec(), TargetPrecheck { brokers: Err(away), ..fine() }),
-        ("topics_exist", Fail, spec(), target(None)),
-        (
-            "topic_rights",
-            Fail,
-            spec(),
-            TargetPrecheck { writable: vec![("orders".into(), Err(fault()))], ..fine() },
-        ),
-        ("topic_policy", Warn, spec(), target(compact())),
-        ("topic_policy", Warn, spec(), target(unclean)),
-        ("topic_policy", Fail, keyless, target(compact())),
-        ("topic_policy", Fail, spec(), target(small)),
-        ("topic_policy", Fail, spec(), target(strict)),
-        ("topic_policy", Warn, spec(), TargetPrecheck { brokers: Ok(3), ..fine() }),
-        (
-            "target_transactions",
-            Fail,
-            spec(),
-            TargetPrecheck { transactions: Err(fault()), ..fine() },
-        ),
-        (
-            "target_transactions",
-            Fail,
-            spec(),
-            TargetPrecheck { positions_topic: Ok(Some(topic())), ..fine() },
-        ),
+        source::CASES,
+        publication::CASES,
+        tables::CASES,
+        selection::CASES,
+        environment::CASES,
+        topics::CASES,
     ];
-    for (name, result, spec, facts) in cases {
-        let item = only(run_target_checks(&spec, &facts));
-        assert_eq!((item.name.as_str(), item.result), (name, result), "{item:?}");
-    }
+    expect_test::expect_file!["tests/wording.txt"].assert_eq(&wording(&cases));
 }

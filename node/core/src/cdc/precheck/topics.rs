@@ -1,5 +1,6 @@
 //! Checks target topics for collisions and unavailable partitions.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::PostgresTask;
 
 use super::TargetInput;
@@ -12,19 +13,19 @@ use crate::precheck::{Finding, lines, listed};
 /// Checks that no other task writes to the topics and that no template maps two tables to the same
 /// topic.
 pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
-    let mut remedies = Vec::new();
+    let mut remedy = Remedy::default();
     let brokers = input.spec.target.brokers.iter().chain(input.observed.cluster.names());
     let mut problems =
         writers(input.other_tasks, brokers, input.tables.iter().map(|table| table.topic.as_str()));
     if !problems.is_empty() {
-        remedies.push("choose other topics, or delete the task that is not needed".to_owned());
+        remedy = remedy.then("choose other topics, or delete the task that is not needed");
     }
     let colliding = template_collisions(input);
     if !colliding.is_empty() {
-        remedies.push("set a distinct topic for each table".to_owned());
+        remedy = remedy.then("set a distinct topic for each table");
         problems.extend(colliding);
     }
-    collision_finding(&problems, &remedies.join("; "))
+    collision_finding(&problems, remedy)
 }
 
 /// Describes tables that a topic template unintentionally maps to the same topic.

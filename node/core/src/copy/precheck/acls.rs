@@ -1,9 +1,9 @@
 //! Checks that source topic ACLs can be copied to the target topics.
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, Remedy};
 
 use super::permissions::AclCommand;
-use super::{CopyContext, Finding, listed, principal};
+use super::{CopyContext, Finding, listed};
 use crate::copy::facts::AclFacts;
 use crate::copy::missing_acls;
 use crate::precheck::counted;
@@ -12,7 +12,6 @@ use crate::precheck::counted;
 /// task out.
 pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
     const CONSEQUENCE: &str = "no ACLs will be copied to the target";
-    let (source, target) = (&context.task.source, &context.task.target);
     let warning = |fault: &Fault| {
         Finding::warn(format!("{}: {}", fault.object, fault.message), CONSEQUENCE, &fault.remedy)
             .fixed_by("syncAcls", false)
@@ -25,16 +24,12 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
         return Finding::warn(
             "the source returned no ACLs: none exist, or the principal may not describe them",
             CONSEQUENCE,
-            format!(
-                "remove syncAcls, or run: kafka-acls.sh --bootstrap-server {} --add \
-                 --allow-principal {} --operation Describe --cluster",
-                source.brokers.join(","),
-                principal(&source.security)
-            ),
+            Remedy::from("remove syncAcls")
+                .or(AclCommand::for_source(context.task).allow_describing_cluster()),
         )
         .fixed_by("syncAcls", false);
     }
-    let task_principal = target.security.principal();
+    let task_principal = context.task.target.security.principal();
     let plan = missing_acls(&context.copies, at_source, at_target, task_principal.as_deref());
     if !plan.skipped.is_empty() {
         return Finding::warn(

@@ -71,6 +71,7 @@ pub(super) fn transactions(context: &CopyContext<'_>) -> Finding {
     }
     let facts = context.facts;
     ExactlyOnceFacts {
+        brokers: &context.task.target.brokers,
         release: facts.target.release,
         transactions: &facts.transactions,
         positions_topic: &facts.positions_topic,

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::remedy::Choice;
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
-use tidewire_shared::{Fault, FaultKind, TopicProblem};
+use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::{CopyContext, Finding, count};
 use crate::copy::configs::{AFTER, BEFORE, DIFFERENCE, capacity, compacts};
@@ -11,7 +12,7 @@ use crate::copy::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
 use crate::copy::{
     CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor,
 };
-use crate::precheck::topics::{Problem, alter_config_command};
+use crate::precheck::topics::{Problem, alter_config};
 
 /// Kafka's default retention: records are deleted after one week.
 const DEFAULTS: [(&str, &str); 2] = [("cleanup.policy", "delete"), ("retention.ms", "604800000")];
@@ -67,7 +68,7 @@ pub fn setting_warnings(
                  assign keys to other partitions",
                 copied.target, copied.source.partitions
             ),
-            "recreate the target topic with as many partitions as its source, and rewind the topic".to_owned(),
+            "recreate the target topic with as many partitions as its source, and rewind the topic",
         ));
     }
     problems.into_iter().map(warning).collect()
@@ -96,9 +97,15 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
         .map(String::as_str)
         .collect();
     (!known.is_empty() && !unknown.is_empty()).then(|| {
+        let describe = format!(
+            "kafka-configs.sh --bootstrap-server {} --describe --all --entity-type topics \
+             --entity-name {}",
+            context.task.source.brokers.join(","),
+            context.copies.first().map_or("TOPIC", |it| &it.source.name)
+        );
         Problem::warn(
             format!("syncConfigs.exclude contains unknown settings: {}", unknown.join(", ")),
-            "use the setting names shown by `kafka-configs.sh --describe --all`".to_owned(),
+            Remedy::run("use the setting names that the brokers list", describe),
         )
     })
 }
@@ -119,7 +126,7 @@ fn check_existing(
                 "{name} has min.insync.replicas {needed} but replication factor {}",
                 copy.replicas
             ),
-            context.alter_config_command(name, &format!("min.insync.replicas={}", copy.replicas)),
+            alter(context.task, name, &format!("min.insync.replicas={}", copy.replicas)),
         ));
     }
     let unclean =
@@ -127,7 +134,7 @@ fn check_existing(
     if unclean(copy) && copy.replicas > 1 && !original.is_some_and(unclean) {
         problems.push(Problem::warn(
             format!("{name} allows an out-of-sync replica to become leader ({UNCLEAN})"),
-            context.alter_config_command(name, &format!("{UNCLEAN}=false")),
+            alter(context.task, name, &format!("{UNCLEAN}=false")),
         ));
     }
     problems
@@ -147,14 +154,14 @@ fn record_problems(
                 "{name} has message.timestamp.type LogAppendTime: record timestamps are \
                  overwritten"
             ),
-            command(task, name, "message.timestamp.type=CreateTime"),
+            alter(task, name, "message.timestamp.type=CreateTime"),
         ));
     }
     let Some(original) = original else { return problems };
     if [original, copy].iter().any(|topic| topic.setting("cleanup.policy").is_none()) {
         problems.push(Problem::warn(
             format!("{name} may retain less than the source: the brokers do not report the settings of both topics"),
-            "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs".to_owned(),
+            "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs",
         ));
     }
     problems.extend(policy(task, name, original, copy));
@@ -164,8 +171,8 @@ fn record_problems(
     problems
 }
 
-fn command(task: &KafkaTask, topic: &str, setting: &str) -> String {
-    alter_config_command(&task.target.brokers, topic, setting)
+fn alter(task: &KafkaTask, topic: &str, setting: &str) -> Remedy {
+    alter_config(&task.target.brokers, topic, setting)
 }
 
 /// Reports compaction that is enabled on only one of the two topics.
@@ -182,7 +189,7 @@ fn policy(
     let what =
         format!("{name} has cleanup.policy {} but the source has {}", target.value, source.value);
     // kafka-configs.sh requires brackets around comma-separated values.
-    let remedy = command(task, name, &format!("cleanup.policy=[{}]", source.value));
+    let remedy = alter(task, name, &format!("cleanup.policy=[{}]", source.value));
     match (compacts(&source.value), compacts(&target.value)) {
         (false, true) => Some(Problem::overridable(
             format!(
@@ -224,7 +231,7 @@ fn retention(
                 format_duration(target_ms),
                 format_duration(wanted)
             ),
-            command(task, name, &format!("retention.ms={wanted}")),
+            alter(task, name, &format!("retention.ms={wanted}")),
         )
     })
 }
@@ -243,7 +250,7 @@ fn size_retention(
         || {
             Problem::warn(
                 format!("{name} has {BYTES} {} but the source has {}", target.value, source.value),
-                command(task, name, &format!("{BYTES}={}", source.value)),
+                alter(task, name, &format!("{BYTES}={}", source.value)),
             )
         },
     )
@@ -276,7 +283,7 @@ fn timestamp_problems(
                  them: such a record blocks its partition",
                 format_duration(target_ms)
             ),
-            command(task, name, &format!("{AFTER}={}", ahead.unwrap_or(i64::MAX))),
+            alter(task, name, &format!("{AFTER}={}", ahead.unwrap_or(i64::MAX))),
         ));
     }
     let retention_ms = original
@@ -292,7 +299,7 @@ fn timestamp_problems(
                 format_duration(target_ms),
                 format_duration(retention_ms.unwrap_or(-1))
             ),
-            command(task, name, &format!("{BEFORE}={}", i64::MAX)),
+            alter(task, name, &format!("{BEFORE}={}", i64::MAX)),
         ));
     }
     problems
@@ -345,7 +352,7 @@ fn check_planned(
     if needed > replicas {
         problems.push(Problem::fail(
             format!("{name} would be created with min.insync.replicas {needed} but replication factor {replicas}"),
-            "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target".to_owned(),
+            "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target",
         ));
     }
     // Overrides take precedence over the target brokers' defaults, and those over Kafka's.
@@ -358,12 +365,18 @@ fn check_planned(
     problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(
         |it| Problem {
             what: format!("{}, once it is created", it.what),
-            remedy: format!(
-                "set the value in newTopics.configs, or run this as soon as the topic exists: {}",
-                it.remedy
-            ),
+            remedy: for_planned_topic(&it.remedy),
             ..it
         },
     ));
     problems
+}
+
+/// Adapts the remedy for an existing topic to one that will be created.
+fn for_planned_topic(remedy: &Remedy) -> Remedy {
+    let mut adapted = Remedy::from("set the value in newTopics.configs");
+    for Choice { text, commands } in remedy.steps().into_iter().flat_map(|step| step.choices) {
+        adapted = adapted.or(format!("as soon as the topic exists, {text}")).commands(commands);
+    }
+    adapted
 }

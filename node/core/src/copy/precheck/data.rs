@@ -1,13 +1,16 @@
 //! Checks non-empty target topics against the task's `existingData` policy.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::precheck::CheckResult;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::ExistingData;
 
 use super::{CopyContext, Finding, listed, loops};
 use crate::copy::CopiedTopic;
 use crate::copy::facts::CopyTopicFacts;
 use crate::facts::Release;
-use crate::precheck::counted;
+use crate::precheck::topics::topics_command;
+use crate::precheck::{MAX_LISTED, counted};
 
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {
@@ -58,9 +61,7 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     // In a loop, the target may be the source topic, so never suggest deleting or appending to it.
     match loops::check(context).result {
         CheckResult::Fail => Finding {
-            remedy: "fix the `loop` check first: these may be the source topics themselves"
-                .to_owned()
-                .into(),
+            remedy: "fix the `loop` check first: these may be the source topics themselves".into(),
             ..finding
         },
         CheckResult::Pass | CheckResult::Warn => finding,
@@ -101,16 +102,18 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
         non_empty.iter().filter(|it| it.is_compacted_only()).collect();
     if !compacted.is_empty() {
         let found: Vec<String> = compacted.iter().map(|it| it.describe()).collect();
-        let first = compacted.first().map_or("", |it| it.topic.as_str());
+        let commands = compacted.iter().take(MAX_LISTED).map(|it| {
+            // `--delete` reads the name as a regular expression.
+            let pattern = shell_word(&it.topic.replace('.', r"\."));
+            topics_command(&context.task.target.brokers, &format!("--delete --topic {pattern}"))
+        });
         return Finding::fail(
             listed(&found, ", "),
             "existingData: rewrite cannot delete records from topics that are only compacted \
              (cleanup.policy compact)",
-            format!(
-                "delete the topics so that the task recreates them: kafka-topics.sh \
-                 --bootstrap-server {} --delete --topic {first}; or set existingData: append",
-                context.task.target.brokers.join(",")
-            ),
+            Remedy::from("delete the topics so that the task recreates them")
+                .commands(commands)
+                .or("set existingData: append"),
         );
     }
     let all: i64 = non_empty.iter().map(|it| it.records).sum();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask};
-use tidewire_shared::{KafkaPosition, TopicPosition};
+use tidewire_shared::{KafkaPosition, Remedy, TopicPosition};
 
 use crate::copy::facts::CopyPrecheck;
 use crate::copy::{CopiedTopic, selected_topics};
@@ -102,11 +102,7 @@ impl Successor for CopySuccessor<'_> {
         Finding::fail(
             found,
             "this task does not continue from there, so records would be skipped, repeated or deleted",
-            format!(
-                "{STOP_OLD_NODES} and apply the task with `existingData: append` and `start: {{offsets: \
-                 {}}}`",
-                to_yaml(&offsets)
-            ),
+            Remedy::from(STOP_OLD_NODES).then(Remedy::apply(format!("set `existingData: append` and `start: {{offsets: {}}}`", to_yaml(&offsets)))),
         )
         .overridable()
         .item(ITEM)

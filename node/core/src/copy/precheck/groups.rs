@@ -1,5 +1,6 @@
 //! Checks that consumer group offsets can be synchronized to the target.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::NamePattern;
 
 use super::permissions::AclCommand;
@@ -23,12 +24,8 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
         let names: Vec<String> = absent.iter().map(ToString::to_string).collect();
         let exact = absent.iter().filter(|it| matches!(it, NamePattern::Exact(_)));
         let exact: Vec<String> = exact.map(ToString::to_string).collect();
-        let mut remedy = "correct syncGroups.match".to_owned();
-        if !exact.is_empty() {
-            let command =
-                AclCommand::for_source(context.task).allow_on_groups(&["Describe"], &exact);
-            remedy = format!("{remedy}, or grant access to the groups: {command}");
-        }
+        let grant = AclCommand::for_source(context.task).allow_on_groups(&["Describe"], &exact);
+        let remedy = Remedy::from("correct syncGroups.match").or(grant);
         let found = format!("no visible consumer group matches {}", listed(&names, ", "));
         return Finding::warn(found, CONSEQUENCE, remedy);
     }

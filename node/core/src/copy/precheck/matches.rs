@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{NamePattern, is_internal};
-use tidewire_shared::{FaultKind, topic_name};
+use tidewire_shared::{FaultKind, Remedy, topic_name};
 
 use super::{CopyContext, Finding, listed};
 use crate::copy::CopiedTopic;
 use crate::precheck::counted;
+use crate::precheck::topics::topics_command;
 
 /// Checks that the rules select topics and that each has a distinct, valid target name.
 pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
@@ -54,13 +55,16 @@ fn no_topics_selected(context: &CopyContext<'_>) -> Finding {
     let requested = [absent, idle].concat();
     let separator = if requested.is_empty() { "" } else { " by " };
     let visible = counted(visible, "topic");
+    let source = &context.task.source;
+    let list = match &source.connection {
+        Some(connection) => format!("tidewire connection discover {connection}"),
+        None => topics_command(&source.brokers, "--list"),
+    };
     let finding = Finding::fail(
         format!("{visible} visible, none selected{separator}{}", listed(&requested, ", ")),
         "there is nothing to copy",
-        format!(
-            "correct topics.match and topics.exclude{}; `tidewire connection discover NAME` lists the topics of a connection",
-            regex_hint(&requested)
-        ),
+        Remedy::run("list the topics", list)
+            .then(format!("correct topics.match and topics.exclude{}", regex_hint(&requested))),
     );
     // The task that returns consumer groups to their origin is useful without topics of its own.
     if context.task.sync_groups.is_off() { finding } else { finding.overridable() }
@@ -135,15 +139,18 @@ fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
     let (description, from_begin): (Vec<_>, Vec<_>) =
         context.copies.iter().filter_map(before).unzip();
     (!description.is_empty()).then(|| {
+        let commands = [
+            "tidewire task apply -f FILE --override topics_match".to_owned(),
+            format!("tidewire task rewind <task> --to {} --yes", from_begin.join(",")),
+            "tidewire task resume <task>".to_owned(),
+        ];
         Finding::fail(
             format!("copied {}", listed(&description, "; ")),
             "the new target topics would be missing the records already copied, so the task \
              would stop",
-            format!(
-                "restore the previous target names, or override this check and copy from the \
-                 beginning: `tidewire task rewind <task> --to {} --yes`, then resume",
-                from_begin.join(",")
-            ),
+            Remedy::from("restore the previous target names")
+                .or("override this check and, once the task has stopped, copy from the beginning")
+                .commands(commands),
         )
         .overridable()
     })

@@ -1,13 +1,16 @@
 //! Checks the task's ACLs on both clusters. Brokers report authorized operations since Kafka 2.3.
 
-use tidewire_shared::FaultKind;
+use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{ExistingData, KafkaSecurity, KafkaTask};
+use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;
-use super::{CopyContext, Finding, count, data, listed, partitions, principal};
+use super::{CopyContext, Finding, count, data, listed, partitions};
 use crate::copy::facts::Operation;
+use crate::precheck::auth::principal;
+use crate::precheck::combined;
 
-/// Maximum resources in a suggested command. They are listed individually because a pattern would
+/// Maximum resources in one suggested command. They are listed individually because a pattern would
 /// grant too much.
 const MAX_RESOURCES: usize = 10;
 
@@ -26,24 +29,35 @@ impl<'a> AclCommand<'a> {
         Self { brokers: &task.target.brokers, security: &task.target.security }
     }
 
-    pub(super) fn allow_on_topics(&self, operations: &[&str], topics: &[String]) -> String {
+    pub(super) fn allow_on_topics(&self, operations: &[&str], topics: &[String]) -> Remedy {
         self.allow(operations, "--topic", topics)
     }
 
-    pub(super) fn allow_on_groups(&self, operations: &[&str], groups: &[String]) -> String {
+    pub(super) fn allow_on_groups(&self, operations: &[&str], groups: &[String]) -> Remedy {
         self.allow(operations, "--group", groups)
     }
 
-    fn allow(&self, operations: &[&str], flag: &str, names: &[String]) -> String {
-        let operations: String = operations.iter().map(|it| format!(" --operation {it}")).collect();
-        let named: String =
-            names.iter().take(MAX_RESOURCES).map(|name| format!(" {flag} {name}")).collect();
-        let more = if names.len() > MAX_RESOURCES { format!(" {flag} …") } else { String::new() };
-        format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{operations}{named}{more}",
+    fn allow(&self, operations: &[&str], flag: &str, names: &[String]) -> Remedy {
+        let grants = names.chunks(MAX_RESOURCES).map(|names| {
+            let resources: String =
+                names.iter().map(|name| format!(" {flag} {}", shell_word(name))).collect();
+            self.grant(operations, &resources)
+        });
+        combined(&Vec::from_iter(grants))
+    }
+
+    pub(super) fn allow_describing_cluster(&self) -> Remedy {
+        self.grant(&["Describe"], " --cluster")
+    }
+
+    fn grant(&self, operations: &[&str], resources: &str) -> Remedy {
+        let flags: String = operations.iter().map(|it| format!(" --operation {it}")).collect();
+        let command = format!(
+            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{flags}{resources}",
             self.brokers.join(","),
             principal(self.security)
-        )
+        );
+        Remedy::run(format!("grant the task's user {}", operations.join(", ")), command)
     }
 }
 
@@ -86,10 +100,9 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         return Finding::warn(
             format!("not authorized to read the settings of {}", listed(&settings_denied, ", ")),
             "changes to these settings would not reach the target topics",
-            format!(
-                "{}, or set syncConfigs.enabled: false",
-                command.allow_on_topics(&["DescribeConfigs"], &settings_denied)
-            ),
+            command
+                .allow_on_topics(&["DescribeConfigs"], &settings_denied)
+                .or("set syncConfigs.enabled: false"),
         );
     }
     if facts.topics.values().flatten().flatten().any(|topic| topic.operations.is_none()) {
@@ -117,14 +130,12 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
                 format!("{} (to {}) on {}", it.operation_name, it.purpose, listed(&it.topics, ", "))
             })
             .collect();
-        let remedies: Vec<String> = missing_acls
-            .iter()
-            .map(|it| command.allow_on_topics(&[it.operation_name], &it.topics))
-            .collect();
+        let grants =
+            missing_acls.iter().map(|it| command.allow_on_topics(&[it.operation_name], &it.topics));
         return Finding::fail(
             format!("missing ACLs: {}", found.join("; ")),
             "the task requires these operations on the target topics",
-            remedies.join("; "),
+            grants.fold(Remedy::default(), Remedy::then),
         );
     }
     let unaltered: Vec<String> = context
@@ -138,10 +149,9 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
         return Finding::warn(
             format!("missing ACLs: AlterConfigs on {}", listed(&unaltered, ", ")),
             "changes to source settings would not reach these target topics",
-            format!(
-                "{}, or set syncConfigs.enabled: false",
-                command.allow_on_topics(&["AlterConfigs"], &unaltered)
-            ),
+            command
+                .allow_on_topics(&["AlterConfigs"], &unaltered)
+                .or("set syncConfigs.enabled: false"),
         );
     }
     if context.pairs().any(|(_, _, copy)| copy.operations.is_none()) {

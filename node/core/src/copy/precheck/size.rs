@@ -7,6 +7,8 @@ use super::{CopyContext, Finding, lines, listed};
 use crate::copy::configs::MAX_BYTES as MAX;
 use crate::copy::facts::Operation;
 use crate::copy::{is_synced_config, may_relax};
+use crate::precheck::combined;
+use crate::precheck::topics::alter_config;
 
 /// Overhead of a single-record batch, including an allowance for headers.
 const BATCH_OVERHEAD: u64 = 1 << 10;
@@ -42,7 +44,8 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
             && target < required
         {
             small.push(format!("{} accepts only up to {}", copied.target, ByteSize(target)));
-            remedies.push(context.alter_config_command(&copied.target, &format!("{MAX}={source}")));
+            let setting = format!("{MAX}={source}");
+            remedies.push(alter_config(&context.task.target.brokers, &copied.target, &setting));
         }
         let given =
             is_synced_config(MAX, &sync) || context.task.new_topics.configs.contains_key(MAX);
@@ -55,7 +58,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         }
     }
     if !over.is_empty() {
-        remedies.insert(0, format!("set limits.recordBytes: {}", ByteSize(largest)));
+        remedies.insert(0, format!("set limits.recordBytes: {}", ByteSize(largest)).into());
     }
     let task_limit = task_limit.map(|limit| format!("limits.recordBytes is {}", ByteSize(limit)));
     let found = [over, small].concat();
@@ -63,7 +66,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         return Finding::fail(
             [listed(&found, "; ")].into_iter().chain(task_limit).collect::<Vec<_>>().join("; "),
             "an oversized record blocks its partition",
-            lines(&remedies),
+            combined(&remedies),
         )
         .overridable();
     }

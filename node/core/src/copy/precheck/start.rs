@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidewire_shared::spec::{KafkaStart, StartOffset};
 use tidewire_shared::{Fault, FaultKind};
 
-use super::{CopyContext, Finding, count, lines, listed};
+use super::{CopyContext, Finding, count, lines, listed, topics};
 use crate::copy::PartitionFacts;
 use crate::precheck::counted;
 
@@ -33,11 +33,7 @@ pub(super) fn position(context: &CopyContext<'_>) -> Finding {
         return Finding::fail(
             lines(&unavailable),
             "cannot read the start and end offsets of these partitions",
-            format!(
-                "start the brokers listed by `kafka-topics.sh --bootstrap-server {} --describe \
-                 --unavailable-partitions`",
-                context.task.source.brokers.join(",")
-            ),
+            topics::start_brokers(&context.task.source.brokers, &["--unavailable-partitions"]),
         );
     }
     let ranges: BTreeMap<(&str, u32), PartitionFacts> = ranges

@@ -1,11 +1,10 @@
 use std::collections::BTreeMap;
 
-use CheckResult::{Fail, Pass, Warn};
-use tidewire_samples::{kafka_task as task, topic_rule as rule};
-use tidewire_shared::precheck::{CheckResult, ClusterIds, item_rule, item_rules};
+use tidewire_samples::{kafka_task, topic_rule as rule};
+use tidewire_shared::precheck::{ClusterIds, item_rule, item_rules};
 use tidewire_shared::spec::{
-    Delivery, ExistingData, KafkaStart, NamePattern, SaslMechanism, SecurityProtocol, SyncConfigs,
-    SyncGroups, TopicRule,
+    Delivery, ExistingData, KafkaStart, NamePattern, SaslMechanism, SecurityProtocol, SyncGroups,
+    TopicRule,
 };
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 
@@ -13,6 +12,8 @@ use super::*;
 use crate::copy::facts::{EndpointFacts, Operation, Setting};
 use crate::copy::{PartitionFacts, SourceTopic};
 use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
+use crate::precheck::testing::{Checker, Precheck, cases, wording};
 
 mod clusters;
 mod data;
@@ -22,6 +23,72 @@ mod metadata_sync;
 mod permissions;
 mod settings;
 mod start;
+
+type Check = Checker<Setup>;
+
+/// A task that copies `orders`, with two partitions, to the empty topic `dr.orders`.
+struct Setup {
+    task: KafkaTask,
+    facts: CopyPrecheck,
+    positions_in: Option<TopicId>,
+    previous_targets: Option<PreviousTargets>,
+    other_tasks: Vec<OtherTask>,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            task: kafka_task(),
+            facts: facts(),
+            positions_in: None,
+            previous_targets: None,
+            other_tasks: Vec::new(),
+        }
+    }
+}
+
+impl Precheck for Setup {
+    fn run(&self) -> Vec<CheckItem> {
+        check_copy(&CopyInput {
+            task: &self.task,
+            positions_in: self.positions_in,
+            previous_targets: self.previous_targets.as_ref(),
+            other_tasks: &self.other_tasks,
+            facts: &self.facts,
+        })
+    }
+}
+
+impl Setup {
+    fn original(&mut self) -> &mut CopyTopicFacts {
+        topic(&mut self.facts.source, "orders")
+    }
+
+    fn copy(&mut self) -> &mut CopyTopicFacts {
+        topic(&mut self.facts.target, "dr.orders")
+    }
+
+    /// Marks the target topic as missing but creatable.
+    fn without_copy(&mut self) {
+        self.facts.target.topics.insert("dr.orders".to_owned(), Ok(None));
+        self.facts.creatable = vec![("dr.orders".to_owned(), Ok(()))];
+    }
+
+    /// Makes the task one that has run, with its positions topic.
+    fn started(&mut self) {
+        self.positions_in = Some((3, 3));
+        self.facts.positions_topic = Ok(Some(TopicFacts {
+            name: "__tidewire_positions".to_owned(),
+            id: (3, 3),
+            partitions: 16,
+            cleanup_policy: "compact".to_owned(),
+            max_message_bytes: 1 << 20,
+            min_insync_replicas: 1,
+            replication_factor: 1,
+            unclean_elections: false,
+        }));
+    }
+}
 
 fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, Setting> {
     let all = [
@@ -37,6 +104,11 @@ fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, Setting> {
     all.into_iter().chain(own).collect()
 }
 
+/// Returns partitions with these first and end offsets.
+fn offsets(ends: &[(i64, i64)]) -> Vec<Result<PartitionFacts, Fault>> {
+    ends.iter().map(|&(low, end)| Ok(PartitionFacts { low, end, high: end })).collect()
+}
+
 fn topic_facts(name: &str, ends: &[(i64, i64)]) -> CopyTopicFacts {
     use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
     CopyTopicFacts {
@@ -45,10 +117,7 @@ fn topic_facts(name: &str, ends: &[(i64, i64)]) -> CopyTopicFacts {
         health: PartitionHealth { topic: name.to_owned(), ..PartitionHealth::default() },
         operations: Some(vec![Read, Write, Describe, DescribeConfigs, Alter, AlterConfigs, Delete]),
         settings: Ok(settings(&[])),
-        offsets: ends
-            .iter()
-            .map(|(low, end)| Ok(PartitionFacts { low: *low, end: *end, high: *end }))
-            .collect(),
+        offsets: offsets(ends),
         at_timestamp: Vec::new(),
     }
 }
@@ -69,7 +138,6 @@ fn endpoint(id: &str, broker: &str) -> EndpointFacts {
     }
 }
 
-/// Source topic `orders` with two partitions, and an empty target topic.
 fn facts() -> CopyPrecheck {
     let mut source = endpoint("w", "west");
     source.topics.insert("orders".to_owned(), Ok(Some(topic_facts("orders", &[(10, 50), (0, 4)]))));
@@ -91,86 +159,13 @@ fn facts() -> CopyPrecheck {
     }
 }
 
-/// Like `facts`, with the positions topic of a task that has already run.
-fn facts_after_run() -> CopyPrecheck {
-    let positions = TopicFacts {
-        name: "__tidewire_positions".to_owned(),
-        id: (3, 3),
-        partitions: 16,
-        cleanup_policy: "compact".to_owned(),
-        max_message_bytes: 1 << 20,
-        min_insync_replicas: 1,
-        replication_factor: 1,
-        unclean_elections: false,
-    };
-    CopyPrecheck { positions_topic: Ok(Some(positions)), ..facts() }
-}
-
-/// Returns the target topic for modification.
-fn copy(facts: &mut CopyPrecheck) -> &mut CopyTopicFacts {
-    topic(&mut facts.target, "dr.orders")
-}
-
-/// Returns the source topic for modification.
-fn original(facts: &mut CopyPrecheck) -> &mut CopyTopicFacts {
-    topic(&mut facts.source, "orders")
-}
-
 fn topic<'a>(end: &'a mut EndpointFacts, name: &str) -> &'a mut CopyTopicFacts {
     let topic_facts = end.topics.get_mut(name).expect("topic was requested");
     topic_facts.as_mut().expect("lookup succeeded").as_mut().expect("topic exists")
 }
 
-/// Marks the target topic as missing but creatable.
-fn without_copy(facts: &mut CopyPrecheck) {
-    facts.target.topics.insert("dr.orders".to_owned(), Ok(None));
-    facts.creatable = vec![("dr.orders".to_owned(), Ok(()))];
-}
-
 fn denied(kind: FaultKind, object: &str) -> Fault {
     Fault::new(kind, object, "TopicAuthorizationFailed").remedy("grant it")
-}
-
-fn items_of(task: &KafkaTask, facts: &CopyPrecheck) -> Vec<CheckItem> {
-    check_copy(&CopyInput {
-        task,
-        positions_in: None,
-        previous_targets: None,
-        other_tasks: &[],
-        facts,
-    })
-}
-
-/// Runs the precheck on the default facts after applying `change`.
-fn items(change: impl FnOnce(&mut CopyPrecheck)) -> Vec<CheckItem> {
-    changed(&task(), change)
-}
-
-fn changed(task: &KafkaTask, change: impl FnOnce(&mut CopyPrecheck)) -> Vec<CheckItem> {
-    let mut facts = facts();
-    change(&mut facts);
-    items_of(task, &facts)
-}
-
-/// Asserts that exactly one item does not pass, and returns it.
-fn only(items: Vec<CheckItem>) -> CheckItem {
-    let mut problems: Vec<_> = items.into_iter().filter(|item| item.result != Pass).collect();
-    assert_eq!(problems.len(), 1, "{problems:#?}");
-    let item = problems.remove(0);
-    assert!(!item.found.is_empty() && !item.message.is_empty() && !item.remedy.is_empty());
-    let mandatory = item_rule(&item.name).expect("a rule").mandatory_reason.is_some();
-    assert!(!(item.overridable && mandatory), "{} must not be overridable", item.name);
-    item
-}
-
-fn named(items: &[CheckItem], name: &str) -> CheckItem {
-    items.iter().find(|item| item.name == name).expect(name).clone()
-}
-
-/// Returns the user-visible fields of an item.
-fn fields(item: &CheckItem) -> (&str, CheckResult, &str, &str, &str, bool) {
-    let CheckItem { name, result, found, message, remedy, overridable, .. } = item;
-    (name, *result, found, message, remedy, *overridable)
 }
 
 const ALL: [&str; 18] = [
@@ -195,33 +190,18 @@ const ALL: [&str; 18] = [
 ];
 
 #[test]
-fn valid_copy_task_passes_all_checks() {
-    let items = items(|_| {});
-    let fields: Vec<_> =
-        items.iter().map(|item| (item.name.as_str(), item.found.as_str())).collect();
-    let found = [
-        "1 broker",
-        "no authentication",
-        "2.8 or later",
-        "1 topic is readable",
-        "1 topic, 2 partitions",
-        "the oldest record of each partition: up to 44 to copy",
-        "1 broker",
-        "no authentication",
-        "2.8 or later",
-        "1 target topic exists",
-        "all target topics are writable",
-        "all target topics are empty",
-        "2 partitions",
-        "1 target topic preserves records; offsets can differ, and timestamp 0 becomes the \
-         current time",
-        "the target accepts what the source does",
-        "no other task writes to these topics",
-        "no replication loop",
-        "transactions work; the positions topic will be created at startup",
+fn wording_is_current() {
+    let cases = [
+        clusters::CASES,
+        permissions::CASES,
+        matches::CASES,
+        start::CASES,
+        data::CASES,
+        settings::CASES,
+        metadata_sync::CASES,
+        loops::CASES,
     ];
-    assert_eq!(fields, ALL.into_iter().zip(found).collect::<Vec<_>>());
-    assert!(items.iter().all(|item| item.result == Pass), "{items:#?}");
+    expect_test::expect_file!["tests/wording.txt"].assert_eq(&wording(&cases));
 }
 
 #[test]

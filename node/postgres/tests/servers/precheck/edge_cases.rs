@@ -9,7 +9,7 @@ use tidewire_shared::spec::{
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::postgres::{Postgres, PostgresAddress};
 
-use super::{ROLE, SLOT, assert_and_repair, only, problems, repair, run_checks, task};
+use super::{ROLE, SLOT, assert_and_repair, commands, only, problems, repair, run_checks, task};
 use crate::support::{VERSIONS, server, sql, table, text};
 
 const OWNED: &str = "CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE t OWNER TO tide";
@@ -75,7 +75,7 @@ async fn unsupported_server_fails_version_check() {
     assert_eq!(reported, expected, "{items:#?}");
     let version = item(&items, "source_version");
     assert!(version.found.starts_with("PostgreSQL 10.") && !version.overridable, "{version:?}");
-    assert_eq!(version.remedy, "upgrade the server to a supported version, 11 to 18");
+    assert_eq!(version.remedy.text(), "upgrade the server to a supported version, 11 to 18");
 }
 
 /// Dropped and reordered columns both change a partition's attribute numbers.
@@ -130,7 +130,10 @@ async fn postgres_11_cannot_publish_partitioned_table() {
     let roots = item(&items, "partition_roots");
     let found = "partitioned: \"public\".\"root\"";
     assert_eq!((roots.result, &*roots.found), (CheckResult::Fail, found));
-    assert_eq!(roots.remedy, "list the partitions in objects instead, or upgrade the server");
+    assert_eq!(
+        roots.remedy.text(),
+        "list the partitions in objects instead, or upgrade the server"
+    );
     let items = run_checks(&task(&server, &["leaf"])).await;
     assert_eq!(item(&items, "partition_roots").result, CheckResult::Pass, "what the remedy says");
 
@@ -140,7 +143,7 @@ async fn postgres_11_cannot_publish_partitioned_table() {
     let found = "standbys stream from standby";
     assert_eq!((followed.result, &*followed.found), (CheckResult::Warn, found));
     assert!(
-        followed.remedy.starts_with("plan to create a new task after a failover"),
+        followed.remedy.text().starts_with("plan to create a new task after a failover"),
         "{followed:?}"
     );
     drop(standby);
@@ -167,8 +170,8 @@ async fn failover_is_checked_with_attached_standby() {
     let remedy =
         "ALTER SYSTEM SET synchronized_standby_slots = 'standby'; SELECT pg_reload_conf();";
     let item = only(&spec, "slot_failover").await;
-    assert_eq!((item.result, &item.found, &*item.remedy), (Warn, &found, remedy));
-    repair(&server, remedy).await;
+    assert_eq!((item.result, &item.found, &*commands(&item).join(" ")), (Warn, &found, remedy));
+    repair(&server, &item).await;
     let set = "SELECT current_setting('synchronized_standby_slots')";
     while text(&server, set).await != "standby" {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -180,7 +183,7 @@ async fn failover_is_checked_with_attached_standby() {
     spec.source.slot_failover = SlotFailover::Off;
     let item = only(&spec, "slot_failover").await;
     assert_eq!((item.result, &*item.found), (Warn, attached));
-    assert_eq!(item.remedy, "set source.slot.failover: auto");
+    assert_eq!(item.remedy.text(), "set source.slot.failover: auto");
 
     let source = Source::new(&spec.source, "test").expect("source");
     let wait = std::time::Duration::from_secs(10);
@@ -195,7 +198,7 @@ async fn failover_is_checked_with_attached_standby() {
         let found = format!("slot {SLOT} does not have failover enabled");
         assert_eq!((kept.result, &kept.found), (result, &found));
         let statement = format!("ALTER_REPLICATION_SLOT \"{SLOT}\" (FAILOVER true)");
-        assert!(kept.remedy.contains(&statement), "{kept:?}");
+        assert!(kept.remedy.text().contains(&statement), "{kept:?}");
     }
     spec.source.slot = Managed::Managed;
     sql(&server, &format!("SELECT pg_drop_replication_slot('{SLOT}')")).await;
@@ -222,7 +225,7 @@ async fn clock_skew_is_measured() {
         assert_eq!((item.result, item.overridable), (CheckResult::Warn, false));
         let reported: i64 = between(&item.found, before, after).parse().expect("a number");
         assert!((reported - seconds * 1_000).abs() < 500, "{item:?}");
-        assert!(item.remedy.contains("chrony"), "{item:?}");
+        assert!(item.remedy.text().contains("chrony"), "{item:?}");
     }
     sql(
         &server,
@@ -261,8 +264,8 @@ async fn unusable_slot_reports_reason() {
             (item.result, &item.found, &*item.message),
             (CheckResult::Fail, &found, message)
         );
-        assert_eq!(item.remedy, drop_it);
-        repair(&server, &item.remedy).await;
+        assert_eq!(commands(&item), [drop_it.as_str()]);
+        repair(&server, &item).await;
         assert_eq!(problems(&spec).await, [], "after {drop_it}");
     }
 
@@ -270,7 +273,7 @@ async fn unusable_slot_reports_reason() {
     let (held, _) = hold(server.address(), temporary, "SELECT 'held'").await;
     let item = only(&spec, "slot_state").await;
     assert_eq!(item.message, "the slot is temporary and is dropped when its session ends");
-    repair(&server, &item.remedy).await;
+    repair(&server, &item).await;
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     assert_eq!(problems(&spec).await, [], "after {}", item.remedy);
     drop(held);
@@ -296,7 +299,7 @@ async fn unusable_slot_reports_reason() {
     let item = only(&spec, "slot_state").await;
     assert_eq!(item.found, format!("pgoutput slot {SLOT}, wal_status lost"));
     assert_eq!(item.message, "the server invalidated the slot: wal_removed");
-    repair(&server, &item.remedy).await;
+    repair(&server, &item).await;
     assert_eq!(problems(&spec).await, [], "after {}", item.remedy);
 }
 
@@ -312,9 +315,8 @@ async fn existing_slot_must_exist_and_cover_start() {
         (missing.result, &*missing.found),
         (CheckResult::Fail, "slot others does not exist")
     );
-    let (statement, _) = missing.remedy.split_once(" or set ").expect("two ways");
-    repair(&server, statement).await;
-    assert_eq!(problems(&spec).await, [], "after {statement}");
+    repair(&server, &missing).await;
+    assert_eq!(problems(&spec).await, [], "after {}", missing.remedy);
 
     let confirmed = "SELECT confirmed_flush_lsn::text FROM pg_replication_slots";
     let from: Lsn = text(&server, confirmed).await.parse().expect("a position");
@@ -323,7 +325,7 @@ async fn existing_slot_must_exist_and_cover_start() {
         let item = only(&spec, "slot_state").await;
         let found = format!("start {outside}; slot others covers WAL from {from} to ");
         assert!(item.result == CheckResult::Fail && item.found.starts_with(&found), "{item:?}");
-        assert!(item.remedy.contains(&format!("between {from} and ")), "{item:?}");
+        assert!(item.remedy.text().contains(&format!("between {from} and ")), "{item:?}");
     }
     spec.start = StartAt::Lsn(from);
     assert_eq!(problems(&spec).await, []);
@@ -348,7 +350,7 @@ async fn each_missing_privilege_or_object_fails_one_item() {
     .await;
     let item = only(&task(&server, &["f"]), "tables_logged").await;
     assert_eq!((item.result, &*item.found), (Fail, "\"public\".\"f\" is foreign"));
-    assert_eq!(item.remedy, "remove \"public\".\"f\" from objects;");
+    assert_eq!(item.remedy.text(), "remove \"public\".\"f\" from objects");
 
     let mut role = server.address().clone();
     (role.user, role.password) = ("tide".into(), "t".into());
@@ -470,7 +472,7 @@ async fn invalidated_standby_slots_report_reason_after_promotion() {
         let item = only(&spec, "slot_state").await;
         assert_eq!(item.result, CheckResult::Fail, "{item:?}");
         assert_eq!(item.message, format!("the server invalidated the slot: {reason}"));
-        assert_eq!(item.remedy, format!("SELECT pg_drop_replication_slot('{slot}');"));
+        assert_eq!(commands(&item), [format!("SELECT pg_drop_replication_slot('{slot}');")]);
     }
 }
 

@@ -1,407 +1,142 @@
-//! Tests for the column type and source environment prechecks.
+//! Tests for the prechecks of the source's environment.
 
-use CheckResult::{Fail, Pass, Warn};
 use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{HeartbeatMode, SlotFailover};
 
 use super::*;
-use crate::cdc::facts::{ColumnFacts, HeartbeatPrivileges, OpenTransaction, TypeFacts};
-use crate::precheck::{lines, listed};
+use crate::cdc::facts::{HeartbeatPrivileges, OpenTransaction};
 
-pub(super) fn column(name: &str, type_oid: u32) -> ColumnFacts {
-    ColumnFacts {
-        name: name.into(),
-        type_oid,
-        type_modifier: -1,
-        not_null: false,
-        generated: false,
-        is_virtual: false,
-        default: None,
-        base: TypeFacts {
-            oid: type_oid,
-            name: "t".into(),
-            schema: "pg_catalog".into(),
-            kind: 'b',
-            element: 0,
-            element_kind: 'b',
-            labels: Vec::new(),
-            ..TypeFacts::default()
-        },
-    }
-}
+cases![
+    long_transactions_warn,
+    slot_failover_setup_is_checked,
+    wal_retention_limits_warn,
+    heartbeat_requires_privileges,
+    heartbeat_table_must_be_published,
+    second_task_on_database_warns,
+    clock_skew_warns
+];
 
-type Expected = (CheckResult, &'static str, &'static str, &'static str, bool);
-
-/// Applies `change` and asserts the contents of the named item.
-fn assert_item(
-    name: &str,
-    expected: Expected,
-    change: impl FnOnce(&mut PostgresTask, &mut SourcePrecheck),
-) {
-    let (mut spec, mut facts) = (spec(), source());
-    change(&mut spec, &mut facts);
-    let item = named(run_checks(&spec, false, &facts), name);
-    let (result, found, message, remedy, overridable) = expected;
-    assert_eq!(fields(&item), (name, result, found, message, remedy, overridable));
-}
-
-#[test]
-fn column_types_checks_encoding_and_generated_columns() {
-    let stops = (
-        Fail,
-        "server_encoding SQL_ASCII",
-        "SQL_ASCII does not validate text, and a value that is not UTF-8 stops the task or \
-         becomes a dead letter",
-        "dump the database and restore it into one created with ENCODING 'UTF8'",
-        true,
-    );
-    assert_item("column_types", stops, |_, facts| facts.encoding = "SQL_ASCII".into());
-    let absent = (
-        Fail,
-        "\"public\".\"Orders\" has no column \"tenant\"",
-        "partitionBy refers to missing or unpublished columns",
-        "correct partitionBy, or add the columns",
-        false,
-    );
-    assert_item("column_types", absent, |spec, _| {
-        spec.objects[0].partition_by = vec!["tenant".into()]
-    });
-    let generated = |facts: &mut SourcePrecheck| {
-        facts.tables[0].columns = vec![ColumnFacts { generated: true, ..column("twice", 23) }];
+fn long_transactions_warn(check: &Check) {
+    let open = |age_ms, prepared| OpenTransaction {
+        description: "pid 7 (app in shop, active)".into(),
+        prepared,
+        age_ms,
+        end_statement: "SELECT pg_terminate_backend(7);".into(),
     };
-    let left_out = (
-        Warn,
-        "generated columns: \"public\".\"Orders\".\"twice\"",
-        "these columns are not published, so records omit them",
-        "compute the values in consumers; publishing stored generated columns requires \
-         PostgreSQL 18",
-        false,
-    );
-    assert_item("column_types", left_out, |_, facts| generated(facts));
-    let unsent = (
-        Fail,
-        "\"public\".\"Orders\": \"twice\" is generated, and is not published",
-        "partitionBy refers to missing or unpublished columns",
-        "correct partitionBy, or add the columns",
-        false,
-    );
-    assert_item("column_types", unsent, |spec, facts| {
-        generated(facts);
-        spec.objects[0].partition_by = vec!["twice".into()];
-    });
-    assert_item("column_types", (Pass, "server_encoding UTF8", "", "", false), |_, _| {});
-}
-
-#[test]
-fn referenced_large_objects_warn() {
-    let warned = (
-        Warn,
-        "large objects, and columns of type oid: \"public\".\"Orders\".\"scan\"",
-        "large object contents are not decoded: records contain only their OIDs",
-        "keep the content in bytea columns, or leave these columns out of the task",
-        false,
-    );
-    let scan = |facts: &mut SourcePrecheck| facts.tables[0].columns = vec![column("scan", 26)];
-    assert_item("large_objects", warned, |_, facts| {
-        scan(facts);
-        facts.environment.large_objects = true;
-    });
-    let none = (Pass, "the database holds no large objects", "", "", false);
-    assert_item("large_objects", none, |_, facts| scan(facts));
-    let elsewhere = (Pass, "no column refers to large objects", "", "", false);
-    assert_item("large_objects", elsewhere, |_, facts| facts.environment.large_objects = true);
-}
-
-fn open(age_ms: Option<u64>, prepared: bool) -> OpenTransaction {
-    let (description, end_statement) =
-        ("pid 7 (app in shop, active)".into(), "SELECT pg_terminate_backend(7);".into());
-    OpenTransaction { description, prepared, age_ms, end_statement }
-}
-
-#[test]
-fn long_transactions_warn() {
-    let waits = (
-        Warn,
-        "pid 7 (app in shop, active), 10 s",
-        "slot creation will wait for these transactions to finish",
-        "end the transactions: SELECT pg_terminate_backend(7);",
-        false,
-    );
-    let with = |open: OpenTransaction| {
-        move |_: &mut PostgresTask, facts: &mut SourcePrecheck| {
-            facts.environment.open_transactions = vec![open]
-        }
+    let with = |slot, transactions, outcome| {
+        check.item("long_transactions", outcome, |it| {
+            it.source.slot = slot;
+            it.environment().open_transactions = transactions;
+        })
     };
-    assert_item("long_transactions", waits, with(open(Some(10_000), false)));
-    assert_item("long_transactions", (Pass, "none", "", "", false), with(open(Some(9_999), false)));
-    let hidden = "none found; the role cannot see the age of 1 of the open transactions";
-    assert_item("long_transactions", (Pass, hidden, "", "", false), with(open(None, false)));
-    let keeps = (
-        Warn,
-        "pid 7 (app in shop, active), 600 s",
-        "the slot retains all WAL since these transactions began",
-        "end the transactions: SELECT pg_terminate_backend(7);",
-        false,
-    );
-    assert_item("long_transactions", keeps, |_, facts| {
-        facts.slot = Some(slot());
-        facts.environment.open_transactions = vec![open(Some(600_000), false), open(Some(5), true)];
-    });
+    with(None, vec![open(Some(10_000), false)], Warn).finds("pid 7");
+    with(None, vec![open(Some(9_999), false)], Pass);
+    with(None, vec![open(None, false)], Pass);
+    let item = with(Some(slot()), vec![open(Some(600_000), false), open(Some(5), true)], Warn);
+    assert_eq!(item.finds("600 s").commands().len(), 1);
 }
 
-#[test]
-fn slot_failover_setup_is_checked() {
-    let old = (
-        Fail,
-        "PostgreSQL 15.18",
-        "failover slots require PostgreSQL 17 or later",
-        "set source.slot.failover: auto, or upgrade the server",
-        false,
-    );
-    assert_item("slot_failover", old, |spec, _| spec.source.slot_failover = SlotFailover::On);
-    assert_item("slot_failover", (Pass, "no standby", "", "", false), |_, _| {});
-    let standby = |facts: &mut SourcePrecheck, version| {
-        facts.server.version_num = version;
-        facts.environment.physical_slots = vec![("b".into(), true), ("idle".into(), false)];
+fn slot_failover_setup_is_checked(check: &Check) {
+    use SlotFailover::{Auto, Off, On};
+    check.item("slot_failover", Pass, |_| {});
+    let unsupported = check.item("slot_failover", Fail, |it| it.spec.source.slot_failover = On);
+    unsupported.fixed_by("source.slot.failover", "auto");
+    let with_standby = |version_num, failover, awaited: &[&str], outcome| {
+        check.item("slot_failover", outcome, |it| {
+            it.source.server.version_num = version_num;
+            it.spec.source.slot_failover = failover;
+            it.environment().physical_slots = vec![("b".into(), true), ("idle".into(), false)];
+            it.environment().synchronized_standby_slots =
+                awaited.iter().map(ToString::to_string).collect();
+        })
     };
-    let without = (
-        Warn,
-        "standbys stream from b",
-        "a promoted standby would not have the slot, and the task could not resume",
-        "plan to create a new task after a failover; failover slots require PostgreSQL 17 or \
-         later",
-        false,
-    );
-    assert_item("slot_failover", without, |_, facts| standby(facts, 150_018));
-    let off = (without.0, without.1, without.2, "set source.slot.failover: auto", false);
-    assert_item("slot_failover", off, |spec, facts| {
-        standby(facts, 180_000);
-        spec.source.slot_failover = SlotFailover::Off;
+    with_standby(150_018, Auto, &[], Warn);
+    with_standby(180_000, Off, &[], Warn);
+    with_standby(180_000, Auto, &[], Warn).runs("= 'b';");
+    with_standby(180_000, Auto, &["b", "gone"], Fail).finds("gone").runs("= 'b';");
+    with_standby(180_000, Auto, &["b"], Pass);
+    let not_synchronized = check.item("slot_failover", Fail, |it| {
+        it.source.server.version_num = 170_006;
+        it.spec.source.slot_failover = On;
+        it.use_existing_slot(slot());
     });
-    let ahead = (
-        Warn,
-        "standbys stream from b, and synchronized_standby_slots is empty",
-        "the task can get ahead of a standby, and stops if that standby is promoted",
-        "ALTER SYSTEM SET synchronized_standby_slots = 'b'; SELECT pg_reload_conf();",
-        false,
-    );
-    assert_item("slot_failover", ahead, |_, facts| standby(facts, 180_000));
-    let stuck = (
-        Fail,
-        "synchronized_standby_slots names gone, which does not exist",
-        "the server would wait for that slot indefinitely and send no changes",
-        "ALTER SYSTEM SET synchronized_standby_slots = 'b'; SELECT pg_reload_conf();",
-        false,
-    );
-    assert_item("slot_failover", stuck, |_, facts| {
-        standby(facts, 180_000);
-        facts.environment.synchronized_standby_slots = vec!["b".into(), "gone".into()];
+    not_synchronized.runs(r#"ALTER_REPLICATION_SLOT "tidewire_k""#);
+}
+
+fn wal_retention_limits_warn(check: &Check) {
+    check.item("wal_retention", Pass, |_| {});
+    let item = check.item("wal_retention", Warn, |it| {
+        it.environment().wal_keep_bytes = Some(1 << 30);
+        it.environment().idle_slot_timeout_ms = 43_200_000;
     });
-    assert_item("slot_failover", (Pass, "standbys stream from b", "", "", false), |_, facts| {
-        standby(facts, 180_000);
-        facts.environment.synchronized_standby_slots = vec!["b".into()];
-    });
-    let left_behind = (
-        Fail,
-        "slot tidewire_k does not have failover enabled",
-        "a promoted standby would not have the slot, and the task could not resume",
-        "psql \"replication=database …\" -c 'ALTER_REPLICATION_SLOT \"tidewire_k\" (FAILOVER true)', \
-         with the task paused",
-        false,
-    );
-    assert_item("slot_failover", left_behind, |spec, facts| {
-        facts.server.version_num = 170_006;
-        spec.source.slot = Managed::Existing("tidewire_k".into());
-        spec.source.slot_failover = SlotFailover::On;
-        facts.slot = Some(slot());
+    item.runs("max_slot_wal_keep_size = '51200MB'").runs("idle_replication_slot_timeout = 0");
+    check.item("wal_retention", Pass, |it| {
+        it.environment().wal_keep_bytes = Some(1 << 30);
+        it.spec.source.wal_budget.limit = ByteSize(1 << 30);
     });
 }
 
-#[test]
-fn wal_retention_limits_warn() {
-    let warned = (
-        Warn,
-        "max_slot_wal_keep_size 1GiB, source.walBudget.limit 50GiB; \
-         idle_replication_slot_timeout 12h",
-        "the server can remove WAL that a paused or slow task still needs, after which the task \
-         cannot resume",
-        "ALTER SYSTEM SET max_slot_wal_keep_size = '51200MB'; \
-         ALTER SYSTEM SET idle_replication_slot_timeout = 0; SELECT pg_reload_conf();",
-        false,
-    );
-    assert_item("wal_retention", warned, |_, facts| {
-        facts.environment.wal_keep_bytes = Some(1 << 30);
-        facts.environment.idle_slot_timeout_ms = 43_200_000;
-    });
-    let kept = (Pass, "max_slot_wal_keep_size 1GiB", "", "", false);
-    assert_item("wal_retention", kept, |spec, facts| {
-        facts.environment.wal_keep_bytes = Some(1 << 30);
-        spec.source.wal_budget.limit = ByteSize(1 << 30);
-    });
-    assert_item(
-        "wal_retention",
-        (Pass, "max_slot_wal_keep_size unlimited", "", "", false),
-        |_, _| {},
-    );
-}
-
-#[test]
-fn heartbeat_requires_privileges() {
-    const SILENT: &str = "the task could not write its heartbeat";
-    let messages = (
-        Fail,
-        "role \"tide\" may not call pg_catalog.pg_logical_emit_message(boolean,text,text)",
-        SILENT,
-        "GRANT EXECUTE ON FUNCTION pg_catalog.pg_logical_emit_message(boolean,text,text) TO \"tide\";",
-        false,
-    );
-    let function = "pg_catalog.pg_logical_emit_message(boolean,text,text)";
-    assert_item("heartbeat_rights", messages, |_, facts| {
-        facts.environment.denied_emit_functions = vec![function.into()];
-    });
-    assert_item(
-        "heartbeat_rights",
-        (Pass, "the role can emit logical messages", "", "", false),
-        |_, _| {},
-    );
-    let off = (
-        Warn,
-        "source.heartbeat.mode off",
-        "without heartbeats, an idle database cannot be distinguished from a stalled stream",
-        "set source.heartbeat.mode: auto",
-        false,
-    );
-    assert_item("heartbeat_rights", off, |spec, _| spec.source.heartbeat.mode = HeartbeatMode::Off);
-    let table = |schema: Option<bool>, table: Option<bool>| {
-        move |spec: &mut PostgresTask, facts: &mut SourcePrecheck| {
-            spec.source.heartbeat.mode = HeartbeatMode::Table;
-            facts.may_create = false;
-            facts.environment.heartbeat =
+fn heartbeat_requires_privileges(check: &Check) {
+    let name = "heartbeat_rights";
+    check.item(name, Pass, |_| {});
+    let emit = "pg_catalog.pg_logical_emit_message(boolean,text,text)";
+    check
+        .item(name, Fail, |it| it.environment().denied_emit_functions = vec![emit.into()])
+        .runs(emit);
+    let off = check.item(name, Warn, |it| it.spec.source.heartbeat.mode = HeartbeatMode::Off);
+    off.fixed_by("source.heartbeat.mode", "auto");
+    let with_access = |schema, table, outcome| {
+        check.item(name, outcome, |it| {
+            it.spec.source.heartbeat.mode = HeartbeatMode::Table;
+            it.source.may_create = false;
+            it.environment().heartbeat =
                 HeartbeatPrivileges { schema, usage: true, table, owned: true };
-        }
+        })
     };
-    let name = "\"tidewire\".\"dts_postgres_heartbeat\"";
-    let grant: String = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {name} TO \"tide\";");
-    let item = |schema, of| {
-        let (mut spec, mut facts) = (spec(), source());
-        table(schema, of)(&mut spec, &mut facts);
-        named(run_checks(&spec, false, &facts), "heartbeat_rights")
-    };
-    let may_not = format!("role \"tide\" may not write {name}");
-    let refused = item(Some(true), Some(false));
-    assert_eq!(fields(&refused), ("heartbeat_rights", Fail, &*may_not, SILENT, &*grant, false));
-    let no_schema = (
-        Fail,
-        "schema \"tidewire\" does not exist, and role \"tide\" may not create it",
-        SILENT,
-        "CREATE SCHEMA \"tidewire\" AUTHORIZATION \"tide\";",
-        false,
-    );
-    assert_item("heartbeat_rights", no_schema, table(None, None));
-    let closed = (
-        Fail,
-        "role \"tide\" may not create in schema \"tidewire\"",
-        SILENT,
-        "GRANT USAGE, CREATE ON SCHEMA \"tidewire\" TO \"tide\";",
-        false,
-    );
-    assert_item("heartbeat_rights", closed, table(Some(false), None));
-    assert_eq!(item(Some(true), Some(true)).found, format!("{name} is writable"));
-    assert_eq!(item(Some(true), None).result, Pass);
+    with_access(Some(true), Some(false), Fail).runs("GRANT SELECT, INSERT, UPDATE, DELETE");
+    with_access(None, None, Fail).runs("CREATE SCHEMA");
+    with_access(Some(false), None, Fail).runs("GRANT USAGE, CREATE");
+    with_access(Some(true), Some(true), Pass);
+    with_access(Some(true), None, Pass);
 }
 
-#[test]
-fn heartbeat_table_must_be_published() {
-    let name = "\"tidewire\".\"dts_postgres_heartbeat\"";
-    let check = |privileges: HeartbeatPrivileges, publication: Managed, held: Option<&[&str]>| {
-        let (mut spec, mut facts) = (spec(), source());
-        spec.source.heartbeat.mode = HeartbeatMode::Table;
-        spec.source.publication = publication;
-        facts.environment.heartbeat = privileges;
-        facts.publication = held.map(publication::published);
-        for table in facts.publication.iter_mut().flat_map(|it| &mut it.tables) {
-            if table.name.table.starts_with("dts") {
-                "tidewire".clone_into(&mut table.name.schema);
-            }
-        }
-        named(run_checks(&spec, false, &facts), "heartbeat_rights")
+fn heartbeat_table_must_be_published(check: &Check) {
+    let with = |privileges, publication, facts, outcome| {
+        check.item("heartbeat_rights", outcome, |it| {
+            it.spec.source.heartbeat.mode = HeartbeatMode::Table;
+            it.spec.source.publication = publication;
+            it.environment().heartbeat = privileges;
+            it.source.publication = facts;
+        })
     };
     let theirs =
         HeartbeatPrivileges { schema: Some(true), usage: true, table: Some(true), owned: false };
-    let item = check(theirs, Managed::Managed, None);
-    let found = format!("role \"tide\" cannot publish {name} because it is not the owner");
-    let message = "heartbeats would be written but never replicated";
-    let remedy = format!("ALTER TABLE {name} OWNER TO \"tide\";");
-    assert_eq!(fields(&item), ("heartbeat_rights", Fail, &*found, message, &*remedy, false));
-    let held: &[&str] = &["Orders", "dts_postgres_heartbeat"];
-    assert_eq!(check(theirs, Managed::Managed, Some(held)).result, Pass, "it is published already");
+    let mut complete = published(&["Orders", "dts_postgres_heartbeat"]);
+    complete.tables[1].name.schema = "tidewire".into();
+    with(theirs, Managed::Managed, None, Fail).runs("OWNER TO");
+    with(theirs, Managed::Managed, Some(complete.clone()), Pass);
 
     let existing = || Managed::Existing("shop pub".into());
-    let item = check(theirs, existing(), Some(&["Orders"]));
-    let found = format!("publication \"shop pub\" does not include {name}");
-    let remedy = format!("ALTER PUBLICATION \"shop pub\" ADD TABLE ONLY {name};");
-    assert_eq!(fields(&item), ("heartbeat_rights", Fail, &*found, message, &*remedy, false));
-    let absent = HeartbeatPrivileges { table: None, ..theirs };
-    let item = check(absent, existing(), Some(&["Orders"]));
-    assert!(
-        item.remedy.starts_with("create the table") && item.remedy.ends_with(&remedy),
-        "{item:?}"
-    );
-    assert_eq!(check(theirs, existing(), Some(held)).result, Pass);
+    for privileges in [theirs, HeartbeatPrivileges { table: None, ..theirs }] {
+        with(privileges, existing(), Some(published(&["Orders"])), Fail).runs("ADD TABLE");
+    }
+    with(theirs, existing(), Some(complete), Pass);
 
     let outside = HeartbeatPrivileges { usage: false, owned: true, ..theirs };
-    let item = check(outside, Managed::Managed, None);
-    assert!(
-        item.remedy.starts_with("GRANT USAGE ON SCHEMA \"tidewire\" TO \"tide\"; GRANT SELECT")
-    );
+    with(outside, Managed::Managed, None, Fail).runs("GRANT USAGE").runs("GRANT SELECT");
 }
 
-#[test]
-fn second_task_on_database_warns() {
-    let warned = (
-        Warn,
-        "tidewire_other",
-        "another task uses the same database, and each slot decodes all of its WAL",
-        "put the tables into one task, or delete the task that is not needed",
-        false,
-    );
-    assert_item("slots_on_database", warned, |_, facts| {
-        facts.environment.other_slots = vec!["audit".into(), "tidewire_other".into()];
-    });
-    assert_item("slots_on_database", (Pass, "1 other logical slots", "", "", false), |_, facts| {
-        facts.environment.other_slots = vec!["audit".into()];
-    });
+fn second_task_on_database_warns(check: &Check) {
+    let slots = vec!["audit".into(), "tidewire_other".into()];
+    check.item("slots_on_database", Warn, |it| it.environment().other_slots = slots).finds("other");
+    check.item("slots_on_database", Pass, |it| it.environment().other_slots = vec!["audit".into()]);
 }
 
-#[test]
-fn clock_skew_warns() {
-    let warned = (
-        Warn,
-        "the server's clock is 5000 ms behind the node's",
-        "the task's reported delay is off by this amount",
-        "synchronize the server and node clocks, for example with chrony or ntpd",
-        false,
-    );
-    assert_item("clock_skew", warned, |_, facts| facts.environment.clock_ahead_ms = -5_000);
-    assert_item(
-        "clock_skew",
-        (Pass, "no skew detected (accuracy 3 ms)", "", "", false),
-        |_, facts| {
-            facts.environment.clock_ahead_ms = 2;
-            facts.environment.clock_error_ms = 3;
-        },
-    );
-    let close = "the server's clock is 1700 ms ahead of the node's";
-    assert_item("clock_skew", (Pass, close, "", "", false), |_, facts| {
-        facts.environment.clock_ahead_ms = 1_700;
-        facts.environment.clock_error_ms = 700;
-    });
-}
-
-#[test]
-fn truncated_list_reports_omitted_count() {
-    let many: Vec<String> = (0..22).map(|number| format!("t{number}")).collect();
-    assert_eq!(listed(&many, ", "), "t0, t1, t2, and 19 more");
-    assert_eq!(listed(&many[..2], ", "), "t0, t1");
-    assert_eq!(lines(&many), "t0\nt1\nt2\nt3\nt4\nand 17 more");
+fn clock_skew_warns(check: &Check) {
+    for (ahead_ms, error_ms, outcome) in [(-5_000, 0, Warn), (2, 3, Pass), (1_700, 700, Pass)] {
+        check.item("clock_skew", outcome, |it| {
+            it.environment().clock_ahead_ms = ahead_ms;
+            it.environment().clock_error_ms = error_ms;
+        });
+    }
 }

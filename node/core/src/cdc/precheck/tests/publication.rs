@@ -1,172 +1,91 @@
 //! Tests for the publication prechecks.
 
-use tidewire_shared::spec::Operations;
-
 use super::*;
-use crate::cdc::facts::{PublicationFacts, PublishedTable};
 
-pub(super) fn published(tables: &[&str]) -> PublicationFacts {
-    let table = |name: &&str| PublishedTable {
-        name: TableName { schema: "public".into(), table: (*name).into() },
-        oid: 1,
-        row_filter: None,
-        columns: None,
-        generated: Vec::new(),
-    };
-    PublicationFacts {
-        oid: 9,
-        name: "shop_pub".into(),
-        all_tables: false,
-        insert: true,
-        update: true,
-        delete: true,
-        truncate: false,
-        via_root: true,
-        tables: tables.iter().map(table).collect(),
-    }
+cases![
+    managed_publication_with_existing_slot_is_reported,
+    publication_newer_than_slot_warns,
+    existing_publication_must_cover_selection,
+    managed_publication_is_not_recreated,
+    managed_publication_accepts_added_tables,
+    ownership_is_required_only_for_unpublished_tables,
+    partitioned_table_warns_and_fails_before_13
+];
+
+/// Gives the task an existing publication, and returns it.
+fn existing(setup: &mut Setup) -> &mut PublicationFacts {
+    setup.spec.source.publication = Managed::Existing(SLOT.into());
+    setup.source.publication.insert(published(&["Orders"]))
 }
 
-/// Returns the `publication` item for a task with an existing publication.
-fn existing(change: impl FnOnce(&mut PostgresTask, &mut SourcePrecheck)) -> CheckItem {
-    let (mut spec, mut facts) = (spec(), source());
-    spec.source.publication = Managed::Existing("tidewire_k".into());
-    facts.publication = Some(published(&["Orders"]));
-    change(&mut spec, &mut facts);
-    named(run_checks(&spec, false, &facts), "publication")
+fn managed_publication_with_existing_slot_is_reported(check: &Check) {
+    check.item("publication", Pass, |_| {});
+    check.item("publication", Warn, |it| it.spec.source.slot = Managed::Existing("theirs".into()));
+    // The task that left the slot left its publication too.
+    check.item("publication", Fail, |it| it.spec.source.slot = Managed::Existing(SLOT.into()));
 }
 
-#[test]
-fn managed_publication_with_existing_slot_is_reported() {
-    let (mut spec, mut facts) = (spec(), source());
-    facts.publication = None;
-    let of = |spec: &PostgresTask| named(run_checks(spec, false, &facts), "publication").result;
-    assert_eq!(of(&spec), CheckResult::Pass);
-    spec.source.slot = Managed::Existing("theirs".into());
-    assert_eq!(of(&spec), CheckResult::Warn);
-    spec.source.slot = Managed::Existing("tidewire_k".into());
-    assert_eq!(
-        of(&spec),
-        CheckResult::Fail,
-        "the task that left the slot left its publication too"
-    );
-}
-
-#[test]
-fn existing_publication_must_cover_selection() {
-    use CheckResult::{Fail, Pass, Warn};
-    const SILENT: &str = "the publication would silently omit changes that the task selects";
-    let item = existing(|_, _| {});
-    let found = "publication \"tidewire_k\" with 1 table";
-    assert_eq!(fields(&item), ("publication", Pass, found, "", "", false));
-
-    let item = existing(|_, facts| facts.publication = None);
-    let remedy = "CREATE PUBLICATION \"tidewire_k\" FOR TABLE ONLY \"public\".\"Orders\" \
-                  WITH (publish = 'insert, update, delete', publish_via_partition_root = true);";
-    let found = "publication \"tidewire_k\" does not exist";
-    let message = "source.publication.mode is existing, so the task does not create it";
-    assert_eq!(fields(&item), ("publication", Fail, found, message, remedy, false));
-
-    let item = existing(|_, facts| facts.publication = Some(published(&["other"])));
-    let found = "the publication does not include \"public\".\"Orders\"";
-    let remedy = "ALTER PUBLICATION \"tidewire_k\" ADD TABLE ONLY \"public\".\"Orders\";";
-    assert_eq!(fields(&item), ("publication", Fail, found, SILENT, remedy, false));
-
-    let item = existing(|spec, _| {
-        spec.objects[0].operations =
-            Operations { truncate: true, delete: false, ..Operations::default() };
-    });
-    let found = "the publication does not publish truncate";
-    let remedy =
-        "ALTER PUBLICATION \"tidewire_k\" SET (publish = 'insert, update, delete, truncate');";
-    assert_eq!(fields(&item), ("publication", Fail, found, SILENT, remedy, false));
-
-    let item = existing(|_, facts| {
-        facts.tables[0].kind = 'p';
-        facts.publication.as_mut().expect("one").via_root = false;
-    });
-    let found = "the publication publishes partitions instead of their roots";
-    let remedy = "ALTER PUBLICATION \"tidewire_k\" SET (publish_via_partition_root = true);";
-    assert_eq!(fields(&item), ("publication", Fail, found, SILENT, remedy, false));
-
-    let item = existing(|_, facts| {
-        let tables = &mut facts.publication.as_mut().expect("one").tables;
-        tables[0].row_filter = Some("(id > 3)".into());
-    });
-    let found = "\"public\".\"Orders\" has a row filter";
-    let message = "the publication filters out rows or columns";
-    let remedy = "ALTER PUBLICATION \"tidewire_k\" SET TABLE ONLY … without WHERE or a column list, to \
-         publish everything";
-    assert_eq!(fields(&item), ("publication", Warn, found, message, remedy, false));
-}
-
-#[test]
-fn managed_publication_is_not_recreated() {
-    let first = named(items(false, |_| {}), "publication");
-    assert_eq!(
-        (first.result, first.found.as_str()),
-        (CheckResult::Pass, "will be created at startup")
-    );
-    let later = named(items(true, |_| {}), "publication");
-    let found = "publication \"tidewire_k\" does not exist";
-    let message = "the publication was dropped or renamed, and later changes may be lost";
-    let remedy = "`tidewire task rewind <task> --to now --yes`, then `tidewire task resume <task>` (or \
-         `tidewire task start <task>` if the precheck failed)";
-    assert_eq!(fields(&later), ("publication", CheckResult::Fail, found, message, remedy, false));
-}
-
-#[test]
-fn managed_publication_accepts_added_tables() {
-    let item = named(items(true, |facts| facts.publication = Some(published(&[]))), "publication");
-    let found = "publication \"tidewire_k\" with 0 tables";
-    assert_eq!(fields(&item), ("publication", CheckResult::Pass, found, "", "", false));
-}
-
-#[test]
-fn ownership_is_required_only_for_unpublished_tables() {
-    let result_for = |tables: &[&str]| {
-        let items = items(true, |facts| {
-            facts.publication = Some(published(tables));
-            facts.tables[0].owned = false;
+fn publication_newer_than_slot_warns(check: &Check) {
+    for (is_newer, started, outcome) in
+        [(true, false, Warn), (false, false, Pass), (true, true, Pass)]
+    {
+        check.item("publication", outcome, |it| {
+            existing(it);
+            it.use_existing_slot(slot());
+            it.source.slot_predates_publication = is_newer;
+            it.started_before = started;
         });
-        named(items, "tables_exist").result
-    };
-    assert_eq!(result_for(&[]), CheckResult::Fail);
-    assert_eq!(result_for(&["Orders"]), CheckResult::Pass);
-}
-
-#[test]
-fn two_thousand_rules_are_checked_quickly() {
-    let (mut spec, mut facts) = (spec(), source());
-    let table = facts.tables.remove(0);
-    let rule = spec.objects.remove(0);
-    for number in 0..2_000 {
-        let name = TableName { schema: "public".into(), table: format!("t{number}") };
-        facts.tables.push(TableFacts { name: name.clone(), ..table.clone() });
-        spec.objects.push(tidewire_shared::spec::ObjectRule { tables: vec![name], ..rule.clone() });
     }
-    let started = std::time::Instant::now();
-    assert!(run_checks(&spec, false, &facts).iter().all(|item| item.result == CheckResult::Pass));
-    assert!(started.elapsed().as_secs() < 2, "{:?}", started.elapsed());
 }
 
-#[test]
-fn partitioned_table_warns_and_fails_before_13() {
-    let item = only(items(false, |facts| facts.tables[0].kind = 'p'));
-    let found = "partitioned: \"public\".\"Orders\"";
-    let message = "truncating, attaching or detaching a single partition produces no records";
-    let remedy = "if consumers need these changes, TRUNCATE the root instead, and DELETE rows before \
-         DETACH PARTITION";
-    assert_eq!(
-        fields(&item),
-        ("partition_roots", CheckResult::Warn, found, message, remedy, false)
-    );
-
-    let all = items(false, |facts| {
-        facts.tables[0].kind = 'p';
-        facts.server.version_num = 120_022;
+fn existing_publication_must_cover_selection(check: &Check) {
+    let fails = |change: fn(&mut Setup)| {
+        check.item("publication", Fail, |it| {
+            existing(it);
+            change(it);
+        })
+    };
+    check.item("publication", Pass, |it| _ = existing(it));
+    fails(|it| it.source.publication = None).runs("CREATE PUBLICATION");
+    fails(|it| *existing(it) = published(&["other"])).finds("Orders").runs("ADD TABLE ONLY");
+    let truncates = fails(|it| {
+        it.rule().operations = Operations { truncate: true, delete: false, ..Operations::default() }
     });
-    let item = all.iter().find(|item| item.name == "partition_roots").expect("an item");
-    let message = "PostgreSQL 11 and 12 cannot publish a partitioned table";
-    let remedy = "list the partitions in objects instead, or upgrade the server";
-    assert_eq!(fields(item), ("partition_roots", CheckResult::Fail, found, message, remedy, false));
+    truncates.finds("truncate").runs("'insert, update, delete, truncate'");
+    let partitions = fails(|it| {
+        it.table().kind = 'p';
+        existing(it).via_root = false;
+    });
+    partitions.runs("publish_via_partition_root = true");
+    let filtered = |it: &mut Setup| existing(it).tables[0].row_filter = Some("(id > 3)".into());
+    check.item("publication", Warn, filtered).finds("Orders");
+}
+
+fn managed_publication_is_not_recreated(check: &Check) {
+    check.item("publication", Fail, |it| it.started_before = true).runs("rewind <task> --to now");
+}
+
+fn managed_publication_accepts_added_tables(check: &Check) {
+    check.item("publication", Pass, |it| {
+        it.started();
+        it.source.publication = Some(published(&[]));
+    });
+}
+
+fn ownership_is_required_only_for_unpublished_tables(check: &Check) {
+    for (tables, outcome) in [(&[][..], Fail), (&["Orders"], Pass)] {
+        check.item("tables_exist", outcome, |it| {
+            it.started();
+            it.source.publication = Some(published(tables));
+            it.table().owned = false;
+        });
+    }
+}
+
+fn partitioned_table_warns_and_fails_before_13(check: &Check) {
+    check.only("partition_roots", Warn, |it| it.table().kind = 'p').finds("Orders");
+    check.item("partition_roots", Fail, |it| {
+        it.table().kind = 'p';
+        it.source.server.version_num = 120_022;
+    });
 }

@@ -1,157 +1,97 @@
-//! Tests for column selection, renames and row filters.
-
-use tidewire_shared::spec::{ColumnChoice, Operations};
+//! Tests for column types, column selection, renames and row filters.
 
 use super::*;
-use crate::cdc::facts::{ColumnFacts, TypeFacts};
 
-fn column(name: &str, oid: u32) -> ColumnFacts {
-    ColumnFacts {
-        name: name.into(),
-        type_oid: oid,
-        type_modifier: -1,
-        not_null: false,
-        generated: false,
-        is_virtual: false,
-        default: None,
-        base: TypeFacts {
-            oid,
-            name: String::new(),
-            schema: "pg_catalog".into(),
-            kind: 'b',
-            element: 0,
-            element_kind: 'b',
-            labels: Vec::new(),
-            ..TypeFacts::default()
-        },
+cases![
+    column_types_checks_encoding_and_generated_columns,
+    referenced_large_objects_warn,
+    invalid_column_options_fail,
+    key_column_rename_requires_override,
+    unknown_filter_column_is_not_an_identity_error,
+    filter_columns_must_be_in_replica_identity
+];
+
+/// Makes the table `(id bigint primary key, amount numeric, note text)`, and returns its rule.
+fn rule(setup: &mut Setup) -> &mut ObjectRule {
+    setup.table().columns = vec![column("id", 20), column("amount", 1700), column("note", 25)];
+    setup.rule()
+}
+
+fn rename(rule: &mut ObjectRule, from: &str, to: &str) {
+    rule.rename.columns.insert(from.into(), to.into());
+}
+
+fn column_types_checks_encoding_and_generated_columns(check: &Check) {
+    let types = |outcome, change: fn(&mut Setup)| check.item("column_types", outcome, change);
+    fn generated(setup: &mut Setup) -> &mut ObjectRule {
+        setup.table().columns = vec![ColumnFacts { generated: true, ..column("twice", 23) }];
+        setup.rule()
     }
+    types(Pass, |_| {});
+    check.only("column_types", Overridable, |it| it.source.encoding = "SQL_ASCII".into());
+    types(Fail, |it| it.rule().partition_by = vec!["tenant".into()]).finds("tenant");
+    types(Warn, |it| _ = generated(it)).finds("twice");
+    types(Fail, |it| generated(it).partition_by = vec!["twice".into()]).finds("twice");
 }
 
-/// The items of a task on `"Orders" (id bigint primary key, amount numeric, note text)`.
-fn check_rule(identity: char, change: impl FnOnce(&mut ObjectRule)) -> Vec<CheckItem> {
-    let mut facts = source();
-    facts.tables[0].identity = identity;
-    facts.tables[0].columns = vec![column("id", 20), column("amount", 1700), column("note", 25)];
-    let mut spec = spec();
-    change(&mut spec.objects[0]);
-    run_checks(&spec, false, &facts)
-}
-
-fn columns(include: &[&str], exclude: &[&str]) -> ColumnChoice {
-    let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    ColumnChoice { include: owned(include), exclude: owned(exclude), ..Default::default() }
-}
-
-#[test]
-fn invalid_column_options_fail() {
-    let found = |change: fn(&mut ObjectRule)| {
-        let item = named(check_rule('d', change), "column_types");
-        assert_eq!(item.result, CheckResult::Fail, "{item:?}");
-        item.found
-    };
-    let table = "\"public\".\"Orders\"";
-    for (change, expected) in [
-        (
-            (|rule| rule.columns = columns(&["id", "gone"], &[])) as fn(&mut ObjectRule),
-            format!("{table} has no column \"gone\""),
-        ),
-        (
-            |rule| rule.columns = columns(&[], &["secert"]),
-            format!("{table} has no column \"secert\""),
-        ),
-        (
-            |rule| rule.columns = columns(&[], &["id"]),
-            format!("{table}: \"id\" is part of the key and cannot be excluded"),
-        ),
-        (
-            |rule| rule.rename.columns = [("note".to_owned(), "amount".to_owned())].into(),
-            format!("{table}: two columns would be named \"amount\""),
-        ),
-        (
-            |rule| rule.filter = "gone = 1".into(),
-            format!("{table}: the `where` condition references unknown column gone"),
-        ),
-        (
-            |rule| rule.filter = "note > 'x'".into(),
-            format!(
-                "{table}: the `where` condition compares column note, but ordering is not \
-                 supported for its type"
-            ),
-        ),
-    ] {
-        assert_eq!(found(change), expected);
-    }
-    let fits = |rule: &mut ObjectRule| {
-        rule.columns = columns(&[], &["note"]);
-        rule.rename.columns = [("amount".to_owned(), "note".to_owned())].into();
-        rule.filter = "id > 5 AND note IS NULL".into();
-    };
-    let item = named(check_rule('f', fits), "column_types");
-    assert_eq!(item.result, CheckResult::Pass, "{item:?}");
-}
-
-#[test]
-fn key_column_rename_requires_override() {
-    let renames = |column: &str| {
-        let mut spec = spec();
-        spec.objects[0].rename.columns = [(column.to_owned(), "other".to_owned())].into();
-        spec
-    };
-    let mut facts = source();
-    facts.tables[0].columns = vec![column("id", 20), column("note", 25)];
-    let check_update = |before: &PostgresTask, now: &PostgresTask| {
-        let tables = resolve(&now.objects, "shop", &[]);
-        let items = check_source(&SourceInput {
-            spec: now,
-            tables: &tables,
-            listed: &[],
-            slot: "tidewire_k",
-            publication: "tidewire_k",
-            started_before: false,
-            before: Some(before),
-            slot_owners: &[],
-            facts: Ok(&facts),
+fn referenced_large_objects_warn(check: &Check) {
+    for (oid, exist, outcome) in [(26, true, Warn), (26, false, Pass), (23, true, Pass)] {
+        check.item("large_objects", outcome, |it| {
+            it.table().columns = vec![column("scan", oid)];
+            it.environment().large_objects = exist;
         });
-        named(items, "column_types")
-    };
-    let item = check_update(&spec(), &renames("id"));
-    assert_eq!((item.result, item.overridable), (CheckResult::Fail, true));
-    assert_eq!(item.found, "\"public\".\"Orders\": \"id\" becomes \"other\"");
-    for (before, now) in [(spec(), renames("note")), (renames("id"), renames("id"))] {
-        assert_eq!(check_update(&before, &now).result, CheckResult::Pass);
     }
 }
 
-#[test]
-fn unknown_filter_column_is_not_an_identity_error() {
-    let items = check_rule('d', |rule| rule.filter = "amuont > 5".into());
-    let item = only(items);
-    assert_eq!(item.name, "column_types");
-    assert!(item.found.ends_with("references unknown column amuont: did you mean amount?"));
+fn invalid_column_options_fail(check: &Check) {
+    let types = |outcome, change: fn(&mut ObjectRule)| {
+        check.item("column_types", outcome, |it| change(rule(it)))
+    };
+    types(Fail, |rule| rule.columns.include = vec!["id".into(), "gone".into()]).finds("gone");
+    types(Overridable, |rule| rule.columns.exclude = vec!["secert".into()]).finds("secert");
+    types(Fail, |rule| rule.columns.exclude = vec!["id".into()]).finds(r#""id""#);
+    types(Fail, |rule| rename(rule, "note", "amount")).finds("amount");
+    types(Overridable, |rule| rule.filter = "gone = 1".into()).finds("gone");
+    types(Fail, |rule| rule.filter = "note > 'x'".into()).finds("note");
+    check.item("column_types", Pass, |it| {
+        it.table().identity = 'f';
+        rename(rule(it), "amount", "note");
+        it.rule().columns.exclude = vec!["note".into()];
+        it.rule().filter = "id > 5 AND note IS NULL".into();
+    });
 }
 
-#[test]
-fn filter_columns_must_be_in_replica_identity() {
-    let keyed = |identity, filter: &str, operations| {
-        let change = |rule: &mut ObjectRule| {
-            rule.filter = filter.to_owned();
-            rule.operations = operations;
-        };
-        named(check_rule(identity, change), "tables_keyed")
+fn key_column_rename_requires_override(check: &Check) {
+    let renames = |column, already: bool, outcome| {
+        check.item("column_types", outcome, |it| {
+            rename(rule(it), column, "other");
+            it.before = Some(if already { it.spec.clone() } else { spec() });
+        })
     };
-    let item = keyed('d', "id > 5 AND amount > 10", Operations::default());
-    assert_eq!(item.result, CheckResult::Fail);
-    assert!(item.found.ends_with("where needs amount, not in the replica identity"), "{item:?}");
-    assert!(item.remedy.contains("REPLICA IDENTITY FULL"));
-    let inserts = Operations { update: false, delete: false, ..Operations::default() };
-    for (identity, filter, operations) in [
-        ('d', "id > 5", Operations::default()),
-        ('f', "amount > 10", Operations::default()),
-        ('d', "amount > 10", inserts),
-        ('n', "amount > 10", inserts),
-    ] {
-        let item = keyed(identity, filter, operations);
-        assert_eq!(item.result, CheckResult::Pass, "{item:?}");
-    }
-    assert_eq!(keyed('n', "", Operations::default()).result, CheckResult::Fail);
+    renames("id", false, Overridable).finds(r#""id" becomes "other""#);
+    renames("note", false, Pass);
+    renames("id", true, Pass);
+}
+
+fn unknown_filter_column_is_not_an_identity_error(check: &Check) {
+    let item = check.only("column_types", Overridable, |it| rule(it).filter = "amuont > 5".into());
+    item.finds("amuont: did you mean amount?");
+}
+
+fn filter_columns_must_be_in_replica_identity(check: &Check) {
+    let keyed = |identity, filter: &str, operations, outcome| {
+        check.item("tables_keyed", outcome, |it| {
+            it.table().identity = identity;
+            rule(it).filter = filter.into();
+            it.rule().operations = operations;
+        })
+    };
+    let all = Operations::default();
+    let inserts = Operations { update: false, delete: false, ..all };
+    keyed('d', "id > 5 AND amount > 10", all, Fail).finds("needs amount,").runs("IDENTITY FULL");
+    keyed('d', "id > 5", all, Pass);
+    keyed('f', "amount > 10", all, Pass);
+    keyed('d', "amount > 10", inserts, Pass);
+    keyed('n', "amount > 10", inserts, Pass);
+    keyed('n', "", all, Fail);
 }

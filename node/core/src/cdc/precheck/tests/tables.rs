@@ -1,98 +1,150 @@
-//! Tests that table problems are reported together and that long lists are truncated.
+//! Tests for the existence, privileges and replica identity of tables.
 
-use super::environment::column;
+use tidewire_shared::spec::{NamePattern, TablePattern};
+
 use super::*;
+use crate::cdc::facts::MismatchedPartition;
 
-fn named_table(name: &str) -> TableFacts {
-    let mut table = source().tables.remove(0);
-    table.name = TableName { schema: "app".into(), table: name.into() };
-    table
+cases![
+    each_table_problem_fails_its_own_item,
+    unmatched_pattern_warns,
+    missing_privileges_share_grant_statements,
+    remedy_never_grants_superuser_role,
+    the_narrowest_identity_is_proposed,
+    partition_by_columns_must_be_in_replica_identity,
+    all_identity_problems_are_reported_together,
+    generated_column_cannot_be_replica_identity
+];
+
+fn app_table(name: &str) -> TableFacts {
+    let name = TableName { schema: "app".into(), table: name.into() };
+    TableFacts { name, ..source().tables.remove(0) }
 }
 
-/// Returns the named item for a task that selects `tables`.
-fn item(name: &str, tables: Vec<TableFacts>, filters: &[(&str, &str)]) -> CheckItem {
-    let mut spec = spec();
-    let rule = |table: &TableFacts| ObjectRule {
-        tables: vec![table.name.clone()],
-        topic: "t".into(),
-        filter: filters
-            .iter()
-            .find(|(name, _)| *name == table.name.table)
-            .map_or_else(String::new, |(_, filter)| (*filter).to_owned()),
-        ..ObjectRule::default()
-    };
-    spec.objects = tables.iter().map(rule).collect();
-    named(run_checks(&spec, false, &SourcePrecheck { tables, ..source() }), name)
+/// Replaces the task's tables, and gives each a rule of its own.
+fn select(setup: &mut Setup, tables: Vec<TableFacts>) {
+    let rule = setup.rule().clone();
+    let rule_for =
+        |table: &TableFacts| ObjectRule { tables: vec![table.name.clone()], ..rule.clone() };
+    setup.spec.objects = tables.iter().map(rule_for).collect();
+    setup.source.tables = tables;
 }
 
-#[test]
-fn missing_privileges_share_grant_statements() {
+fn each_table_problem_fails_its_own_item(check: &Check) {
+    check.only("tables_exist", Fail, |it| it.source.tables.clear());
+    check.only("tables_exist", Fail, |it| it.table().selectable = false);
+    check.only("tables_keyed", Fail, |it| it.table().unique_keys.clear());
+    check.only("tables_keyed", Fail, |it| {
+        let other = UniqueKey { columns: vec!["code".into()], ..key("code", false, true) };
+        it.table().identity = 'i';
+        it.table().unique_keys.push(UniqueKey { replica_identity: true, ..other });
+    });
+    for root_identity in ['d', 'i'] {
+        let partition = MismatchedPartition {
+            name: public("orders_2026"),
+            root: public("Orders"),
+            root_identity,
+        };
+        check.only("tables_keyed", Fail, |it| it.source.mismatched_partitions.push(partition));
+    }
+    check.only("tables_logged", Fail, |it| it.table().persistence = 'u');
+    check.only("tables_logged", Fail, |it| {
+        it.table().kind = 'f';
+        it.table().identity = 'n';
+        it.table().unique_keys.clear();
+    });
+    check.only("snapshot", Overridable, |it| {
+        it.spec.snapshot.mode = tidewire_shared::spec::SnapshotMode::Initial;
+        it.table().row_security = true;
+    });
+}
+
+fn unmatched_pattern_warns(check: &Check) {
+    let glob = |text: &str| NamePattern::Glob(text.into());
+    let pattern = |schema, table| TablePattern { schema: glob(schema), table: glob(table) };
+    let item = check.only("tables_exist", Warn, |it| {
+        it.rule().patterns = vec![pattern("publc", "*"), pattern("public", "Ord*")];
+        it.rule().exclude = vec![pattern("public", "Odrers*")];
+    });
+    item.finds("matches `publc.*`;").finds("excluded by `public.Odrers*`");
+}
+
+fn missing_privileges_share_grant_statements(check: &Check) {
     let hidden = |number: usize| TableFacts {
         reachable: false,
         selectable: false,
         owned: false,
-        ..named_table(&format!("t{number}"))
+        ..app_table(&format!("t{number}"))
     };
-    let item = item("tables_exist", (0..7).map(hidden).collect(), &[]);
-    let found: Vec<_> = item.found.lines().collect();
-    let first = "\"app\".\"t0\" is in schema \"app\", which \"tide\" may not use, is owned by \
-                 \"shop_owner\", so \"tide\" cannot publish it";
-    assert_eq!((found.len(), found[0], found[5]), (6, first, "and 2 more"));
-    assert_eq!(
-        item.remedy,
-        "GRANT USAGE ON SCHEMA \"app\" TO \"tide\";\nGRANT \"shop_owner\" TO \"tide\";"
-    );
+    let item = check.item("tables_exist", Fail, |it| select(it, (0..7).map(hidden).collect()));
+    let grants = [r#"GRANT USAGE ON SCHEMA "app" TO "tide";"#, r#"GRANT "shop_owner" TO "tide";"#];
+    assert_eq!(item.finds("and 2 more").commands(), grants);
 }
 
-#[test]
-fn remedy_never_grants_superuser_role() {
-    let theirs = TableFacts {
-        owned: false,
-        owner: "postgres".into(),
-        superuser_owned: true,
-        ..named_table("t")
-    };
-    let item = item("tables_exist", vec![theirs], &[]);
-    assert!(!item.remedy.contains("GRANT"), "{item:?}");
-    assert!(item.remedy.starts_with("ALTER TABLE \"app\".\"t\" OWNER TO \"tide\";"), "{item:?}");
+fn remedy_never_grants_superuser_role(check: &Check) {
+    let item = check.item("tables_exist", Fail, |it| {
+        it.table().owned = false;
+        it.table().owner = "postgres".into();
+        it.table().superuser_owned = true;
+    });
+    assert_eq!(item.commands(), [r#"ALTER TABLE "public"."Orders" OWNER TO "tide";"#]);
 }
 
-#[test]
-fn all_identity_problems_are_reported_together() {
+fn the_narrowest_identity_is_proposed(check: &Check) {
+    let with_keys = |identity, keys| {
+        check.only("tables_keyed", Fail, |it| {
+            it.table().identity = identity;
+            it.table().unique_keys = keys;
+        })
+    };
+    with_keys('n', vec![key("pk", true, true)]).runs("IDENTITY DEFAULT;");
+    with_keys('d', vec![key("b", false, true), key("a", false, false)]).runs(r#"INDEX "b";"#);
+    with_keys('d', vec![key("a", false, false)]).runs("IDENTITY FULL;");
+}
+
+fn partition_by_columns_must_be_in_replica_identity(check: &Check) {
+    let by_tenant = |it: &mut Setup, identity| {
+        it.rule().partition_by = vec!["tenant".into()];
+        it.table().columns = vec![column("tenant", 23)];
+        it.table().identity = identity;
+    };
+    check.only("tables_keyed", Fail, |it| by_tenant(it, 'd')).finds("tenant").runs("FULL;");
+    check.passes(|it| by_tenant(it, 'f'));
+}
+
+fn all_identity_problems_are_reported_together(check: &Check) {
     let keyless =
-        TableFacts { unique_keys: vec![key("uniq_code", false, true)], ..named_table("uniq") };
-    let columns = vec![environment::column("id", 20), environment::column("region", 25)];
-    let customers = TableFacts { columns, ..named_table("customers") };
-    let item = item("tables_keyed", vec![customers, keyless], &[("customers", "region = 'north'")]);
-    let found = "\"app\".\"customers\": where needs region, not in the replica identity\n\
-                 \"app\".\"uniq\" has no usable replica identity";
-    assert_eq!((item.result, item.found.as_str()), (CheckResult::Fail, found));
-    assert_eq!(
-        item.remedy,
-        "ALTER TABLE \"app\".\"customers\" REPLICA IDENTITY FULL;\n\
-         ALTER TABLE \"app\".\"uniq\" REPLICA IDENTITY USING INDEX \"uniq_code\";"
-    );
+        TableFacts { unique_keys: vec![key("uniq_code", false, true)], ..app_table("uniq") };
+    let columns = vec![column("id", 20), column("region", 25)];
+    let item = check.item("tables_keyed", Fail, |it| {
+        select(it, vec![TableFacts { columns, ..app_table("customers") }, keyless]);
+        it.rule().filter = "region = 'north'".into();
+    });
+    let item = item.finds("region").runs(r#""customers" REPLICA IDENTITY FULL"#);
+    item.finds("uniq").runs(r#"USING INDEX "uniq_code""#);
+}
+
+fn generated_column_cannot_be_replica_identity(check: &Check) {
+    let keyed = |identity, version_num, generated: &str, outcome| {
+        check.item("tables_keyed", outcome, |it| {
+            let column = |name| ColumnFacts { generated: name == generated, ..column(name, 23) };
+            it.table().columns = vec![column("id"), column("twice")];
+            it.table().identity = identity;
+            it.source.server.version_num = version_num;
+        })
+    };
+    keyed('d', 170_006, "twice", Pass);
+    // All other columns are published.
+    keyed('f', 170_006, "id", Pass);
+    keyed('f', 180_000, "twice", Fail).runs("IDENTITY DEFAULT");
+    keyed('d', 170_006, "id", Fail).runs("IDENTITY FULL");
+    assert_eq!(keyed('d', 180_000, "id", Fail).commands(), [""; 0], "no identity would work");
 }
 
 #[test]
-fn generated_column_cannot_be_replica_identity() {
-    let check = |identity, version_num, in_key: bool| {
-        let mut facts = source();
-        let table = &mut facts.tables[0];
-        let mut columns = vec![column("id", 23), column("twice", 23)];
-        columns[usize::from(!in_key)].generated = true;
-        (table.identity, table.columns, facts.server.version_num) =
-            (identity, columns, version_num);
-        named(run_checks(&spec(), false, &facts), "tables_keyed")
-    };
-    let result = |identity, version_num, in_key| check(identity, version_num, in_key).result;
-    assert_eq!(result('d', 170_006, false), CheckResult::Pass);
-    assert_eq!(result('f', 170_006, true), CheckResult::Pass, "all other columns are published");
-    let harmed = check('f', 180_000, false);
-    assert!(harmed.message.contains("UPDATE and DELETE fail"), "{harmed:?}");
-    assert!(harmed.remedy.contains("REPLICA IDENTITY DEFAULT"), "{harmed:?}");
-    let incomplete = check('d', 170_006, true);
-    assert!(incomplete.message.contains("could not be determined"), "{incomplete:?}");
-    assert!(incomplete.remedy.contains("REPLICA IDENTITY FULL"), "{incomplete:?}");
-    assert!(check('d', 180_000, true).remedy.contains("operations: [insert, truncate]"));
+fn two_thousand_rules_are_checked_quickly() {
+    let tables = (0..2_000).map(|number| app_table(&format!("t{number}"))).collect();
+    let started = std::time::Instant::now();
+    Check::default().passes(|it| select(it, tables));
+    assert!(started.elapsed().as_secs() < 2, "{:?}", started.elapsed());
 }

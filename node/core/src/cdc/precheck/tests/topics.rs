@@ -1,283 +1,160 @@
 //! Tests for the target prechecks of CDC tasks.
 
-use tidewire_shared::spec::{CreateTopics, SaslMechanism, SecurityProtocol};
+use tidewire_shared::spec::{BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol};
+use tidewire_shared::{PgPosition, ShardId};
 
 use super::*;
-use crate::facts::{OtherTask, PartitionHealth};
+use crate::delivery::startup::TopicPin;
+use crate::facts::PartitionHealth;
+use crate::precheck::earlier_position::{EarlierPosition, Successor};
 
-fn other_task(brokers: &str, topics: &[&str]) -> OtherTask {
-    OtherTask {
-        task: "billing".into(),
-        brokers: vec![brokers.into()],
-        topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
-        ..OtherTask::default()
-    }
+cases![
+    each_target_problem_has_its_own_item,
+    shared_topic_is_overridable_failure,
+    topic_template_collisions_fail,
+    unwritable_partitions_fail,
+    compacted_topic_fails_with_keyless_records,
+    login_failure_is_distinct_from_connection_failure,
+    brokers_without_topic_ids_are_old,
+    only_a_message_limit_of_a_topic_may_be_overridden,
+    replication_factor_cannot_exceed_broker_count,
+    unreported_settings_are_unknown_rather_than_wrong,
+    only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor
+];
+
+fn create_topics(setup: &mut Setup, partitions: i32) {
+    setup.spec.target.create_topics =
+        Some(CreateTopics { partitions, replication_factor: 3, ..Default::default() });
 }
 
-fn collision_item(
-    spec: &PostgresTask,
-    other_tasks: &[OtherTask],
-    target_facts: &TargetPrecheck,
-) -> CheckItem {
-    let tables = resolve(&spec.objects, "shop", &[]);
-    let items = check_target(&TargetInput {
-        spec,
-        tables: &tables,
-        positions_in: None,
-        other_tasks,
-        source: None,
-        observed: target_facts,
+fn each_target_problem_has_its_own_item(check: &Check) {
+    let denied = || Fault::new(FaultKind::TargetDenied, "topic orders", "denied");
+    let away = Fault::new(FaultKind::TargetUnreachable, "brokers k:9092", "away").remedy("start");
+    check.only("target_connect", Fail, |it| it.target.brokers = Err(away));
+    let missing = check.only("topics_exist", Fail, |it| it.target.topics[0].1 = Ok(None));
+    missing.fixed_by("target.createTopics.enabled", "true");
+    for fault in [denied(), denied().remedy("grant it")] {
+        check.only("topic_rights", Fail, |it| it.target.writable[0].1 = Err(fault));
+    }
+    check.only("topic_policy", Warn, |it| {
+        it.topic().unclean_elections = true;
+        it.topic().replication_factor = 3;
     });
-    named(items, "topic_collision")
+    check.only("topic_policy", Fail, |it| it.topic().min_insync_replicas = 2);
+    check.only("topic_policy", Warn, |it| it.target.brokers = Ok(3));
+    let fault = denied().remedy("grant it");
+    check.only("target_transactions", Fail, |it| it.target.transactions = Err(fault));
+    check.only("target_transactions", Fail, |it| it.target.positions_topic = Ok(Some(topic())));
 }
 
-#[test]
-fn shared_topic_is_overridable_failure() {
-    use CheckResult::{Fail, Pass};
-    let fine = || target(Some(topic()));
-    let expected = (
-        "topic_collision",
-        Fail,
-        "task billing writes to orders too",
-        "consumers would see records from different sources in one topic",
-        "choose other topics, or delete the task that is not needed",
-        true,
-    );
-    let same = other_task("K:9092", &["clicks", "orders"]);
-    assert_eq!(fields(&collision_item(&spec(), &[same], &fine())), expected);
-    let pattern = other_task("k:9092", &["ord*"]);
-    assert_eq!(fields(&collision_item(&spec(), &[pattern], &fine())), expected);
-    // The same cluster, reached through a different broker address.
-    let mut target_facts = fine();
-    target_facts.cluster.addresses = vec!["10.0.0.1:9092".into()];
-    assert_eq!(
-        fields(&collision_item(
-            &spec(),
-            &[other_task("10.0.0.1:9092", &["orders"])],
-            &target_facts
-        )),
-        expected
-    );
-    for apart in [other_task("other:9092", &["orders"]), other_task("k:9092", &["clicks", "x*"])] {
-        let item = collision_item(&spec(), &[apart], &fine());
-        let passed =
-            ("topic_collision", Pass, "no other task writes to these topics", "", "", false);
-        assert_eq!(fields(&item), passed);
+fn shared_topic_is_overridable_failure(check: &Check) {
+    let other_task = |broker: &str, topics: &[&str], outcome| {
+        check.item("topic_collision", outcome, |it| {
+            it.target.cluster.addresses = vec!["10.0.0.1:9092".into()];
+            it.other_tasks.push(OtherTask {
+                task: "billing".into(),
+                brokers: vec![broker.into()],
+                topics: topics.iter().map(ToString::to_string).collect(),
+                ..OtherTask::default()
+            });
+        })
+    };
+    other_task("K:9092", &["clicks", "orders"], Overridable).finds("billing writes to orders");
+    other_task("k:9092", &["ord*"], Overridable);
+    // The same cluster, reached through its advertised address.
+    other_task("10.0.0.1:9092", &["orders"], Overridable);
+    other_task("other:9092", &["orders"], Pass);
+    other_task("k:9092", &["clicks", "x*"], Pass);
+}
+
+fn topic_template_collisions_fail(check: &Check) {
+    for (template, outcome) in [("{schema}.{table}", Overridable), ("all", Pass)] {
+        check.item("topic_collision", outcome, |it| {
+            it.rule().topic = template.into();
+            it.rule().tables = vec![public("a b"), public("a/b")];
+        });
     }
 }
 
-#[test]
-fn topic_template_collisions_fail() {
-    let mut spec = spec();
-    spec.objects[0].topic = "{schema}.{table}".into();
-    spec.objects[0].tables = ["a b", "a/b"].map(table_named).to_vec();
-    let item = collision_item(&spec, &[], &target(None));
-    let expected = (
-        "topic_collision",
-        CheckResult::Fail,
-        "\"public\".\"a b\", \"public\".\"a/b\" map to the same topic public.a_b",
-        "consumers would see records from different sources in one topic",
-        "set a distinct topic for each table",
-        true,
-    );
-    assert_eq!(fields(&item), expected);
-    spec.objects[0].topic = "all".into();
-    assert_eq!(collision_item(&spec, &[], &target(None)).result, CheckResult::Pass);
+fn unwritable_partitions_fail(check: &Check) {
+    let with_health = |leaderless, in_sync, outcome| {
+        check.item("topic_partitions", outcome, |it| {
+            it.topic().min_insync_replicas = 2;
+            it.topic().replication_factor = 3;
+            let topic = "orders".into();
+            it.target.health =
+                vec![PartitionHealth { topic, leaderless, least_in_sync: Some(in_sync) }];
+        })
+    };
+    with_health(vec![1, 3], 0, Overridable).finds("partitions 1, 3");
+    with_health(Vec::new(), 1, Overridable).finds("min.insync.replicas");
+    with_health(Vec::new(), 2, Pass);
+    check.item("topic_partitions", Warn, |it| create_topics(it, 6));
 }
 
-fn table_named(table: &str) -> TableName {
-    TableName { schema: "public".into(), table: table.into() }
+fn compacted_topic_fails_with_keyless_records(check: &Check) {
+    let compact = |it: &mut Setup| it.topic().cleanup_policy = "compact".into();
+    let compacted = |outcome, change: fn(&mut Setup)| {
+        check.item("topic_policy", outcome, |it| {
+            compact(it);
+            change(it);
+        })
+    };
+    check.only("topic_policy", Warn, compact);
+    compacted(Fail, |it| it.spec.format.key = RecordKey::None).finds("format.key");
+    compacted(Overridable, |it| it.rule().operations.truncate = true).finds("TRUNCATE");
+    compacted(Fail, |it| it.table().unique_keys.clear()).finds("Orders");
+    compacted(Overridable, |it| {
+        it.table().unique_keys.clear();
+        it.spec.on_bad_record = BadRecord::DeadLetter("orders".into());
+        it.rule().topic = "others".into();
+    });
 }
 
-#[test]
-fn unwritable_partitions_fail() {
-    use CheckResult::{Fail, Pass, Warn};
-    let with = |spec: &PostgresTask, health: PartitionHealth, min_insync_replicas| {
-        let replicated = TopicFacts { min_insync_replicas, replication_factor: 3, ..topic() };
-        let target_facts = TargetPrecheck { health: vec![health], ..target(Some(replicated)) };
-        named(run_target_checks(spec, &target_facts), "topic_partitions")
-    };
-    let health = |leaderless: &[u32], least| PartitionHealth {
-        topic: "orders".into(),
-        leaderless: leaderless.to_vec(),
-        least_in_sync: Some(least),
-    };
-    let message = "writes would block until enough brokers are available";
-    let remedy = "start the brokers listed by `kafka-topics.sh --bootstrap-server k:9092 --describe \
-         --unavailable-partitions` and `--under-min-isr-partitions`";
-    let item = with(&spec(), health(&[1, 3], 0), 1);
-    let found = "orders: no leader for partitions 1, 3";
-    assert_eq!(fields(&item), ("topic_partitions", Fail, found, message, remedy, true));
-    let item = with(&spec(), health(&[], 1), 2);
-    let found = "orders: 1 replicas in sync, min.insync.replicas is 2";
-    assert_eq!(fields(&item), ("topic_partitions", Fail, found, message, remedy, true));
-    let item = with(&spec(), health(&[], 2), 2);
-    assert_eq!(fields(&item), ("topic_partitions", Pass, "orders 4", "", "", false));
-
-    let mut creating = spec();
-    creating.target.create_topics =
-        Some(CreateTopics { partitions: 6, replication_factor: 3, ..Default::default() });
-    let item = with(&creating, health(&[], 3), 1);
-    let expected = (
-        "topic_partitions",
-        Warn,
-        "orders has 4 partitions instead of 6",
-        "target.createTopics does not change topics that exist",
-        "correct target.createTopics, or delete these topics if they are empty",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
+fn login_failure_is_distinct_from_connection_failure(check: &Check) {
+    let fault = Fault::new(FaultKind::TargetDenied, "brokers k:9092", "login refused");
+    let refused =
+        |it: &mut Setup| it.target.brokers = Err(fault.clone().remedy("correct the password"));
+    check.only("target_auth", Fail, refused);
+    check.item("target_connect", Pass, refused);
+    assert_eq!(Setup::items(refused).last().expect("an item").name, "target_auth");
+    check.item("target_auth", Warn, |it| {
+        let security = &mut it.spec.target.security;
+        security.protocol = SecurityProtocol::SaslPlaintext;
+        security.sasl = Some(tidewire_samples::sasl(SaslMechanism::Plain, "tide", "x"));
+    });
+    check.item("target_auth", Pass, |_| {});
 }
 
-#[test]
-fn compacted_topic_fails_with_keyless_records() {
-    let compacted = TopicFacts { cleanup_policy: "compact".into(), ..topic() };
-    let target_facts = target(Some(compacted));
-    let policy_item = |spec: &PostgresTask, change: fn(&mut SourcePrecheck)| {
-        let mut source = source();
-        change(&mut source);
-        let tables = resolve(&spec.objects, "shop", &[]);
-        let input = TargetInput {
-            spec,
-            tables: &tables,
-            positions_in: None,
-            other_tasks: &[],
-            source: Some(&source),
-            observed: &target_facts,
-        };
-        named(check_target(&input), "topic_policy")
+fn brokers_without_topic_ids_are_old(check: &Check) {
+    let old = |it: &mut Setup, release| {
+        it.topic().id = (0, 0);
+        it.target.release = release;
     };
-    assert_eq!(policy_item(&spec(), |_| {}).result, CheckResult::Warn, "every record has a key");
-    let mut truncates = spec();
-    truncates.objects[0].operations.truncate = true;
-    let mut dead_letters = spec();
-    dead_letters.on_bad_record = BadRecord::DeadLetter("orders".into());
-    dead_letters.objects[0].topic = "others".into();
-    let keyless = |target_facts: &mut SourcePrecheck| target_facts.tables[0].unique_keys.clear();
-    for (spec, change, why, overridable) in [
-        (
-            &truncates,
-            (|_| {}) as fn(&mut SourcePrecheck),
-            "a TRUNCATE of \"public\".\"Orders\"",
-            true,
-        ),
-        (&spec(), keyless, "\"public\".\"Orders\"", false),
-        (&dead_letters, keyless, "\"public\".\"Orders\"", true),
-    ] {
-        let item = policy_item(spec, change);
-        assert_eq!((item.result, item.overridable), (CheckResult::Fail, overridable), "{item:?}");
-        assert!(item.found.contains(&format!("{why} has no key")), "{item:?}");
+    check.only("target_version", Warn, |it| old(it, None));
+    check.item("target_transactions", Fail, |it| old(it, Some(Release::V2_3)));
+    check.item("target_version", Pass, |_| {});
+}
+
+fn only_a_message_limit_of_a_topic_may_be_overridden(check: &Check) {
+    check.only("topic_policy", Overridable, |it| it.topic().max_message_bytes = 1_000);
+    check.only("topic_policy", Fail, |it| {
+        it.topic().max_message_bytes = 1_000;
+        it.topic().min_insync_replicas = 2;
+    });
+}
+
+fn replication_factor_cannot_exceed_broker_count(check: &Check) {
+    for (brokers, outcome) in [(1, Fail), (3, Pass)] {
+        check.item("topics_exist", outcome, |it| {
+            create_topics(it, 4);
+            it.target.topics[0].1 = Ok(None);
+            it.target.brokers = Ok(brokers);
+        });
     }
 }
 
-#[test]
-fn login_failure_is_distinct_from_connection_failure() {
-    let fault = Fault::new(FaultKind::TargetDenied, "brokers k:9092", "login refused")
-        .remedy("correct user and password");
-    let target_facts = TargetPrecheck { brokers: Err(fault), ..target(None) };
-    let items = run_target_checks(&spec(), &target_facts);
-    let names: Vec<_> = items.iter().map(|item| (item.name.as_str(), item.result)).collect();
-    assert_eq!(names, [("target_connect", CheckResult::Pass), ("target_auth", CheckResult::Fail)]);
-    let expected = (
-        "target_auth",
-        CheckResult::Fail,
-        "brokers k:9092",
-        "login refused",
-        "correct user and password",
-        false,
-    );
-    assert_eq!(fields(&items[1]), expected);
-    let mut plain = spec();
-    plain.target.security.protocol = SecurityProtocol::SaslPlaintext;
-    plain.target.security.sasl = Some(tidewire_samples::sasl(SaslMechanism::Plain, "tide", "x"));
-    let item = named(run_target_checks(&plain, &target(Some(topic()))), "target_auth");
-    let expected = (
-        "target_auth",
-        CheckResult::Warn,
-        "user tide, PLAIN without TLS",
-        "the password is sent unencrypted",
-        "set target.security.protocol: sasl_ssl, or mechanism: SCRAM-SHA-512",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    let item = named(run_target_checks(&spec(), &target(Some(topic()))), "target_auth");
-    assert_eq!(
-        fields(&item),
-        ("target_auth", CheckResult::Pass, "no authentication", "", "", false)
-    );
-}
-
-#[test]
-fn brokers_without_topic_ids_are_old() {
-    let old = TopicFacts { id: (0, 0), ..topic() };
-    let target_facts = |release| TargetPrecheck { release, ..target(Some(old.clone())) };
-    let item = only(run_target_checks(&spec(), &target_facts(None)));
-    let expected = (
-        "target_version",
-        CheckResult::Warn,
-        "older than 2.8: topics have no ids",
-        "a recreated topic cannot be detected",
-        "upgrade the brokers to 2.8 or later",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    let items = run_target_checks(&spec(), &target_facts(Some(Release::V2_3)));
-    let item = named(items, "target_transactions");
-    assert_eq!(
-        (item.result, item.found.as_str()),
-        (CheckResult::Fail, "2.3 or later, older than 2.5")
-    );
-    let item = named(run_target_checks(&spec(), &target(Some(topic()))), "target_version");
-    assert_eq!(fields(&item), ("target_version", CheckResult::Pass, "2.8 or later", "", "", false));
-}
-
-#[test]
-fn only_a_message_limit_of_a_topic_may_be_overridden() {
-    let of = |facts: TopicFacts| {
-        named(run_target_checks(&spec(), &target(Some(facts))), "topic_policy").overridable
-    };
-    let small = TopicFacts { max_message_bytes: 1_000, ..topic() };
-    assert!(of(small.clone()));
-    assert!(!of(TopicFacts { min_insync_replicas: 2, ..small }));
-}
-
-#[test]
-fn every_item_has_a_rule_in_report_order() {
-    let mut names: Vec<String> = items(false, |_| {}).into_iter().map(|item| item.name).collect();
-    names.extend(
-        run_target_checks(&spec(), &target(Some(topic()))).into_iter().map(|item| item.name),
-    );
-    let rules = tidewire_shared::precheck::item_rules().iter().map(|it| it.name);
-    let in_order: Vec<_> = rules.filter(|rule| names.iter().any(|name| name == rule)).collect();
-    assert_eq!(names, in_order);
-}
-
-#[test]
-fn replication_factor_cannot_exceed_broker_count() {
-    use CheckResult::{Fail, Pass};
-    let mut creating = spec();
-    creating.target.create_topics =
-        Some(CreateTopics { partitions: 4, replication_factor: 3, ..Default::default() });
-    let mut target_facts = target(None);
-    target_facts.topics = vec![("orders".into(), Ok(None))];
-    target_facts.brokers = Ok(1);
-    let item = named(run_target_checks(&creating, &target_facts), "topics_exist");
-    let expected = (
-        "topics_exist",
-        Fail,
-        "orders would be created with 3 replicas",
-        "the replication factor exceeds the number of brokers (1)",
-        "set target.createTopics.replicationFactor: 1",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    target_facts.brokers = Ok(3);
-    let item = named(run_target_checks(&creating, &target_facts), "topics_exist");
-    assert_eq!((item.result, item.found.as_str()), (Pass, "0 exist, 1 will be created"));
-}
-
-#[test]
-fn unreported_settings_are_unknown_rather_than_wrong() {
+fn unreported_settings_are_unknown_rather_than_wrong(check: &Check) {
     let unreported = TopicFacts {
         cleanup_policy: String::new(),
         max_message_bytes: u64::MAX,
@@ -286,24 +163,17 @@ fn unreported_settings_are_unknown_rather_than_wrong() {
         ..topic()
     };
     assert!(!unreported.is_on_legacy_brokers());
-    let positions_topic = Ok(Some(unreported.clone()));
-    let target_facts =
-        TargetPrecheck { brokers: Ok(3), positions_topic, ..target(Some(unreported)) };
-    let policy = named(run_target_checks(&spec(), &target_facts), "topic_policy");
-    assert_eq!(policy.result, CheckResult::Pass);
-    assert!(policy.found.ends_with("cleanup.policy, max.message.bytes, min.insync.replicas"));
-    let positions = named(run_target_checks(&spec(), &target_facts), "target_transactions");
-    assert_eq!(positions.result, CheckResult::Warn);
+    let change = |it: &mut Setup| {
+        *it.topic() = unreported.clone();
+        it.target.positions_topic = Ok(Some(unreported.clone()));
+        it.target.brokers = Ok(3);
+    };
+    check.item("topic_policy", Pass, change).finds("max.message.bytes, min.insync.replicas");
+    check.item("target_transactions", Warn, change);
 }
 
-#[test]
-fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor() {
-    use crate::cdc::precheck::CdcSuccessor;
-    use crate::delivery::startup::TopicPin;
-    use crate::precheck::earlier_position::{EarlierPosition, Successor};
-    use tidewire_shared::{Lsn, PgPosition, ShardId};
-
-    let (spec, source, target) = (spec(), source(), target(Some(topic())));
+fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &Check) {
+    let Setup { spec, source, target, .. } = Setup::default();
     let task = CdcSuccessor { spec: &spec, source: &source, target: &target };
     let changed = |change: fn(&mut EarlierPosition<PgPosition>)| {
         let mut earlier = EarlierPosition {
@@ -338,9 +208,11 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor() {
     assert!(!task.follows(&renamed));
     let mut with_slot = source.clone();
     with_slot.environment.other_slots.push("tidewire_old".into());
-    assert!(CdcSuccessor { source: &with_slot, ..task }.follows(&renamed));
+    let task_with_slot = CdcSuccessor { source: &with_slot, ..task };
+    assert!(task_with_slot.follows(&renamed));
 
-    assert_eq!(task.check(&[changed(|_| {})]).result, CheckResult::Fail);
+    check.record(task.check(&[changed(|_| {})]), Overridable);
+    check.record(task_with_slot.check(&[changed(|_| {})]), Overridable);
     let own = changed(|later| (later.written_at_ms, later.orphaned) = (2, false));
-    assert_eq!(task.check(&[own, changed(|_| {})]).result, CheckResult::Pass);
+    check.record(task.check(&[own, changed(|_| {})]), Pass);
 }

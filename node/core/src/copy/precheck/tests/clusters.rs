@@ -2,133 +2,79 @@
 
 use super::*;
 
-#[test]
-fn unreachable_cluster_produces_one_item() {
-    let fault =
-        |kind, what| Fault::new(kind, "brokers west:9092", what).remedy("check source.brokers");
-    let all = items(|facts| {
-        facts.source.cluster = Err(fault(FaultKind::SourceUnreachable, "connection refused"));
-        facts.listed = Err(fault(FaultKind::SourceUnreachable, "connection refused"));
-    });
-    let names: Vec<_> = all.iter().map(|item| item.name.as_str()).collect();
-    let expected = [
-        "source_connect",
-        "target_connect",
-        "target_auth",
-        "target_version",
-        "target_transactions",
-    ];
-    assert_eq!(names, expected);
-    let expected = (
-        "source_connect",
-        Fail,
-        "brokers west:9092",
-        "connection refused",
-        "check source.brokers",
-        false,
-    );
-    assert_eq!(fields(&only(all)), expected);
-    let all = items(|facts| {
-        let fault = Fault::new(FaultKind::TargetLogin, "brokers east:9092", "refused");
-        facts.target.cluster = Err(fault.remedy("correct the password"));
-    });
-    assert_eq!(named(&all, "target_connect").result, Pass);
-    assert_eq!(only(all).name, "target_auth");
+cases![
+    valid_copy_task_passes_all_checks,
+    unreachable_cluster_produces_one_item,
+    topic_listing_error_is_reported_once,
+    cleartext_password_warns_for_affected_cluster,
+    old_brokers_warn_about_missing_features,
+    exactly_once_requires_transaction_support,
+    started_task_requires_original_positions_topic
+];
+
+fn valid_copy_task_passes_all_checks(check: &Check) {
+    let names = Setup::default().run().into_iter().map(|item| check.record(item, Pass).0.name);
+    assert_eq!(Vec::from_iter(names), ALL);
 }
 
-#[test]
-fn topic_listing_error_is_reported_once() {
+fn unreachable_cluster_produces_one_item(check: &Check) {
+    let fault = Fault::new(FaultKind::SourceUnreachable, "brokers west:9092", "connection refused");
+    let unreachable = |it: &mut Setup| {
+        it.facts.source.cluster = Err(fault.clone().remedy("check source.brokers"));
+        it.facts.listed = Err(fault.clone());
+    };
+    check.only("source_connect", Fail, unreachable).finds("west:9092");
+    let names = Vec::from_iter(Setup::items(unreachable).into_iter().map(|item| item.name));
+    let target = ["target_connect", "target_auth", "target_version", "target_transactions"];
+    assert_eq!(names[1..], target);
+
+    let fault = Fault::new(FaultKind::TargetLogin, "brokers east:9092", "refused");
+    let refused = |it: &mut Setup| {
+        it.facts.target.cluster = Err(fault.clone().remedy("correct the password"))
+    };
+    check.item("target_connect", Pass, refused);
+    check.only("target_auth", Fail, refused);
+}
+
+fn topic_listing_error_is_reported_once(check: &Check) {
     let fault = Fault::new(FaultKind::SourceBusy, "brokers west:9092", "timed out");
-    let all = items(|facts| facts.listed = Err(fault.remedy("try again")));
-    assert_eq!(only(all).name, "topics_match");
+    check.only("topics_match", Fail, |it| it.facts.listed = Err(fault.remedy("try again")));
 }
 
-#[test]
-fn cleartext_password_warns_for_affected_cluster() {
-    let sasl = tidewire_samples::sasl(SaslMechanism::Plain, "ann", "x");
-    let mut task = task();
-    task.source.security.sasl = Some(sasl);
-    task.source.security.protocol = SecurityProtocol::SaslPlaintext;
-    let item = only(changed(&task, |_| {}));
-    let expected = (
-        "source_auth",
-        Warn,
-        "user ann, PLAIN without TLS",
-        "the password is sent unencrypted",
-        "set source.security.protocol: sasl_ssl, or mechanism: SCRAM-SHA-512",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
+fn cleartext_password_warns_for_affected_cluster(check: &Check) {
+    check.only("source_auth", Warn, |it| {
+        let security = &mut it.task.source.security;
+        security.sasl = Some(tidewire_samples::sasl(SaslMechanism::Plain, "ann", "x"));
+        security.protocol = SecurityProtocol::SaslPlaintext;
+    });
 }
 
-#[test]
-fn old_brokers_warn_about_missing_features() {
-    let at_source = |release| only(items(|facts| facts.source.release = Some(release)));
-    let item = at_source(Release::V2_5);
-    let expected = (
-        "source_version",
-        Warn,
-        "2.5 or later, older than 2.8",
-        "these brokers have no topic IDs, so a recreated topic cannot be detected",
-        "upgrade the brokers to 2.8 or later",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    assert!(at_source(Release::V0_10).message.contains("settings are not reported"));
-
-    let at_target = |release| only(items(|facts| facts.target.release = Some(release)));
-    assert_eq!(at_target(Release::V2_5).name, "target_version");
-    let once = KafkaTask { delivery: Delivery::AtLeastOnce, ..task() };
-    let item = only(changed(&once, |facts| facts.target.release = Some(Release::V0_10)));
-    assert_eq!((item.name.as_str(), item.found.as_str()), ("target_version", "older than 0.11"));
-    assert!(
-        item.message.starts_with(
-            "these brokers do not support headers, so a record with headers blocks its partition"
-        ),
-        "{item:?}"
-    );
-    let unknown = items(|facts| facts.target.release = None);
-    assert_eq!(named(&unknown, "target_version").found, "unknown");
+fn old_brokers_warn_about_missing_features(check: &Check) {
+    for release in [Release::V2_5, Release::V0_10] {
+        check.only("source_version", Warn, |it| it.facts.source.release = Some(release));
+    }
+    check.only("target_version", Warn, |it| it.facts.target.release = Some(Release::V2_5));
+    check.only("target_version", Warn, |it| {
+        it.task.delivery = Delivery::AtLeastOnce;
+        it.facts.target.release = Some(Release::V0_10);
+    });
+    check.item("target_version", Pass, |it| it.facts.target.release = None).finds("unknown");
 }
 
-#[test]
-fn exactly_once_requires_transaction_support() {
-    let all = items(|facts| facts.target.release = Some(Release::V2_3));
-    let item = named(&all, "target_transactions");
-    let expected = (
-        "target_transactions",
-        Fail,
-        "2.3 or later, older than 2.5",
-        "exactly_once requires Kafka 2.5 or later (KIP-360)",
-        "set delivery: at_least_once, or upgrade the brokers",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    let item = only(items(|facts| {
-        facts.transactions = Err(denied(FaultKind::TargetDenied, "transactional id"));
-    }));
-    assert_eq!((item.name.as_str(), item.result), ("target_transactions", Fail));
+fn exactly_once_requires_transaction_support(check: &Check) {
+    check.item("target_transactions", Fail, |it| it.facts.target.release = Some(Release::V2_3));
+    let fault = denied(FaultKind::TargetDenied, "transactional id");
+    check.only("target_transactions", Fail, |it| it.facts.transactions = Err(fault));
 }
 
 /// A task's positions are stored in its original target cluster.
-#[test]
-fn started_task_requires_original_positions_topic() {
-    let run_checks = |positions_in, facts: &CopyPrecheck| {
-        let (task, positions_in) = (&task(), Some(positions_in));
-        check_copy(&CopyInput {
-            task,
-            positions_in,
-            previous_targets: None,
-            other_tasks: &[],
-            facts,
-        })
+fn started_task_requires_original_positions_topic(check: &Check) {
+    let stored_in = |it: &mut Setup, id| {
+        it.started();
+        it.positions_in = Some(id);
     };
-    for known in [(3, 3), (0, 0)] {
-        assert!(run_checks(known, &facts_after_run()).iter().all(|item| item.result == Pass));
-    }
-    for item in [only(run_checks((4, 4), &facts_after_run())), only(run_checks((0, 0), &facts()))] {
-        assert_eq!((item.name.as_str(), item.result), ("target_transactions", Fail));
-        let found = "the task's positions topic is missing or has a different topic ID";
-        assert!(item.found == found && !item.overridable, "{item:?}");
-    }
+    check.passes(|it| stored_in(it, (3, 3)));
+    check.passes(|it| stored_in(it, (0, 0)));
+    check.only("target_transactions", Fail, |it| stored_in(it, (4, 4)));
+    check.only("target_transactions", Fail, |it| it.positions_in = Some((0, 0)));
 }

@@ -2,6 +2,17 @@
 
 use super::*;
 
+cases![
+    task_selecting_its_own_output_fails,
+    self_copy_remedy_does_not_suggest_deletion,
+    loop_through_other_tasks_fails,
+    loop_through_future_topics_fails,
+    search_terminates_on_growing_names,
+    topic_ids_distinguish_clusters_with_same_id,
+    loop_is_detected_across_broker_aliases,
+    shared_target_topic_is_overridable_failure
+];
+
 /// A task from Kafka to Kafka.
 fn other_task(task: &str, from: &str, to: &str, rule: TopicRule) -> OtherTask {
     OtherTask {
@@ -13,216 +24,140 @@ fn other_task(task: &str, from: &str, to: &str, rule: TopicRule) -> OtherTask {
     }
 }
 
-fn loop_item(task: &KafkaTask, other_tasks: &[OtherTask], facts: &CopyPrecheck) -> CheckItem {
-    named(
-        &check_copy(&CopyInput {
-            task,
-            positions_in: None,
-            previous_targets: None,
-            other_tasks,
-            facts,
-        }),
-        "loop",
-    )
+/// A rule that copies `topics`, or all if there are none, under their own names.
+fn mirror(topics: &[&str]) -> TopicRule {
+    rule(topics, "{topic}")
 }
 
-/// A source and target that advertise the same broker address.
-fn one_cluster() -> CopyPrecheck {
-    let mut facts = facts();
-    facts.target.cluster = facts.source.cluster.clone();
-    facts
+fn excluding(glob: &str, rule: TopicRule) -> TopicRule {
+    TopicRule { exclude: vec![NamePattern::Glob(glob.to_owned())], ..rule }
 }
 
-#[test]
-fn task_selecting_its_own_output_fails() {
-    let all = KafkaTask { topics: vec![rule(&[], "dr.{topic}")], ..task() };
-    let item = loop_item(&all, &[], &one_cluster());
-    let expected = (
-        "loop",
-        Fail,
-        "orders to dr.orders to dr.dr.orders",
-        "the task would copy its own output in an endless loop",
-        "exclude the target topics, for example rename: \"dr.{topic}\" and exclude: [\"dr.*\"], \
-         or use a different target",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    assert_eq!(loop_item(&all, &[], &facts()).result, Pass, "two clusters");
-    assert_eq!(loop_item(&task(), &[], &one_cluster()).result, Pass, "selects only orders");
-    let itself = KafkaTask { topics: vec![rule(&["orders"], "{topic}")], ..task() };
-    assert_eq!(loop_item(&itself, &[], &one_cluster()).found, "orders to orders to orders");
-    let mut without = all;
-    without.topics[0].exclude = vec![NamePattern::Glob("dr.*".to_owned())];
-    assert_eq!(loop_item(&without, &[], &one_cluster()).result, Pass);
-}
-
-#[test]
-fn self_copy_remedy_does_not_suggest_deletion() {
-    for existing_data in [ExistingData::Stop, ExistingData::Append, ExistingData::Rewrite] {
-        let task =
-            KafkaTask { topics: vec![rule(&["orders"], "{topic}")], existing_data, ..task() };
-        let mut facts = one_cluster();
-        facts.target.topics = facts.source.topics.clone();
-        let item = named(&items_of(&task, &facts), "topic_data");
-        assert_eq!(item.found, "orders holds up to 44 records");
-        assert!(item.remedy.starts_with("fix the `loop` check first"), "{item:?}");
+fn tasks(rules: Vec<TopicRule>, other_tasks: Vec<OtherTask>) -> impl FnOnce(&mut Setup) {
+    |it| {
+        it.task.topics = rules;
+        it.other_tasks = other_tasks;
     }
 }
 
-#[test]
-fn loop_through_other_tasks_fails() {
-    let same = KafkaTask { topics: vec![rule(&[], "{topic}")], ..task() };
-    let back = other_task("back", "EAST", "west", rule(&[], "{topic}"));
-    let item = loop_item(&same, std::slice::from_ref(&back), &facts());
-    assert_eq!(item.found, "orders to orders to orders (task back) to orders");
-    assert!(!item.overridable && item.remedy.contains("rename: \"west.{topic}\""), "{item:?}");
+/// Makes the source and target advertise the same broker address.
+fn within_one_cluster(setup: &mut Setup, rule: TopicRule) {
+    setup.facts.target.cluster = setup.facts.source.cluster.clone();
+    setup.task.topics = vec![rule];
+}
+
+fn set_cluster_id(end: &mut EndpointFacts, id: &str) {
+    end.cluster.as_mut().expect("cluster metadata").id = Some(id.to_owned());
+}
+
+fn task_selecting_its_own_output_fails(check: &Check) {
+    let with = |rule, outcome| check.item("loop", outcome, |it| within_one_cluster(it, rule));
+    let all = || rule(&[], "dr.{topic}");
+    with(all(), Fail).finds("orders to dr.orders to dr.dr.orders");
+    with(mirror(&["orders"]), Fail).finds("orders to orders to orders");
+    with(rule(&["orders"], "dr.{topic}"), Pass);
+    with(excluding("dr.*", all()), Pass);
+    check.item("loop", Pass, |it| it.task.topics = vec![all()]);
+}
+
+fn self_copy_remedy_does_not_suggest_deletion(check: &Check) {
+    use ExistingData::{Append, Rewrite, Stop};
+    for (existing_data, outcome) in [(Stop, Fail), (Append, Warn), (Rewrite, Warn)] {
+        let item = check.item("topic_data", outcome, |it| {
+            within_one_cluster(it, mirror(&["orders"]));
+            it.task.existing_data = existing_data;
+            it.facts.target.topics = it.facts.source.topics.clone();
+        });
+        assert!(item.0.remedy.text().starts_with("fix the `loop` check first"));
+    }
+}
+
+fn loop_through_other_tasks_fails(check: &Check) {
+    let with = |others, outcome| check.item("loop", outcome, tasks(vec![mirror(&[])], others));
+    with(vec![other_task("back", "EAST", "west", mirror(&[]))], Fail).finds("(task back)");
 
     // Bidirectional replication that prefixes topics with their origin.
-    let mut forth = task();
-    forth.topics[0] = rule(&[], "west.{topic}");
-    forth.topics[0].exclude = vec![NamePattern::Glob("east.*".to_owned())];
-    let mut over = rule(&[], "east.{topic}");
-    over.exclude = vec![NamePattern::Glob("west.*".to_owned())];
-    let item = loop_item(&forth, &[other_task("back", "east", "west", over)], &facts());
-    assert_eq!(item.result, Pass, "{item:?}");
+    let forth = excluding("east.*", rule(&[], "west.{topic}"));
+    let back = other_task("back", "east", "west", excluding("west.*", rule(&[], "east.{topic}")));
+    check.item("loop", Pass, tasks(vec![forth], vec![back]));
 
     // A loop through three clusters, then a loop that does not involve this task.
-    let on = other_task("on", "east", "north", rule(&[], "{topic}"));
-    let home = other_task("home", "north", "west", rule(&["orders"], "{topic}"));
-    let found = loop_item(&same, &[home, on.clone()], &facts()).found;
-    assert_eq!(found, "orders to orders to orders (task on) to orders (task home) to orders");
-    assert_eq!(loop_item(&same, &[on], &facts()).result, Pass);
-    let elsewhere = [
-        other_task("a", "x", "y", rule(&[], "{topic}")),
-        other_task("b", "y", "x", rule(&[], "{topic}")),
-    ];
-    assert_eq!(loop_item(&same, &elsewhere, &facts()).result, Pass);
+    let on = other_task("on", "east", "north", mirror(&[]));
+    let home = other_task("home", "north", "west", mirror(&["orders"]));
+    with(vec![home, on.clone()], Fail).finds("(task on) to orders (task home)");
+    with(vec![on], Pass);
+    with(
+        vec![other_task("a", "x", "y", mirror(&[])), other_task("b", "y", "x", mirror(&[]))],
+        Pass,
+    );
 }
 
-#[test]
-fn loop_through_future_topics_fails() {
+fn loop_through_future_topics_fails(check: &Check) {
+    let with = |rules, returned, outcome| {
+        let back = other_task("back", "east", "west", mirror(&[returned]));
+        check.item("loop", outcome, tasks(rules, vec![back]))
+    };
     // Bidirectional replication of topics that do not exist yet.
-    let both = KafkaTask {
-        topics: vec![rule(&["orders"], "{topic}"), rule(&["clicks-*"], "{topic}")],
-        ..task()
-    };
-    let back = |rule| other_task("back", "east", "west", rule);
-    let clicks = back(rule(&["clicks-*"], "{topic}"));
-    let item = loop_item(&both, std::slice::from_ref(&clicks), &facts());
-    let found = "clicks-any (if created) to clicks-any to clicks-any (task back) to clicks-any";
-    assert_eq!((item.result, item.found.as_str()), (Fail, found));
-
+    let clicks = || mirror(&["clicks-*"]);
+    with(vec![mirror(&["orders"]), clicks()], "clicks-*", Fail).finds("clicks-any (if created)");
+    with(vec![mirror(&["orders"]), excluding("clicks-*", clicks())], "clicks-*", Pass);
     // A topic that the other task would create on this task's source.
-    let all = KafkaTask { topics: vec![rule(&[], "{topic}")], ..task() };
-    let item = loop_item(&all, &[back(rule(&["payments"], "{topic}"))], &facts());
-    let found = "payments (if created) to payments to payments (task back) to payments";
-    assert_eq!((item.result, item.found.as_str()), (Fail, found));
-
-    let mut apart = both;
-    apart.topics[1].exclude = vec![NamePattern::Glob("clicks-*".to_owned())];
-    assert_eq!(loop_item(&apart, &[clicks], &facts()).result, Pass);
-    let mut all = all;
-    all.topics[0] = rule(&[], "dr.{topic}");
-    all.topics[0].exclude = vec![NamePattern::Glob("dr.*".to_owned())];
-    assert_eq!(loop_item(&all, &[], &one_cluster()).result, Pass);
+    with(vec![mirror(&[])], "payments", Fail).finds("payments (if created)");
 }
 
-#[test]
-fn search_terminates_on_growing_names() {
+fn search_terminates_on_growing_names(check: &Check) {
     let there = other_task("there", "east", "east", rule(&[], "x{topic}"));
-    let same = KafkaTask { topics: vec![rule(&[], "{topic}")], ..task() };
-    assert_eq!(loop_item(&same, &[there], &facts()).result, Pass);
+    check.item("loop", Pass, tasks(vec![mirror(&[])], vec![there]));
 }
 
-#[test]
-fn topic_ids_distinguish_clusters_with_same_id() {
-    let all = KafkaTask { topics: vec![rule(&[], "dr.{topic}")], ..task() };
-    let with = |namesakes: &[(&str, Option<(i64, i64)>)]| {
-        let mut facts = facts();
-        facts.target.cluster.as_mut().expect("cluster metadata").id = Some("w".to_owned());
-        facts.target.topics.insert("dr.orders".to_owned(), Ok(None));
-        facts.same_name_topics =
-            namesakes.iter().map(|(name, id)| ((*name).to_owned(), *id)).collect();
-        loop_item(&all, &[], &facts)
+fn topic_ids_distinguish_clusters_with_same_id(check: &Check) {
+    let with_target_ids = |ids: &[Option<TopicId>], outcome| {
+        check.item("loop", outcome, |it| {
+            it.task.topics = vec![rule(&[], "dr.{topic}")];
+            it.without_copy();
+            set_cluster_id(&mut it.facts.target, "w");
+            it.facts.same_name_topics = ids.iter().map(|id| ("orders".to_owned(), *id)).collect();
+        })
     };
-    let item = with(&[]);
-    assert_eq!((item.result, item.overridable), (Fail, true));
-    assert_eq!(item.found, "orders to dr.orders to dr.dr.orders, based on cluster IDs");
-    assert_eq!(with(&[("orders", None)]).result, Pass);
-    assert_eq!(with(&[("orders", Some((5, 5)))]).result, Pass);
-    let item = with(&[("orders", Some((1, 1)))]);
-    assert_eq!((item.result, item.overridable), (Fail, false), "the very same topic");
+    with_target_ids(&[], Overridable).finds("based on cluster IDs");
+    with_target_ids(&[None], Pass);
+    with_target_ids(&[Some((5, 5))], Pass);
+    // The very same topic.
+    with_target_ids(&[Some((1, 1))], Fail);
 }
 
-#[test]
-fn loop_is_detected_across_broker_aliases() {
-    let same = KafkaTask { topics: vec![rule(&[], "{topic}")], ..task() };
-    let ids = |source: &str, target: &str| ClusterIds {
-        source: Some(source.to_owned()),
-        target: Some(target.to_owned()),
+fn loop_is_detected_across_broker_aliases(check: &Check) {
+    let back = |it: &mut Setup, source: Option<&str>, target: Option<&str>| {
+        let clusters =
+            ClusterIds { source: source.map(Into::into), target: target.map(Into::into) };
+        let aliased = other_task("back", "10.1.0.1", "10.2.0.1", mirror(&[]));
+        it.task.topics = vec![mirror(&[])];
+        it.other_tasks = vec![OtherTask { clusters, topics: vec!["orders".into()], ..aliased }];
     };
-    let other_task = |clusters| OtherTask {
-        clusters,
-        ..other_task("back", "10.1.0.1", "10.2.0.1", rule(&[], "{topic}"))
-    };
-    let item = loop_item(&same, &[other_task(ids("e", "w"))], &facts());
-    let found = "orders to orders to orders (task back) to orders, based on cluster IDs";
-    assert_eq!((item.result, item.found.as_str(), item.overridable), (Fail, found, true));
-    assert_eq!(loop_item(&same, &[other_task(ids("e", "n"))], &facts()).result, Pass);
-    assert_eq!(loop_item(&same, &[other_task(ClusterIds::default())], &facts()).result, Pass);
+    check.item("loop", Overridable, |it| back(it, Some("e"), Some("w"))).finds("(task back)");
+    check.item("loop", Pass, |it| back(it, Some("e"), Some("n")));
+    check.item("loop", Pass, |it| back(it, None, None));
 
-    // Two distinct clusters share an ID.
-    let mut twins = facts();
-    twins.target.cluster.as_mut().expect("cluster metadata").id = Some("w".to_owned());
-    twins.same_name_topics = vec![("orders".to_owned(), None)];
-    assert_eq!(loop_item(&same, &[other_task(ids("w", "w"))], &twins).result, Pass);
-
-    // A task that writes to the source then does not collide with the target topics.
-    let writer = OtherTask {
-        topics: vec!["orders".to_owned()],
-        brokers: vec!["10.2.0.1:9092".to_owned()],
-        clusters: ClusterIds { source: None, target: Some("w".to_owned()) },
-        ..OtherTask::default()
+    // Two distinct clusters share an ID, so a task that writes to the source does not collide.
+    let twins = |it: &mut Setup| {
+        back(it, Some("w"), Some("w"));
+        set_cluster_id(&mut it.facts.target, "w");
+        it.facts.same_name_topics = vec![("orders".to_owned(), None)];
     };
-    let collides = |facts: &CopyPrecheck| {
-        let other_tasks = std::slice::from_ref(&writer);
-        let input = CopyInput {
-            task: &same,
-            positions_in: None,
-            previous_targets: None,
-            other_tasks,
-            facts,
-        };
-        named(&check_copy(&input), "topic_collision").result
-    };
-    assert_eq!(collides(&twins), Pass);
-    twins.source.cluster.as_mut().expect("cluster metadata").id = Some("e".to_owned());
-    assert_eq!(collides(&twins), Fail);
+    check.item("loop", Pass, twins);
+    check.item("topic_collision", Pass, twins);
+    check.item("topic_collision", Overridable, |it| {
+        twins(it);
+        set_cluster_id(&mut it.facts.source, "e");
+    });
 }
 
-#[test]
-fn shared_target_topic_is_overridable_failure() {
+fn shared_target_topic_is_overridable_failure(check: &Check) {
     let other = OtherTask {
         task: "billing".to_owned(),
         brokers: vec!["east:9092".to_owned()],
         topics: vec!["dr.*".to_owned()],
         ..OtherTask::default()
     };
-    let input = CopyInput {
-        task: &task(),
-        positions_in: None,
-        previous_targets: None,
-        other_tasks: &[other],
-        facts: &facts(),
-    };
-    let item = only(check_copy(&input));
-    let expected = (
-        "topic_collision",
-        Fail,
-        "task billing writes to dr.orders too",
-        "consumers would see records from different sources in one topic",
-        "rename the target topics, or delete the task that is not needed",
-        true,
-    );
-    assert_eq!(fields(&item), expected);
+    check.only("topic_collision", Overridable, |it| it.other_tasks.push(other)).finds("billing");
 }

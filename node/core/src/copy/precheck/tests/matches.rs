@@ -2,107 +2,69 @@
 
 use super::*;
 
-fn with(topics: &[TopicRule], listed: &[SourceTopic]) -> CheckItem {
-    let task = KafkaTask { topics: topics.to_vec(), ..task() };
-    let mut facts = facts();
-    facts.listed = Ok(listed.to_vec());
-    for rule in topics {
+cases![
+    missing_topic_is_overridable_failure,
+    unmatched_pattern_warns_and_empty_selection_fails,
+    regex_pattern_gets_glob_hint,
+    colliding_target_names_fail,
+    invalid_target_names_fail
+];
+
+/// Gives the task one rule, and the source the `existing` topics.
+fn select(rule: TopicRule, existing: &[&str]) -> impl FnOnce(&mut Setup) {
+    move |it| {
+        it.facts.listed = Ok(existing.iter().map(|name| listed(name, 1)).collect());
         for topic in &rule.topics {
             let NamePattern::Exact(name) = topic else { continue };
-            let existing = listed.iter().find(|it| it.name == *name);
-            let ends = existing.map(|it| vec![(0, 0); it.partitions as usize]);
-            let input = ends.map(|ends| topic_facts(name, &ends));
-            facts.source.topics.insert(name.clone(), Ok(input));
+            let facts = existing.contains(&name.as_str()).then(|| topic_facts(name, &[(0, 0)]));
+            it.facts.source.topics.insert(name.clone(), Ok(facts));
         }
+        it.task.topics = vec![rule];
     }
-    named(&items_of(&task, &facts), "topics_match")
 }
 
-#[test]
-fn missing_topic_is_overridable_failure() {
-    let item = with(&[rule(&["orders", "ordres"], "{topic}")], &[listed("orders", 2)]);
-    let expected = (
-        "topics_match",
-        Fail,
-        "ordres does not exist at the source",
-        "a missing topic is skipped until it is created, then copied from the beginning",
-        "correct topics.match, or create the topic",
-        true,
-    );
-    assert_eq!(fields(&item), expected);
-    // A name that the brokers reject as invalid.
-    let item =
-        only(changed(&KafkaTask { topics: rules(&["orders", "or ders"]), ..task() }, |facts| {
-            let fault = Fault::new(FaultKind::SourceState, "topic or ders", "InvalidTopic");
-            facts.source.topics.insert("or ders".to_owned(), Err(fault));
-        }));
-    assert_eq!(item.found, "or ders does not exist at the source");
+fn missing_topic_is_overridable_failure(check: &Check) {
+    let misspelled = select(rule(&["orders", "ordres"], "{topic}"), &["orders"]);
+    check.item("topics_match", Overridable, misspelled).finds("ordres");
+    let invalid = check.only("topics_match", Overridable, |it| {
+        it.task.topics = vec![rule(&["orders", "or ders"], "dr.{topic}")];
+        let fault = Fault::new(FaultKind::SourceState, "topic or ders", "InvalidTopic");
+        it.facts.source.topics.insert("or ders".to_owned(), Err(fault));
+    });
+    invalid.finds("or ders");
 }
 
-fn rules(names: &[&str]) -> Vec<TopicRule> {
-    vec![rule(names, "dr.{topic}")]
+fn unmatched_pattern_warns_and_empty_selection_fails(check: &Check) {
+    let idle = select(rule(&["orders", "clicks_*"], "{topic}"), &["orders"]);
+    check.item("topics_match", Warn, idle).finds("clicks_*");
+    check.item("topics_match", Fail, select(rule(&["*"], "{topic}"), &["__consumer_offsets"]));
 }
 
-#[test]
-fn unmatched_pattern_warns_and_empty_selection_fails() {
-    let item = with(&[rule(&["orders", "clicks_*"], "{topic}")], &[listed("orders", 2)]);
-    assert_eq!((item.result, item.found.as_str()), (Warn, "no topic matches clicks_*"));
-    let item = with(&[rule(&["*"], "{topic}")], &[listed("__consumer_offsets", 50)]);
-    let expected = (
-        "topics_match",
-        Fail,
-        "1 topic visible, none selected by *",
-        "there is nothing to copy",
-        "correct topics.match and topics.exclude; `tidewire connection discover NAME` lists the topics of a connection",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
+fn regex_pattern_gets_glob_hint(check: &Check) {
+    for (patterns, outcome) in [([".*", "orders.*"], Fail), (["orders", "clicks.*"], Warn)] {
+        let item =
+            check.item("topics_match", outcome, select(rule(&patterns, "{topic}"), &["orders"]));
+        assert!(item.0.remedy.text().contains("patterns are globs"));
+    }
 }
 
-#[test]
-fn regex_pattern_gets_glob_hint() {
-    let existing = [listed("orders", 2)];
-    let item = with(&[rule(&[".*", "orders.*"], "{topic}")], &existing);
-    assert_eq!(item.found, "1 topic visible, none selected by .*, orders.*");
-    let hint = "patterns are globs: write *, not .*";
-    assert!(item.remedy.contains(hint), "{item:?}");
-    let item = with(&[rule(&["orders", "clicks.*"], "{topic}")], &existing);
-    assert!(item.result == Warn && item.remedy.contains(hint), "{item:?}");
-}
-
-#[test]
-fn colliding_target_names_fail() {
-    let two = [listed("a", 1), listed("b", 1)];
-    let item = with(&[rule(&[], "all")], &two);
-    assert_eq!((item.result, item.overridable), (Fail, false));
-    assert_eq!(item.found, "would copy a and b to all");
+fn colliding_target_names_fail(check: &Check) {
+    let with = |rename, existing: &[&str], outcome| {
+        check.item("topics_match", outcome, select(rule(&[], rename), existing))
+    };
+    with("all", &["a", "b"], Fail).finds("a and b to all");
     // Kafka refuses the second of these.
-    let item = with(&[rule(&[], "{topic}")], &[listed("a.b", 1), listed("a_b", 1), listed("c", 1)]);
-    assert_eq!(item.found, "would copy a.b and a_b to a.b and a_b");
-    assert_eq!(with(&[rule(&[], "{topic}")], &two).result, Pass);
+    with("{topic}", &["a.b", "a_b", "c"], Fail).finds("to a.b and a_b");
+    with("{topic}", &["a", "b"], Pass);
 }
 
-#[test]
-fn invalid_target_names_fail() {
-    let named = |rename: &str| with(&[rule(&["orders"], rename)], &[listed("orders", 1)]);
-    for (rename, expected) in [
-        (
-            "my {topic}",
-            "would copy orders to my orders (not limited to letters, digits, `.`, `_` and `-`)",
-        ),
-        ("..", "would copy orders to .. (not a valid Kafka topic name)"),
-        (
-            "__consumer_offsets",
-            "would copy orders to __consumer_offsets (an internal topic of Kafka or Tidewire)",
-        ),
-        (
-            "__tidewire_positions",
-            "would copy orders to __tidewire_positions (an internal topic of Kafka or Tidewire)",
-        ),
-    ] {
-        let item = named(rename);
-        assert_eq!((item.result, item.overridable, item.found.as_str()), (Fail, false, expected));
+fn invalid_target_names_fail(check: &Check) {
+    let renamed = |name: &str, outcome| {
+        check.item("topics_match", outcome, select(rule(&["orders"], name), &["orders"]))
+    };
+    for name in ["my {topic}", "..", "__consumer_offsets", "__tidewire_positions"] {
+        renamed(name, Fail).finds(&name.replace("{topic}", "orders"));
     }
-    assert!(named(&"x".repeat(250)).found.ends_with("(longer than 249 characters)"));
-    assert_eq!(named(&"x".repeat(249)).result, Pass);
+    renamed(&"x".repeat(250), Fail).finds("249");
+    renamed(&"x".repeat(249), Pass);
 }

@@ -1,101 +1,72 @@
 //! Tests for the ACL and consumer group synchronization prechecks.
 
-use tidewire_shared::spec::KafkaSecurity;
-
 use super::*;
 use crate::copy::Acl;
 use crate::copy::facts::{AclFacts, GroupSyncFacts};
 
-fn rule(topic: &str, operation: Operation) -> Acl {
-    Acl {
+cases![
+    acls_must_be_readable,
+    warns_if_first_acl_would_lock_task_out,
+    warns_about_inaccessible_groups
+];
+
+type Acls = Result<Vec<Acl>, Fault>;
+
+fn readable(topic: &str) -> Acls {
+    Ok(vec![Acl {
         name: topic.to_owned(),
         prefixed: false,
         principal: "User:ann".to_owned(),
         host: "*".to_owned(),
-        operation,
+        operation: Operation::Read,
         allows: true,
-    }
+    }])
 }
 
-fn with_acls(input: AclFacts) -> Vec<CheckItem> {
-    changed(&KafkaTask { sync_acls: true, ..task() }, |facts| facts.acls = Some(input))
+fn sync_acls(setup: &mut Setup, source: Acls, target: Acls) {
+    setup.task.sync_acls = true;
+    setup.facts.acls = Some(AclFacts { source, target });
 }
 
-#[test]
-fn acls_must_be_readable() {
-    let rules = |topic| Ok(vec![rule(topic, Operation::Read)]);
-    let item = only(with_acls(AclFacts { source: Ok(Vec::new()), target: rules("dr.orders") }));
-    let expected = (
-        "topic_acls",
-        Warn,
-        "the source returned no ACLs: none exist, or the principal may not describe them",
-        "no ACLs will be copied to the target",
-        "remove syncAcls, or run: kafka-acls.sh --bootstrap-server west:9092 --add \
-         --allow-principal User:ANONYMOUS --operation Describe --cluster",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
+fn acls_must_be_readable(check: &Check) {
+    let item =
+        check.only("topic_acls", Warn, |it| sync_acls(it, Ok(Vec::new()), readable("dr.orders")));
+    item.runs("Describe --cluster").fixed_by("syncAcls", "false");
     let away = Err(denied(FaultKind::TargetUnreachable, "brokers east:9092"));
-    only(with_acls(AclFacts { source: rules("orders"), target: away }));
+    check.only("topic_acls", Warn, |it| sync_acls(it, readable("orders"), away));
 
-    let found = |target| {
-        let all = with_acls(AclFacts { source: rules("orders"), target });
-        let item = named(&all, "topic_acls");
-        assert_eq!(item.result, Pass);
-        item.found
-    };
-    assert_eq!(found(rules("dr.orders")), "target topic ACLs match the source");
-    assert_eq!(found(Ok(Vec::new())), "2 ACLs will be created on the target", "one for the task");
+    let passes =
+        |target| check.item("topic_acls", Pass, |it| sync_acls(it, readable("orders"), target));
+    passes(readable("dr.orders")).finds("match");
+    // The second is for the task.
+    passes(Ok(Vec::new())).finds("2 ACLs");
 }
 
 /// Adding a topic's first ACL can revoke default access to it.
-#[test]
-fn warns_if_first_acl_would_lock_task_out() {
-    let mut task = KafkaTask { sync_acls: true, ..task() };
-    task.target.security = KafkaSecurity {
-        protocol: SecurityProtocol::Ssl,
-        cert: Some(SecretRef::Value("a certificate".to_owned())),
-        ..KafkaSecurity::default()
-    };
-    let source = Ok(vec![rule("orders", Operation::Read)]);
-    let input = AclFacts { source, target: Ok(Vec::new()) };
-    let item = only(changed(&task, |facts| facts.acls = Some(input)));
-    assert_eq!((item.name.as_str(), item.result), ("topic_acls", Warn));
-    assert_eq!(item.found, "no ACLs exist yet for dr.orders");
-    assert!(item.remedy.contains("User:NAME --operation Write --topic dr.orders"), "{item:?}");
+fn warns_if_first_acl_would_lock_task_out(check: &Check) {
+    let item = check.only("topic_acls", Warn, |it| {
+        sync_acls(it, readable("orders"), Ok(Vec::new()));
+        it.task.target.security.protocol = SecurityProtocol::Ssl;
+        it.task.target.security.cert = Some(SecretRef::Value("a certificate".to_owned()));
+    });
+    item.runs("User:NAME --operation Write --topic dr.orders");
 }
 
-#[test]
-fn warns_about_inaccessible_groups() {
-    let sync_groups = SyncGroups {
-        groups: vec![NamePattern::Exact("billing".to_owned()), NamePattern::Glob("app-*".into())],
-        exclude: Vec::new(),
+fn warns_about_inaccessible_groups(check: &Check) {
+    let owned = |names: &[&str]| Vec::from_iter(names.iter().map(ToString::to_string));
+    let groups = |listed: Result<&[&str], Fault>, hidden: &[&str]| {
+        let facts = GroupSyncFacts { listed: listed.map(owned), hidden: owned(hidden) };
+        |it: &mut Setup| {
+            let groups =
+                vec![NamePattern::Exact("billing".into()), NamePattern::Glob("app-*".into())];
+            it.task.sync_groups = SyncGroups { groups, exclude: Vec::new() };
+            it.facts.groups = Some(facts);
+        }
     };
-    let task = KafkaTask { sync_groups, ..task() };
-    let with = |listed: Result<&[&str], Fault>, hidden: &[&str]| {
-        let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
-        let input = GroupSyncFacts { listed: listed.map(owned), hidden: owned(hidden) };
-        changed(&task, |facts| facts.groups = Some(input))
-    };
-    let item = only(with(Ok(&["app-a", "other"]), &[]));
-    let expected = (
-        "consumer_groups",
-        Warn,
-        "no visible consumer group matches billing",
-        "consumers that move to the target would not resume from their committed offsets",
-        "correct syncGroups.match, or grant access to the groups: kafka-acls.sh \
-         --bootstrap-server west:9092 --add --allow-principal User:ANONYMOUS --operation \
-         Describe --group billing",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-    let item = only(with(Ok(&["billing"]), &[]));
-    assert_eq!(item.remedy, "correct syncGroups.match");
-    let item = only(with(Ok(&["billing", "app-a"]), &["billing"]));
-    assert_eq!(item.found, "cannot read the committed offsets of billing on the target");
-    assert!(item.remedy.ends_with("--operation Describe --operation Read --group billing"));
-    only(with(Err(denied(FaultKind::SourceUnreachable, "brokers west:9092")), &[]));
-
-    let all = with(Ok(&["billing", "app-a", "other"]), &[]);
-    assert_eq!(named(&all, "consumer_groups").found, "2 consumer groups can be synchronized");
+    let warns = |change| check.only("consumer_groups", Warn, change);
+    warns(groups(Ok(&["app-a", "other"]), &[])).runs("west:9092").runs("Describe --group billing");
+    assert_eq!(warns(groups(Ok(&["billing"]), &[])).finds("app-*").commands(), [""; 0]);
+    warns(groups(Ok(&["billing", "app-a"]), &["billing"])).runs("Read --group billing");
+    warns(groups(Err(denied(FaultKind::SourceUnreachable, "brokers west:9092")), &[]));
+    check.item("consumer_groups", Pass, groups(Ok(&["billing", "app-a", "other"]), &[])).finds("2");
 }

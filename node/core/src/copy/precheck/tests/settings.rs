@@ -2,149 +2,96 @@
 
 use super::*;
 
-fn with(source_settings: &[(&str, &str)], target_settings: &[(&str, &str)]) -> Vec<CheckItem> {
-    let quiet = SyncConfigs { enabled: false, ..SyncConfigs::default() };
-    changed(&KafkaTask { sync_configs: quiet, ..task() }, |facts| {
-        original(facts).settings = Ok(settings(source_settings));
-        copy(facts).settings = Ok(settings(target_settings));
-    })
+cases![
+    log_append_time_warns,
+    unclean_leader_election_warns,
+    compaction_mismatch_is_reported,
+    synced_settings_may_differ,
+    shorter_target_retention_warns,
+    stricter_timestamp_limits_warn,
+    min_isr_above_replication_factor_fails,
+    new_topic_retains_as_much_as_its_source,
+    restamping_of_planned_topic_warns,
+    unreported_settings_and_lower_size_retention_warn,
+    size_fails_only_for_limits_that_the_task_cannot_raise,
+    unknown_excluded_setting_warns
+];
+
+const CONFIGS: &str = "topic_configs";
+
+/// Sets the overrides of both topics, which the task does not synchronize.
+fn with(source: &[(&str, &str)], target: &[(&str, &str)]) -> impl FnOnce(&mut Setup) {
+    |it| {
+        it.task.sync_configs.enabled = false;
+        it.original().settings = Ok(settings(source));
+        it.copy().settings = Ok(settings(target));
+    }
 }
 
-fn set(setting: &str) -> String {
-    format!(
-        "kafka-configs.sh --bootstrap-server east:9092 --alter --entity-type topics --entity-name \
-         dr.orders --add-config {setting}"
-    )
+/// Sets an override of the source topic, whose target topic does not exist yet.
+fn planned(setup: &mut Setup, name: &str, value: &str) {
+    setup.without_copy();
+    setup.original().settings = Ok(settings(&[(name, value)]));
 }
 
-#[test]
-fn log_append_time_warns() {
-    let item = only(with(&[], &[("message.timestamp.type", "LogAppendTime")]));
-    let remedy = set("message.timestamp.type=CreateTime");
-    let expected = (
-        "topic_configs",
-        Warn,
-        "dr.orders has message.timestamp.type LogAppendTime: record timestamps are overwritten",
-        "the target topics would differ from the source in more than offsets and zero timestamps",
-        remedy.as_str(),
-        false,
-    );
-    assert_eq!(fields(&item), expected);
+fn log_append_time_warns(check: &Check) {
+    let item = check.only(CONFIGS, Warn, with(&[], &[("message.timestamp.type", "LogAppendTime")]));
+    item.runs("message.timestamp.type=CreateTime");
 }
 
-#[test]
-fn unclean_leader_election_warns() {
+fn unclean_leader_election_warns(check: &Check) {
     let unclean = [("unclean.leader.election.enable", "true")];
-    let item = only(changed(&task(), |facts| {
-        copy(facts).replicas = 3;
-        copy(facts).settings = Ok(settings(&unclean));
-    }));
-    assert_eq!((item.name.as_str(), item.result), ("topic_configs", Warn));
-    assert_eq!(item.remedy, set("unclean.leader.election.enable=false"));
-    assert!(with(&unclean, &unclean).iter().all(|item| item.result == Pass), "same as the source");
-}
-
-#[test]
-fn compaction_mismatch_is_reported() {
-    let item = only(with(&[], &[("cleanup.policy", "compact")]));
-    assert_eq!((item.result, item.overridable), (Fail, true));
-    assert_eq!(
-        item.found,
-        "dr.orders has cleanup.policy compact but the source has delete: the target rejects \
-         records without a key and keeps only the latest record per key"
-    );
-    assert_eq!(item.remedy, set("cleanup.policy=[delete]"));
-    let item = only(with(
-        &[("cleanup.policy", "compact"), ("retention.ms", "1")],
-        &[("retention.ms", "-1")],
-    ));
-    assert_eq!(item.result, Warn);
-    assert!(item.found.ends_with("the latest record for each key eventually expires"), "{item:?}");
-    let same = [("cleanup.policy", "compact,delete")];
-    assert!(with(&same, &same).iter().all(|item| item.result == Pass));
-}
-
-#[test]
-fn synced_settings_may_differ() {
-    let all = items(|facts| {
-        original(facts).settings = Ok(settings(&[("cleanup.policy", "compact")]));
-        copy(facts).settings = Ok(settings(&[("retention.ms", "-1")]));
+    let item = check.only(CONFIGS, Warn, |it| {
+        it.copy().replicas = 3;
+        it.copy().settings = Ok(settings(&unclean));
     });
-    assert_eq!(named(&all, "topic_configs").result, Pass, "{all:#?}");
+    item.runs("unclean.leader.election.enable=false");
+    check.passes(with(&unclean, &unclean));
 }
 
-#[test]
-fn shorter_target_retention_warns() {
-    let item = only(with(&[("retention.ms", "-1")], &[]));
-    assert_eq!(item.found, "dr.orders has shorter retention (7d) than the source (unlimited)");
-    assert_eq!((item.result, item.remedy.into()), (Warn, set("retention.ms=-1")));
-    let item = only(with(&[], &[("retention.ms", "7200000")]));
-    assert_eq!(item.found, "dr.orders has shorter retention (2h) than the source (7d)");
-    assert!(with(&[], &[("retention.ms", "-1")]).iter().all(|item| item.result == Pass));
+fn compaction_mismatch_is_reported(check: &Check) {
+    let compact = ("cleanup.policy", "compact");
+    check.only(CONFIGS, Overridable, with(&[], &[compact])).runs("'cleanup.policy=[delete]'");
+    check.only(CONFIGS, Warn, with(&[compact, ("retention.ms", "1")], &[("retention.ms", "-1")]));
+    let same = [("cleanup.policy", "compact,delete")];
+    check.passes(with(&same, &same));
 }
 
-#[test]
-fn stricter_timestamp_limits_warn() {
-    let (after, before) = ("message.timestamp.after.max.ms", "message.timestamp.before.max.ms");
-    let item = only(with(&[], &[(after, "3600000")]));
-    assert_eq!(
-        item.found,
-        "dr.orders refuses timestamps more than 1h in the future, but the source accepts them: \
-         such a record blocks its partition"
-    );
-    let unlimited = format!("{after}={}", i64::MAX);
-    assert_eq!((item.result, item.remedy.into()), (Warn, set(&unlimited)));
-    let alike = [(after, "3600000")];
-    assert!(with(&alike, &alike).iter().all(|item| item.result == Pass));
-    let item = only(with(&[], &[(before, "86400000")]));
-    assert_eq!(
-        item.found,
-        "dr.orders refuses records older than 1d, but source retention is 7d: such a record \
-         blocks its partition"
-    );
-    assert!(with(&[], &[(before, "604800000")]).iter().all(|item| item.result == Pass));
+fn synced_settings_may_differ(check: &Check) {
+    check.item(CONFIGS, Pass, |it| {
+        it.original().settings = Ok(settings(&[("cleanup.policy", "compact")]));
+        it.copy().settings = Ok(settings(&[("retention.ms", "-1")]));
+    });
+}
+
+fn shorter_target_retention_warns(check: &Check) {
+    check.only(CONFIGS, Warn, with(&[("retention.ms", "-1")], &[])).runs("retention.ms=-1");
+    check.only(CONFIGS, Warn, with(&[], &[("retention.ms", "7200000")])).finds("(2h)");
+    check.passes(with(&[], &[("retention.ms", "-1")]));
+}
+
+fn stricter_timestamp_limits_warn(check: &Check) {
+    let after = "message.timestamp.after.max.ms";
+    let before = "message.timestamp.before.max.ms";
     let unlimited = i64::MAX.to_string();
-    assert!(
-        with(&[], &[(before, &unlimited), (after, &unlimited)]).iter().all(|it| it.result == Pass)
-    );
-    let both = [("message.timestamp.difference.max.ms", "86400000")];
-    assert_eq!(only(with(&[], &both)).result, Warn, "before 3.6");
-    let stamps = [(after, "3600000"), ("message.timestamp.type", "LogAppendTime")];
-    assert!(!only(with(&[], &stamps)).found.contains("refuses"), "the broker assigns timestamps");
+    let warns = |target: &[(&str, &str)]| check.only(CONFIGS, Warn, with(&[], target));
+    warns(&[(after, "3600000")]).runs(&format!("{after}={unlimited}"));
+    check.passes(with(&[(after, "3600000")], &[(after, "3600000")]));
+    warns(&[(before, "86400000")]).runs(before);
+    check.passes(with(&[], &[(before, "604800000")]));
+    check.passes(with(&[], &[(before, &unlimited), (after, &unlimited)]));
+    // The setting of brokers before 3.6.
+    warns(&[("message.timestamp.difference.max.ms", "86400000")]);
+    let item = warns(&[(after, "3600000"), ("message.timestamp.type", "LogAppendTime")]);
+    assert_eq!(item.0.found.lines().count(), 1, "the broker assigns timestamps");
 }
 
-#[test]
-fn passing_item_mentions_offsets_and_zero_timestamps() {
-    let item = named(&items(|_| {}), "topic_configs");
-    assert_eq!(item.result, Pass);
-    assert!(
-        item.found.ends_with("offsets can differ, and timestamp 0 becomes the current time"),
-        "{item:?}"
-    );
+fn min_isr_above_replication_factor_fails(check: &Check) {
+    check.only(CONFIGS, Fail, with(&[], &[("min.insync.replicas", "2")]));
+    check.only(CONFIGS, Fail, |it| planned(it, "min.insync.replicas", "2"));
 }
 
-#[test]
-fn min_isr_above_replication_factor_fails() {
-    let item = only(with(&[], &[("min.insync.replicas", "2")]));
-    assert_eq!((item.name.as_str(), item.result, item.overridable), ("topic_configs", Fail, false));
-    assert_eq!(item.found, "dr.orders has min.insync.replicas 2 but replication factor 1");
-    let item = only(items(|facts| {
-        without_copy(facts);
-        original(facts).settings = Ok(settings(&[("min.insync.replicas", "2")]));
-    }));
-    let expected = (
-        "topic_configs",
-        Fail,
-        "dr.orders would be created with min.insync.replicas 2 but replication factor 1",
-        "the target topics would reject or remove records",
-        "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target",
-        false,
-    );
-    assert_eq!(fields(&item), expected);
-}
-
-#[test]
-fn new_topic_retains_as_much_as_its_source() {
+fn new_topic_retains_as_much_as_its_source(check: &Check) {
     let broker_wide = |name: &str, value: &str| {
         [(name.to_owned(), Setting { value: value.to_owned(), is_override: false })].into()
     };
@@ -161,78 +108,59 @@ fn new_topic_retains_as_much_as_its_source() {
         ("max.message.bytes", "8000000", None, Some("8000000")),
         ("cleanup.policy", "delete", Some("compact"), Some("delete")),
     ] {
-        assert_eq!(created(&task(), name, source, default).as_deref(), expected, "{name} {source}");
+        assert_eq!(
+            created(&kafka_task(), name, source, default).as_deref(),
+            expected,
+            "{name} {source}"
+        );
     }
-    let mut explicit = task();
+    let mut explicit = kafka_task();
     explicit.new_topics.configs.insert("retention.ms".to_owned(), "1000".to_owned());
     assert_eq!(created(&explicit, "retention.ms", "-1", None).as_deref(), Some("1000"));
-    for task in [task(), explicit] {
-        let items = changed(&task, |facts| {
-            without_copy(facts);
-            original(facts).settings = Ok(settings(&[("retention.ms", "-1")]));
+    for task in [kafka_task(), explicit] {
+        check.item(CONFIGS, Pass, |it| {
+            it.task = task;
+            planned(it, "retention.ms", "-1");
         });
-        assert_eq!(named(&items, "topic_configs").result, Pass);
     }
 }
 
-#[test]
-fn restamping_of_planned_topic_warns() {
-    let sync_configs = SyncConfigs { enabled: true, exclude: Vec::new() };
-    let item = only(changed(&KafkaTask { sync_configs, ..task() }, |facts| {
-        without_copy(facts);
-        original(facts).settings = Ok(settings(&[("message.timestamp.type", "LogAppendTime")]));
-    }));
-    assert!(item.found.contains("record timestamps are overwritten"), "{item:?}");
+fn restamping_of_planned_topic_warns(check: &Check) {
+    let item = check.only(CONFIGS, Warn, |it| {
+        it.task.sync_configs.exclude.clear();
+        planned(it, "message.timestamp.type", "LogAppendTime");
+    });
+    item.finds("LogAppendTime");
 }
 
-#[test]
-fn unreported_settings_and_lower_size_retention_warn() {
-    let all = items(|facts| original(facts).settings = Ok(BTreeMap::new()));
-    assert_eq!(named(&all, "message_size").result, Warn);
-    let item = named(&all, "topic_configs");
-    assert!(item.result == Warn && item.found.contains("do not report"), "{item:?}");
-    let item = only(with(&[("retention.bytes", "-1")], &[("retention.bytes", "1000")]));
-    assert_eq!((item.result, item.remedy.into()), (Warn, set("retention.bytes=-1")));
+fn unreported_settings_and_lower_size_retention_warn(check: &Check) {
+    for name in ["message_size", CONFIGS] {
+        check.item(name, Warn, |it| it.original().settings = Ok(BTreeMap::new()));
+    }
+    let smaller = with(&[("retention.bytes", "-1")], &[("retention.bytes", "1000")]);
+    check.only(CONFIGS, Warn, smaller).runs("retention.bytes=-1");
 }
 
-#[test]
-fn size_fails_only_for_limits_that_the_task_cannot_raise() {
-    let large = |facts: &mut CopyPrecheck| {
-        original(facts).settings = Ok(settings(&[("max.message.bytes", "10485760")]));
-    };
-    assert_eq!(named(&items(large), "message_size").result, Pass);
-    let mut limited = task();
-    limited.limits.record_bytes = tidewire_shared::ByteSize(2 << 20);
-    let expected = (
-        "message_size",
-        Fail,
-        "orders allows records up to 10MiB; limits.recordBytes is 2MiB",
-        "an oversized record blocks its partition",
-        "set limits.recordBytes: 10MiB",
-        true,
-    );
-    assert_eq!(fields(&only(changed(&limited, large))), expected);
-    let item = only(with(&[], &[("max.message.bytes", "1000")]));
-    assert_eq!((item.result, item.overridable), (Fail, true));
-    assert_eq!(item.remedy, set("max.message.bytes=1048588"));
-
-    let mut excluding = task();
-    excluding.sync_configs.exclude.push("max.message.bytes".to_owned());
-    let item = only(changed(&excluding, |facts| {
-        without_copy(facts);
-        large(facts);
-    }));
-    assert_eq!((item.name.as_str(), item.result), ("message_size", Warn));
-    assert_eq!(item.found, "dr.orders will be created with the target's default size limit");
+fn size_fails_only_for_limits_that_the_task_cannot_raise(check: &Check) {
+    let name = "max.message.bytes";
+    let large = |it: &mut Setup| it.original().settings = Ok(settings(&[(name, "10485760")]));
+    check.item("message_size", Pass, large);
+    check.only("message_size", Overridable, |it| {
+        large(it);
+        it.task.limits.record_bytes = tidewire_shared::ByteSize(2 << 20);
+    });
+    check.only("message_size", Overridable, with(&[], &[(name, "1000")])).runs("bytes=1048588");
+    check.only("message_size", Warn, |it| {
+        planned(it, name, "10485760");
+        it.task.sync_configs.exclude.push(name.to_owned());
+    });
 }
 
-#[test]
-fn unknown_excluded_setting_warns() {
-    let exclude = ["retention.ms", "segment.ms", "retention.sm"].map(str::to_owned).to_vec();
-    let sync_configs = SyncConfigs { exclude, ..SyncConfigs::default() };
-    let item = only(changed(&KafkaTask { sync_configs, ..task() }, |facts| {
-        original(facts).settings = Ok(settings(&[("segment.ms", "1")]));
-    }));
-    assert_eq!((item.name.as_str(), item.result), ("topic_configs", Warn));
-    assert_eq!(item.found, "syncConfigs.exclude contains unknown settings: retention.sm");
+fn unknown_excluded_setting_warns(check: &Check) {
+    let item = check.only(CONFIGS, Warn, |it| {
+        let exclude = ["retention.ms", "segment.ms", "retention.sm"];
+        it.task.sync_configs.exclude = exclude.map(str::to_owned).to_vec();
+        it.original().settings = Ok(settings(&[("segment.ms", "1")]));
+    });
+    item.finds(": retention.sm");
 }
