@@ -19,9 +19,6 @@ pub fn repository_path(path: &str) -> PathBuf {
 }
 
 /// Returns the first shell block after a heading of a page in `docs/guides`.
-///
-/// # Errors
-/// Fails if there is no such block.
 pub fn guide_block(page: &str, heading: &str) -> Result<String> {
     let text = fs::read_to_string(repository_path("docs/guides").join(page))?;
     text.split_once(&format!("# {heading}\n"))
@@ -31,18 +28,12 @@ pub fn guide_block(page: &str, heading: &str) -> Result<String> {
 }
 
 /// Puts the binary under test on every host's `PATH`.
-///
-/// # Errors
-/// Fails if the binary is missing.
 pub fn install_binary(network: &Network) -> Result<()> {
     let binary = cluster::binary()?.canonicalize()?;
     network.hosts().iter().try_for_each(|host| host.mount(&binary, "/usr/local/bin/tidewire", true))
 }
 
 /// Serves the shared broker on every host, at port 9092 and at the loopback port that it advertises.
-///
-/// # Errors
-/// Fails if a port is in use.
 pub fn forward_kafka(network: &Network) -> Result<()> {
     let port = kafka().broker_ports()[0];
     for host in network.hosts() {
@@ -66,18 +57,12 @@ pub struct Cli<'a>(pub &'a dyn Fn() -> Command);
 
 impl Cli<'_> {
     /// Runs the CLI with space-separated arguments and returns its standard output.
-    ///
-    /// # Errors
-    /// Fails if the command does.
     pub fn run(&self, arguments: &str) -> Result<String> {
         process::run(self.0().args(arguments.split(' ')))
             .with_context(|| format!("tidewire {arguments}"))
     }
 
     /// Repeats a command until its JSON output satisfies `condition`, and returns that output.
-    ///
-    /// # Errors
-    /// Fails with the last output after [`wait::TIMEOUT`].
     pub fn wait_for(&self, arguments: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         wait::until(&format!("`{arguments}` has the expected output"), || {
             let output = serde_json::from_str(&self.run(&format!("{arguments} -o json"))?)?;
@@ -88,9 +73,6 @@ impl Cli<'_> {
 
     /// Waits for three healthy voters that require TLS and for `nodes` ready nodes, and returns the
     /// cluster's status.
-    ///
-    /// # Errors
-    /// As [`Cli::wait_for`].
     pub fn wait_for_secure_cluster(&self, nodes: usize) -> Result<Value> {
         let is_secure_voter = |it: &&Value| {
             it["healthy"] == true && it["role"] != "learner" && it["tlsMode"] == "require"
@@ -102,9 +84,6 @@ impl Cli<'_> {
     }
 
     /// Waits until the task `orders` has delivered a record that contains `text`.
-    ///
-    /// # Errors
-    /// Fails after [`wait::TIMEOUT`].
     pub fn wait_for_record(&self, text: &str) -> Result<()> {
         wait::until(&format!("a record contains {text:?}"), || {
             let records = self.run("task tail orders")?;

@@ -22,9 +22,6 @@ pub struct Application {
 impl Application {
     /// Starts the application `group`. With the protocol `classic` or `streams`, it writes `WORD COUNT` to
     /// `output` for each record of `input`. With `share`, it only reads.
-    ///
-    /// # Errors
-    /// Fails if Java does not start.
     pub fn start(
         kafka: &Kafka,
         group: &str,
@@ -48,10 +45,7 @@ impl Application {
         Ok(Self { _guard: Guard::kill(lines.pid())?, lines, directory })
     }
 
-    /// Commits, leaves the group and exits.
-    ///
-    /// # Errors
-    /// Fails if the application has failed.
+    /// Commits, leaves the group and exits. Fails if the application has failed.
     pub fn stop(mut self) -> Result<()> {
         let stopped = self.lines.request::<serde_json::Value>("stop");
         stopped.map(drop).with_context(|| process::tail(&self.directory.path().join(LOG), 3_000))

@@ -30,9 +30,6 @@ pub struct Identity {
 
 impl Authority {
     /// Creates an authority with a new key. Authorities with the same name are unrelated.
-    ///
-    /// # Errors
-    /// Fails if key generation fails.
     pub fn new(name: &str) -> Result<Self> {
         let mut params = CertificateParams::new([])?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -47,17 +44,11 @@ impl Authority {
     }
 
     /// Issues a server certificate for the given host names and IP addresses.
-    ///
-    /// # Errors
-    /// Fails if a name is invalid.
     pub fn server(&self, names: &[&str]) -> Result<Identity> {
         self.sign(server(names)?)
     }
 
     /// Like [`Authority::server`], but the certificate has expired.
-    ///
-    /// # Errors
-    /// Same as [`Authority::server`].
     pub fn expired_server(&self, names: &[&str]) -> Result<Identity> {
         let mut params = server(names)?;
         params.not_before = date_time_ymd(2020, 1, 1);
@@ -66,9 +57,6 @@ impl Authority {
     }
 
     /// Issues a client certificate with the given common name.
-    ///
-    /// # Errors
-    /// Fails if key generation fails.
     pub fn client(&self, name: &str) -> Result<Identity> {
         let mut params = CertificateParams::new([])?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -78,9 +66,6 @@ impl Authority {
 
     /// Reissues a certificate as X.509 version 1, without extensions. `openssl x509 -req` produces
     /// these before OpenSSL 3.2.
-    ///
-    /// # Errors
-    /// Fails if the certificate is invalid.
     pub fn reissue_as_v1(&self, identity: Identity) -> Result<Identity> {
         let mut cert =
             Certificate::from_der(pem::parse(&identity.cert)?.contents()).map_err(Error::msg)?;
@@ -106,9 +91,6 @@ fn server(names: &[&str]) -> Result<CertificateParams> {
 
 /// Writes a Java store of type `kind`, `JKS` or `PKCS12`, with the JDK's keytool. It has the key of `identity`
 /// under `password`, or else the certificate of `authority`. The password of a JKS store is another one.
-///
-/// # Errors
-/// Fails if keytool or OpenSSL does.
 pub fn write_store(
     path: &Path,
     kind: &str,

@@ -174,9 +174,6 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Returns the binary under test: `TIDEWIRE_BIN` if set, otherwise the newer of the debug and
 /// release builds.
-///
-/// # Errors
-/// Fails if no binary exists.
 pub fn binary() -> Result<PathBuf> {
     if let Some(binary) = env::var_os("TIDEWIRE_BIN") {
         return Ok(PathBuf::from(binary));
@@ -205,9 +202,6 @@ pub fn isolated_command(binary: &Path) -> Command {
 
 impl Cluster {
     /// Starts coordinators and nodes and waits until all are up.
-    ///
-    /// # Errors
-    /// Fails if the binary is missing or the cluster does not start.
     pub fn start(options: ClusterOptions) -> Result<Self> {
         let binary = options.binary.map_or_else(binary, Ok)?;
         let folder = Scratch::new("tidewire-cluster-")?;
@@ -289,9 +283,6 @@ impl Cluster {
     }
 
     /// Counts the occurrences of `text` in all node logs.
-    ///
-    /// # Errors
-    /// Fails if a log cannot be read.
     pub fn logged(&self, text: &str) -> Result<usize> {
         let logs = self.nodes.iter().flat_map(|node| {
             [format!("data/{}.log", node.name), format!("{}.restarted.log", node.name)]
@@ -318,18 +309,12 @@ impl Cluster {
         command
     }
 
-    /// Runs `tidewire ARGS` against this cluster.
-    ///
-    /// # Errors
-    /// Fails if the binary cannot be started. A nonzero exit code is returned in the output.
+    /// Runs `tidewire ARGS` against this cluster. A nonzero exit code is returned in the output.
     pub fn cli(&self, arguments: &[&str]) -> Result<CliOutput> {
         self.cli_with(&self.binary, arguments)
     }
 
     /// Like [`Cluster::cli`], but runs another binary than the one that started the cluster.
-    ///
-    /// # Errors
-    /// As [`Cluster::cli`].
     pub fn cli_with(&self, binary: &Path, arguments: &[&str]) -> Result<CliOutput> {
         let output =
             self.command_with(binary).args(arguments).output().context("start tidewire")?;
@@ -340,10 +325,8 @@ impl Cluster {
         })
     }
 
-    /// Runs `tidewire ARGS` and returns its standard output.
-    ///
-    /// # Errors
-    /// Fails with the command's standard error if the exit code is nonzero.
+    /// Runs `tidewire ARGS` and returns its standard output. Fails with its standard error if the
+    /// exit code is nonzero.
     pub fn cli_ok(&self, arguments: &[&str]) -> Result<String> {
         let output = self.cli(arguments)?;
         let called = arguments.join(" ");
@@ -352,18 +335,12 @@ impl Cluster {
     }
 
     /// Runs `tidewire ARGS -o json` and parses the output.
-    ///
-    /// # Errors
-    /// Fails if the command fails or its output is not JSON.
     pub fn json(&self, arguments: &[&str]) -> Result<Value> {
         let text = self.cli_ok(&[arguments, &["-o", "json"]].concat())?;
         serde_json::from_str(&text).with_context(|| format!("not JSON: {text}"))
     }
 
     /// Writes a document to a new file in the cluster's folder, and returns its path.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub fn document(&self, document: impl Display) -> Result<String> {
         let (_, file) = NamedTempFile::with_suffix_in(".yaml", self.folder())?.keep()?;
         fs::write(&file, document.to_string())?;
@@ -371,9 +348,6 @@ impl Cluster {
     }
 
     /// Applies a task document, starts the task, and waits until it is running.
-    ///
-    /// # Errors
-    /// Fails if the command or the precheck fails.
     pub fn apply_and_start(&self, document: impl Display) -> Result<()> {
         let file = self.document(document)?;
         self.cli_ok(&["task", "apply", "-f", &file, "--start", "--wait", "--timeout", "2m"])?;
@@ -381,26 +355,17 @@ impl Cluster {
     }
 
     /// Waits until a task reaches a phase or is `caught-up`.
-    ///
-    /// # Errors
-    /// Fails if `limit` elapses first.
     pub fn wait(&self, task: &str, awaited: &str, limit: Duration) -> Result<()> {
         let timeout = format!("{}s", limit.as_secs());
         self.cli_ok(&["task", "wait", task, "--for", awaited, "--timeout", &timeout]).map(drop)
     }
 
     /// The task as `task get -o json` shows it.
-    ///
-    /// # Errors
-    /// As [`Cluster::json`].
     pub fn task(&self, name: &str) -> Result<Value> {
         self.json(&["task", "get", name])
     }
 
-    /// Returns the node that runs a task's first shard.
-    ///
-    /// # Errors
-    /// Fails if the shard is unassigned.
+    /// Returns the node that runs a task's first shard. Fails if the shard is unassigned.
     pub fn owner(&self, task: &str) -> Result<Member> {
         let shown = self.task(task)?;
         let name = shown
@@ -412,9 +377,6 @@ impl Cluster {
     }
 
     /// Returns the current leader.
-    ///
-    /// # Errors
-    /// Fails if there is no leader.
     pub fn leader(&self) -> Result<Member> {
         let status = self.json(&["cluster", "status"])?;
         let name = status.pointer("/leader").and_then(Value::as_str).unwrap_or_default();
@@ -422,9 +384,6 @@ impl Cluster {
     }
 
     /// Finds a member by name.
-    ///
-    /// # Errors
-    /// Fails if no member has that name.
     pub fn member(&self, name: &str) -> Result<Member> {
         self.coordinators
             .iter()
@@ -436,9 +395,6 @@ impl Cluster {
 
     /// Waits for a node or coordinator to exit, then restarts it with its original command line.
     /// Waits until a coordinator listens or exits, because the CLI does not retry closed ports.
-    ///
-    /// # Errors
-    /// Fails if the member does not exit or cannot be started.
     pub fn restart(&mut self, name: &str) -> Result<()> {
         self.wait_for_exit(name)?;
         let pid = self.spawn(name, &format!("{name}.restarted.log"))?;
@@ -449,9 +405,6 @@ impl Cluster {
     }
 
     /// Waits until a member's process has exited.
-    ///
-    /// # Errors
-    /// Fails if it keeps running.
     pub fn wait_for_exit(&self, name: &str) -> Result<()> {
         let old = self.member(name)?;
         wait::until(&format!("{name} exits"), || !process::alive(old.pid))
@@ -482,19 +435,13 @@ impl Cluster {
     }
 
     /// Like [`Cluster::restart`], but the member runs `binary` from now on.
-    ///
-    /// # Errors
-    /// As [`Cluster::restart`].
     pub fn restart_with(&mut self, name: &str, binary: &Path) -> Result<()> {
         self.launch(name)?.program = fs::canonicalize(binary)?;
         self.restart(name)
     }
 
     /// Leaves the cluster running, and returns the PID of `tidewire dev` and the cluster's
-    /// directory.
-    ///
-    /// # Errors
-    /// Fails if members were restarted, because `tidewire dev` would not stop them.
+    /// directory. Fails if members were restarted, because `tidewire dev` would not stop them.
     pub fn detach(self) -> Result<(u32, PathBuf)> {
         if !self.restarted.is_empty() {
             bail!("restarted members cannot be left running");

@@ -20,9 +20,6 @@ pub struct CopyLoad {
 
 impl CopyLoad {
     /// Starts writing about `per_second` records per second.
-    ///
-    /// # Errors
-    /// Fails if the producer does not start.
     pub fn start(kafka: &Kafka, topic: &str, partitions: u32, per_second: u32) -> Result<Self> {
         let mut writer = Writer::start(kafka, "lz4", None)?;
         let (stop, topic) = (Arc::new(AtomicBool::new(false)), topic.to_owned());
@@ -57,9 +54,6 @@ impl CopyLoad {
     }
 
     /// Stops writing and returns the total number of records.
-    ///
-    /// # Errors
-    /// Fails if the producer failed.
     pub fn finish(mut self) -> Result<u64> {
         self.stop.store(true, Ordering::Release);
         let thread = self.thread.take().context("the load has already finished")?;

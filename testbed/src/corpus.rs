@@ -107,9 +107,6 @@ pub const COLUMNS: &[(&str, [&str; 2])] = &[
 
 /// Creates the extensions, types and table. The table has `REPLICA IDENTITY FULL` and a column for
 /// each type that the server supports.
-///
-/// # Errors
-/// Fails if a statement fails.
 pub fn create(client: &mut Client) -> Result<()> {
     client.batch_execute(TYPES)?;
     let mut table = format!("CREATE TABLE {TABLE} (id int PRIMARY KEY, \"o.dd \"\"Näme\" text");
@@ -142,9 +139,6 @@ fn min_version(name: &str, values: &[&str; 2]) -> u32 {
 }
 
 /// Returns the name and sample values of each column that this server supports.
-///
-/// # Errors
-/// Fails if the version query fails.
 pub fn columns_of(client: &mut Client) -> Result<Vec<(String, [&'static str; 2])>> {
     let server = major(client)?;
     let supported = COLUMNS.iter().enumerate();
@@ -154,9 +148,6 @@ pub fn columns_of(client: &mut Client) -> Result<Vec<(String, [&'static str; 2])
 
 /// Inserts the sample rows and a row of NULLs, then updates rows, changes their keys and deletes
 /// them.
-///
-/// # Errors
-/// Fails if a statement fails.
 pub fn change(client: &mut Client) -> Result<()> {
     for row in 0..2 {
         let values: Vec<_> = COLUMNS.iter().map(|(_, values)| values[row]).collect();

@@ -28,9 +28,6 @@ pub struct DelayProxy {
 
 impl DelayProxy {
     /// Starts one broker whose [`Kafka::bootstrap`] address is `round_trip` away.
-    ///
-    /// # Errors
-    /// Fails if no port is free or the broker does not start.
     pub fn start_kafka(round_trip: Duration) -> Result<(Kafka, Self)> {
         let listener = free_listener()?;
         let advertised = Some(vec![listener.local_addr()?.port()]);

@@ -65,9 +65,6 @@ pub struct DtsReader(JsonLines);
 
 impl DtsReader {
     /// Starts the process.
-    ///
-    /// # Errors
-    /// When the SDK cannot be fetched or Java does not start.
     pub fn start() -> Result<Self> {
         let classes = ClassPath::dts(&Cache::open()?)?;
         let mut command = classes.java();
@@ -81,10 +78,7 @@ impl DtsReader {
         JsonLines::spawn(&mut command, None).map(Self)
     }
 
-    /// Decodes one record value.
-    ///
-    /// # Errors
-    /// Fails if the process exits. SDK errors are returned in [`SdkRecord::exception`].
+    /// Decodes one record value. SDK errors are returned in [`SdkRecord::exception`].
     pub fn read(&mut self, value: &[u8]) -> Result<SdkRecord> {
         self.0.request(&STANDARD.encode(value))
     }

@@ -19,9 +19,6 @@ pub struct FaultPoints {
 
 impl FaultPoints {
     /// Creates a controller with no points armed.
-    ///
-    /// # Errors
-    /// Fails if the control directory cannot be created.
     pub fn new() -> Result<Self> {
         Ok(Self { folder: Scratch::new("tidewire-points-")? })
     }
@@ -40,9 +37,6 @@ impl FaultPoints {
     }
 
     /// Makes the next process that reaches `point` pause there.
-    ///
-    /// # Errors
-    /// Fails if the control directory cannot be written.
     pub fn arm(&self, point: &str) -> Result<()> {
         let go = self.file(&format!("{point}.go"));
         if go.exists() {
@@ -51,10 +45,8 @@ impl FaultPoints {
         fs::write(self.file(&format!("{point}.arm")), []).context("arm a fault point")
     }
 
-    /// Waits until a process pauses at `point`, and returns its PID.
-    ///
-    /// # Errors
-    /// Fails if none does, as with a binary that lacks the `fault-points` feature.
+    /// Waits until a process pauses at `point`, and returns its PID. Times out if the binary lacks
+    /// the `fault-points` feature.
     pub fn wait_hit(&self, point: &str) -> Result<u32> {
         let prefix = format!("{point}.hit.");
         let pid = wait::until(&format!("a process reaches the fault point {point}"), || {
@@ -66,9 +58,6 @@ impl FaultPoints {
     }
 
     /// Resumes the process paused at `point`.
-    ///
-    /// # Errors
-    /// Fails if the control directory cannot be written.
     pub fn release(&self, point: &str) -> Result<()> {
         fs::write(self.file(&format!("{point}.go")), []).context("release a fault point")
     }

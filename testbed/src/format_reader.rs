@@ -23,18 +23,12 @@ struct Response {
 impl FormatReader {
     /// Starts a reader that decodes each record to a JSON object with the fields of Canal's
     /// `FlatMessage`.
-    ///
-    /// # Errors
-    /// Fails if the libraries cannot be fetched or Java does not start.
     pub fn canal() -> Result<Self> {
         Self::start("canal", &[])
     }
 
     /// Starts a reader for Flink's `canal-json` or `debezium-json` format with STRING columns. Each
     /// record decodes to an array of rows: `{"kind": "+I", "row": {…}}`.
-    ///
-    /// # Errors
-    /// Same as [`FormatReader::canal`].
     pub fn flink(format: &str, columns: &[&str]) -> Result<Self> {
         Self::start(format, columns)
     }
@@ -45,10 +39,7 @@ impl FormatReader {
         JsonLines::spawn(&mut command, None).map(Self)
     }
 
-    /// Decodes one record value.
-    ///
-    /// # Errors
-    /// Fails if the library throws an exception or the process exits.
+    /// Decodes one record value. Fails if the library throws an exception.
     pub fn read(&mut self, value: &[u8]) -> Result<Value> {
         let Response { seen, exception } = self.0.request(&STANDARD.encode(value))?;
         match exception {

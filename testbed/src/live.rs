@@ -35,17 +35,11 @@ const RECENT_WINDOW_MICROS: i64 = 1_000_000;
 
 impl LatencyMonitor {
     /// Starts consuming `dts_avro` records. The thread stops when all handles are dropped.
-    ///
-    /// # Errors
-    /// Fails if the consumer cannot be started.
     pub fn start(kafka: &Kafka, topics: &[&str]) -> Result<Self> {
         Ok(Self::follow(Reader::follow(kafka, topics)?, RecordKind::Changes))
     }
 
     /// Starts consuming copied records, which keep their source timestamps.
-    ///
-    /// # Errors
-    /// Fails if the consumer cannot be started.
     pub fn start_copies(kafka: &Kafka, topics: &[&str]) -> Result<Self> {
         Ok(Self::follow(Reader::follow(kafka, topics)?, RecordKind::Copies))
     }

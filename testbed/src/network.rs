@@ -29,10 +29,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates one host per name. Every host resolves all of the names.
-    ///
-    /// # Errors
-    /// Fails without root, iproute2 or nftables.
+    /// Creates one host per name. Every host resolves all of the names. Needs root, iproute2 and
+    /// nftables.
     pub fn new(names: &[impl AsRef<str>]) -> Result<Self> {
         ensure!(
             rustix::process::geteuid().is_root(),

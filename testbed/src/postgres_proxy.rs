@@ -24,9 +24,6 @@ pub struct Simulation {
 
 impl Simulation {
     /// Starts a proxy for `server` that runs until the process exits, and returns its address.
-    ///
-    /// # Errors
-    /// When no port is free.
     pub fn in_front_of(self, server: &PostgresAddress) -> Result<PostgresAddress> {
         let listener = free_listener()?;
         let proxy = PostgresAddress { port: listener.local_addr()?.port(), ..server.clone() };

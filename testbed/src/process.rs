@@ -26,9 +26,6 @@ pub struct Process {
 
 impl Process {
     /// Starts `command` with standard output and error appended to `log`.
-    ///
-    /// # Errors
-    /// When the log cannot be opened or the program cannot be started.
     pub fn spawn(name: &str, command: &mut Command, log: &Path) -> Result<Self> {
         let output = File::options()
             .create(true)
@@ -96,10 +93,8 @@ impl Process {
         self.pid
     }
 
-    /// Polls until `ready` returns true.
-    ///
-    /// # Errors
-    /// Fails with the tail of the log if the process exits or `limit` elapses first.
+    /// Polls until `ready` returns true. Fails with the tail of the log if the process exits or
+    /// `limit` elapses first.
     pub fn wait_ready(&mut self, limit: Duration, mut ready: impl FnMut() -> bool) -> Result<()> {
         let end = Instant::now() + limit;
         while !ready() {
@@ -129,9 +124,6 @@ fn pid_of(pid: u32) -> Result<Pid> {
 }
 
 /// Sends a signal to a process.
-///
-/// # Errors
-/// Fails if the process does not exist or permission is denied.
 pub fn signal(pid: u32, signal: Signal) -> Result<()> {
     kill_process(pid_of(pid)?, signal).with_context(|| format!("signal process {pid}"))
 }
@@ -142,9 +134,6 @@ pub struct Frozen(u32);
 
 impl Frozen {
     /// Sends SIGSTOP.
-    ///
-    /// # Errors
-    /// As [`signal`].
     pub fn new(pid: u32) -> Result<Self> {
         signal(pid, Signal::STOP).map(|()| Self(pid))
     }
@@ -204,11 +193,8 @@ pub fn tail(path: &Path, bytes: u64) -> String {
     read().unwrap_or_default()
 }
 
-/// Runs a command to completion and returns its standard output.
-///
-/// # Errors
-/// Fails if the command cannot be started or exits unsuccessfully. The error includes the tail of
-/// its output.
+/// Runs a command to completion and returns its standard output. If it exits unsuccessfully, the
+/// error has the tail of its output.
 pub fn run(command: &mut Command) -> Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output =

@@ -129,26 +129,17 @@ const LARGEST_FRAME: usize = 128 << 20;
 
 impl KafkaProxy {
     /// Reserves a port for each broker.
-    ///
-    /// # Errors
-    /// Fails if no port is free.
     pub fn reserve(brokers: usize) -> Result<Self> {
         let listeners = (0..brokers).map(|_| free_listener()).collect::<Result<_>>()?;
         Ok(Self { listeners, shared: Arc::default() })
     }
 
     /// Returns the proxy's ports in broker order.
-    ///
-    /// # Errors
-    /// Fails if a listener's address cannot be read.
     pub fn ports(&self) -> Result<Vec<u16>> {
         self.listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
     }
 
     /// Starts forwarding each proxy port to the corresponding broker port.
-    ///
-    /// # Errors
-    /// Fails if the number of brokers differs from the number of reserved ports.
     pub fn serve(&self, brokers: &[u16]) -> Result<()> {
         ensure!(brokers.len() == self.listeners.len(), "one port per broker");
         for (listener, port) in self.listeners.iter().zip(brokers) {
@@ -180,9 +171,6 @@ impl KafkaProxy {
     }
 
     /// Requires TLS of new connections, and returns the `security` value for a document.
-    ///
-    /// # Errors
-    /// Fails if no certificate can be issued.
     pub fn require_tls(&self) -> Result<String> {
         let (config, ca) = tls::server()?;
         ensure!(self.shared.tls.set(config).is_ok(), "the proxy already requires TLS");
@@ -218,9 +206,6 @@ impl KafkaProxy {
     }
 
     /// Waits until `count` failures have been injected and their requests forwarded.
-    ///
-    /// # Errors
-    /// Fails if `limit` elapses first.
     pub fn wait_events(&self, count: usize, limit: Duration) -> Result<Vec<FaultEvent>> {
         wait::within(limit, &format!("{count} failures are injected"), || {
             let events = self.events();

@@ -194,17 +194,11 @@ pub struct Reader {
 
 impl Reader {
     /// Consumes continuously until dropped.
-    ///
-    /// # Errors
-    /// Fails if the process cannot be started.
     pub fn follow(kafka: &Kafka, topics: &[&str]) -> Result<Self> {
         Self::start(kafka.classes(), &kafka.inner_bootstrap(), topics, "follow")
     }
 
     /// Reads each topic in turn up to its current last stable offsets.
-    ///
-    /// # Errors
-    /// Fails if the process cannot be started.
     pub fn until_end(
         kafka: &Kafka,
         topics: &[&str],
@@ -213,18 +207,12 @@ impl Reader {
     }
 
     /// All records of the topics up to their last stable offsets.
-    ///
-    /// # Errors
-    /// When the reader fails before the end.
     pub fn all(kafka: &Kafka, topics: &[&str]) -> Result<Vec<Record>> {
         Self::until_end(kafka, topics)?.collect()
     }
 
     /// Reads the next `count` records as a consumer group and commits its offsets. A group without
     /// offsets starts at the earliest record if `new` is set, and fails otherwise.
-    ///
-    /// # Errors
-    /// Fails if the consumer fails before reading `count` records.
     pub fn as_group(
         kafka: &Kafka,
         (group, new): (&str, bool),
@@ -236,9 +224,6 @@ impl Reader {
     }
 
     /// Starts a reader on any cluster; `mode` is `follow` or `until-end`.
-    ///
-    /// # Errors
-    /// When the process cannot be started.
     pub fn start(
         classes: &ClassPath,
         bootstrap: &str,
@@ -261,10 +246,8 @@ impl Reader {
         Ok(Self { records, pid, thread: Some(thread) })
     }
 
-    /// Returns the next record, or `None` if `limit` elapses first.
-    ///
-    /// # Errors
-    /// Fails if the consumer has failed or finished.
+    /// Returns the next record, or `None` if `limit` elapses first. Fails if the consumer has
+    /// failed or finished.
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<Record>> {
         match self.records.recv_timeout(limit) {
             Ok(record) => record.map(Some),
@@ -273,10 +256,7 @@ impl Reader {
         }
     }
 
-    /// The next `count` records.
-    ///
-    /// # Errors
-    /// When `limit` passes without a further record, or the reader failed.
+    /// The next `count` records. Fails if `limit` passes without a further record.
     pub fn take_within(&mut self, count: usize, limit: Duration) -> Result<Vec<Record>> {
         let mut taken = Vec::with_capacity(count);
         while taken.len() < count {

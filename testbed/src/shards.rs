@@ -24,10 +24,7 @@ pub struct ShardStatus {
     pub partitions: Vec<(String, u32)>,
 }
 
-/// Returns the shards of a task.
-///
-/// # Errors
-/// Fails if the task cannot be fetched or a shard has no owner.
+/// Returns the shards of a task. Fails if a shard has no owner.
 pub fn shards_of(cluster: &Cluster, task: &str) -> Result<Vec<ShardStatus>> {
     let task = cluster.task(task)?;
     let shards = task["shards"].as_array().context("no shards")?;

@@ -8,10 +8,8 @@ use anyhow::{Context, Result};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// Returns a command that runs `program` from `PATH`.
-///
-/// # Errors
-/// Fails with `install_hint` if the program is missing.
+/// Returns a command that runs `program` from `PATH`. Fails with `install_hint` if the program is
+/// missing.
 pub fn require(program: &str, install_hint: &str) -> Result<Command> {
     env::split_paths(&env::var_os("PATH").unwrap_or_default())
         .map(|folder| folder.join(program))
@@ -22,9 +20,6 @@ pub fn require(program: &str, install_hint: &str) -> Result<Command> {
 
 /// Like [`require`], but falls back to a copy of Debian's `package` in the cache. The package is only
 /// unpacked, because installing it would start its service.
-///
-/// # Errors
-/// Fails if the program is missing and the package cannot be downloaded.
 pub fn unpacked(program: &str, package: &str) -> Result<Command> {
     // Only root can update the package lists. Other users rely on the existing ones.
     const SCRIPT: &str =

@@ -37,9 +37,6 @@ pub fn tables(major: u32) -> Vec<&'static str> {
 }
 
 /// Creates the tables.
-///
-/// # Errors
-/// When PostgreSQL refuses.
 pub fn create_tables(client: &mut Client) -> Result<()> {
     corpus::create(client)?;
     schema_changes::create(client)?;
@@ -56,9 +53,6 @@ pub struct Variety {
 
 impl Variety {
     /// Starts the workload on the tables from [`create_tables`].
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable.
     pub fn start(address: &PostgresAddress, seed: u64) -> Result<Self> {
         let (address, stop) = (address.clone(), Arc::new(AtomicBool::new(false)));
         let mut random = StdRng::seed_from_u64(seed);
@@ -77,10 +71,8 @@ impl Variety {
         Ok(Self { stop, writer })
     }
 
-    /// Stops the workload and returns the number of statements executed.
-    ///
-    /// # Errors
-    /// Returns any error other than a lost connection.
+    /// Stops the workload and returns the number of statements executed. Returns any error other
+    /// than a lost connection.
     pub fn stop(self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().map_err(|_| anyhow!("the variety workload panicked"))?

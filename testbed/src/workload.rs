@@ -32,18 +32,12 @@ const DEFINITIONS: &str = r#"
 "#;
 
 /// Creates the tables.
-///
-/// # Errors
-/// When PostgreSQL refuses.
 pub fn create_tables(client: &mut Client) -> Result<()> {
     client.batch_execute(DEFINITIONS)?;
     Ok(())
 }
 
 /// Inserts `rows` rows into `public.orders` in one transaction; their ids start at `first`.
-///
-/// # Errors
-/// When PostgreSQL refuses.
 pub fn big_transaction(client: &mut Client, first: i64, rows: i64) -> Result<()> {
     client.execute(
         "INSERT INTO public.orders (id, customer, amount, note) SELECT $1::bigint + g, g % 1000, g / 7.0, \
@@ -95,9 +89,6 @@ pub struct Workload {
 
 impl Workload {
     /// Starts the writers on the tables from [`create_tables`].
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable.
     pub fn start(address: &PostgresAddress, options: &WorkloadOptions) -> Result<Self> {
         let shared = Arc::new(Shared::default());
         let connections = options.connections.max(1);
@@ -121,10 +112,8 @@ impl Workload {
         }
     }
 
-    /// Waits for each writer to finish its transaction, and returns the final counts.
-    ///
-    /// # Errors
-    /// Returns any writer error other than a lost connection.
+    /// Waits for each writer to finish its transaction, and returns the final counts. Returns any
+    /// writer error other than a lost connection.
     pub fn stop(mut self) -> Result<WorkloadStats> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for writer in self.writers.drain(..) {

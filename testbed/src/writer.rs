@@ -77,9 +77,6 @@ impl WriterPlan {
     }
 
     /// Starts a producer.
-    ///
-    /// # Errors
-    /// Fails if Java does not start.
     pub fn start(&self) -> Result<Writer> {
         let mut command = self.classes.java();
         command.args(["-Xmx1g", "-XX:TieredStopAtLevel=1", "Writer"]);
@@ -95,17 +92,11 @@ pub struct Writer(JavaClient);
 
 impl Writer {
     /// Starts a producer. See [`WriterPlan::new`] for the arguments.
-    ///
-    /// # Errors
-    /// Fails if Java does not start.
     pub fn start(kafka: &Kafka, compression: &str, transactional_id: Option<&str>) -> Result<Self> {
         WriterPlan::new(kafka, compression, transactional_id).start()
     }
 
     /// Writes records, waits for acknowledgement, and returns their offsets.
-    ///
-    /// # Errors
-    /// Fails if Kafka rejects a record.
     pub fn send(&mut self, topic: &str, records: &[ProducerRecord]) -> Result<Vec<u64>> {
         let records: Vec<_> = records.iter().map(|record| record.json(topic)).collect();
         let response =
@@ -114,9 +105,6 @@ impl Writer {
     }
 
     /// Begins a transaction.
-    ///
-    /// # Errors
-    /// Fails if the producer is not transactional or a transaction is already open.
     pub fn begin(&mut self) -> Result<()> {
         // Closing would abort the transaction, and wait for the brokers.
         self.0.kills_on_drop = true;
@@ -124,17 +112,11 @@ impl Writer {
     }
 
     /// Commits the open transaction.
-    ///
-    /// # Errors
-    /// Fails if Kafka rejects the request.
     pub fn commit(&mut self) -> Result<()> {
         self.end("commit")
     }
 
     /// Aborts the open transaction.
-    ///
-    /// # Errors
-    /// Fails if Kafka rejects the request.
     pub fn abort(&mut self) -> Result<()> {
         self.end("abort")
     }

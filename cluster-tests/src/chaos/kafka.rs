@@ -49,9 +49,6 @@ impl KafkaRounds {
     }
 
     /// Runs one round of `faults`, calling `on_fault` after each.
-    ///
-    /// # Errors
-    /// Fails if the servers, cluster or workload cannot start, or if the workload fails.
     pub fn round(
         &self,
         seed: u64,

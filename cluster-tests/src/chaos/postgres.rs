@@ -68,18 +68,12 @@ pub struct PostgresRounds {
 impl PostgresRounds {
     /// Starts three brokers behind the proxy. `binary` must be built with the `fault-points`
     /// feature.
-    ///
-    /// # Errors
-    /// Fails if the brokers or the proxy cannot start.
     pub fn start(binary: PathBuf, brokers: Brokers) -> Result<Self> {
         let ProxiedKafka { proxy, kafka, security } = brokers.start()?;
         Ok(Self { binary, proxy, kafka, security })
     }
 
     /// Runs one round, calling `on_fault` after each fault.
-    ///
-    /// # Errors
-    /// Fails if the servers, cluster or workload cannot start, or if the workload fails.
     pub fn round(&self, plan: Plan, mut on_fault: impl FnMut(&FaultOutcome)) -> Result<Round> {
         let start = Instant::now();
         let Plan { seed, mut faults, postgres, formats, large } = plan;

@@ -28,9 +28,6 @@ const COMPACTED: [(&str, &str); 4] = [
 
 /// Creates a topic, compacts it until every partition has offset gaps, then disables compaction.
 /// Without [`QUICK_CLEANER`], that takes up to 15 s.
-///
-/// # Errors
-/// Fails if the gaps do not appear in time.
 pub fn topic_with_gaps(kafka: &Kafka, topic: &str, partitions: u32) -> Result<()> {
     kafka.create_topic(topic, partitions, &COMPACTED)?;
     let mut writer = Writer::start(kafka, "gzip", None)?;

@@ -78,10 +78,7 @@ impl Stream {
     }
 
     /// Stops the producer, leaving no transaction open. Returns the number of acknowledged records,
-    /// excluding aborted ones.
-    ///
-    /// # Errors
-    /// Fails if the producer could not recover from an error.
+    /// excluding aborted ones. Fails if the producer could not recover from an error.
     pub fn finish(self) -> Result<u64> {
         Ok(*self.finish_with_bounds()?.start())
     }

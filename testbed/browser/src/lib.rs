@@ -38,9 +38,6 @@ pub struct Browser {
 
 impl Browser {
     /// Starts Chromium. It accepts any certificate, and resolves only `localhost`.
-    ///
-    /// # Errors
-    /// Fails if chromedriver is missing or the browser does not start.
     pub fn start() -> Result<Self> {
         let (folder, port) = (tempfile::tempdir()?, free_port()?);
         let mut command = tools::require("chromedriver", "apt install chromium-driver")?;
@@ -72,10 +69,8 @@ impl Browser {
         Ok(Self { client, runtime, _driver: driver, _folder: folder })
     }
 
-    /// Opens a URL.
-    ///
-    /// # Errors
-    /// Like all methods below, fails with the page's text if the step is not possible in time.
+    /// Opens a URL. Like all methods below, fails with the page's text if the step is not possible
+    /// in time.
     pub fn open(&self, url: &str) -> Result<()> {
         self.runtime.block_on(self.client.goto(url))?;
         self.settle()

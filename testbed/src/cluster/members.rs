@@ -11,9 +11,6 @@ use crate::servers::free_port;
 impl Cluster {
     /// Starts a coordinator that joins the cluster, and appends its endpoint. On a secure cluster
     /// it enrolls first. Does not wait for it.
-    ///
-    /// # Errors
-    /// Fails if the process or its join token cannot be created.
     pub fn add_coordinator(&mut self, name: &str, extra: &[&str]) -> Result<Member> {
         let (address, scheme) = (format!("127.0.0.1:{}", free_port()?), self.scheme());
         let join = self.endpoints.join(",").replace(scheme, "");
@@ -29,9 +26,6 @@ impl Cluster {
     }
 
     /// Like [`Cluster::add_coordinator`], for a node.
-    ///
-    /// # Errors
-    /// As [`Cluster::add_coordinator`].
     pub fn add_node(&mut self, name: &str, extra: &[&str]) -> Result<Member> {
         let (endpoints, dir) = (self.endpoints.join(","), self.data_path(&format!("tls/{name}")));
         let mut flags = vec!["--coordinators", &endpoints];
@@ -59,9 +53,6 @@ impl Cluster {
 
     /// Kills a member if it is running, and forgets it and its endpoint. Its files remain, and the
     /// cluster is not told.
-    ///
-    /// # Errors
-    /// Fails if the member is unknown or does not exit.
     pub fn remove(&mut self, name: &str) -> Result<()> {
         // An error means that the process has already exited.
         drop(process::signal(self.member(name)?.pid, Signal::KILL));
@@ -76,9 +67,6 @@ impl Cluster {
     }
 
     /// Returns the value of a flag on a member's command line.
-    ///
-    /// # Errors
-    /// Fails if there is no such member or flag.
     pub fn flag(&self, name: &str, flag: &str) -> Result<String> {
         let launches = self.launches.iter().filter(|launch| launch.name == name);
         let value = launches.flat_map(|it| &it.arguments).skip_while(|it| *it != flag).nth(1);
@@ -86,9 +74,6 @@ impl Cluster {
     }
 
     /// Adds or replaces a flag for the member's next [`Cluster::restart`].
-    ///
-    /// # Errors
-    /// Fails if the member is unknown.
     pub fn set_flag(&mut self, name: &str, flag: &str, value: &str) -> Result<()> {
         self.remove_flag(name, flag)?;
         self.launch(name)?.arguments.extend([flag, value].map(str::to_owned));
@@ -96,9 +81,6 @@ impl Cluster {
     }
 
     /// Removes a flag and its value, if any, for the member's next [`Cluster::restart`].
-    ///
-    /// # Errors
-    /// Fails if the member is unknown.
     pub fn remove_flag(&mut self, name: &str, flag: &str) -> Result<()> {
         let mut removing = false;
         self.launch(name)?.arguments.retain(|argument| {
@@ -111,9 +93,6 @@ impl Cluster {
     }
 
     /// Updates the PIDs of the members that `tidewire dev` restarted after a drill.
-    ///
-    /// # Errors
-    /// Fails if `dev.json` is unreadable.
     pub fn refresh(&mut self) -> Result<()> {
         let saved: Announcement = serde_json::from_slice(&fs::read(self.data_path("dev.json"))?)?;
         for member in saved.coordinators.iter().chain(&saved.nodes) {

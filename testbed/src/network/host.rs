@@ -78,9 +78,6 @@ impl Host {
 
     /// Runs `work` with the host's network and the machine's files. The threads and processes that it
     /// starts stay on that network.
-    ///
-    /// # Errors
-    /// Fails if the namespace cannot be entered, or `work` fails.
     pub fn enter_network<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         self.namespace.enter(|| Ok(work()))?
     }
@@ -99,36 +96,26 @@ impl Host {
     }
 
     /// Starts a [`Host::command`] with its output in the host's log.
-    ///
-    /// # Errors
-    /// Fails if the command cannot be started.
     pub fn spawn(&self, command: &mut Command) -> Result<Process> {
         Process::spawn(&self.name, command, &self.log)
     }
 
-    /// Runs a Bash script and returns its standard output.
-    ///
-    /// # Errors
-    /// Fails at the script's first unsuccessful command.
+    /// Runs a Bash script and returns its standard output. Fails at the script's first unsuccessful
+    /// command.
     pub fn shell(&self, script: &str) -> Result<String> {
         process::run(self.command("bash").args(["-euo", "pipefail", "-c", script]))
             .with_context(|| format!("on {}: {script}", self.name))
     }
 
     /// Writes a file in one of the host's private directories.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn write(&self, path: &str, text: &str) -> Result<()> {
         ensure_private(path)?;
         let script = r#"printf %s "$2" > "$1""#;
         process::run(self.command("sh").args(["-c", script, "write", path, text])).map(drop)
     }
 
-    /// Mounts a file or directory of the machine at `target`, like a container volume.
-    ///
-    /// # Errors
-    /// Fails if `source` does not exist, or `target` is outside the host's private directories.
+    /// Mounts a file or directory of the machine at `target`, like a container volume. `target`
+    /// must be in one of the host's private directories.
     pub fn mount(&self, source: &Path, target: &str, read_only: bool) -> Result<()> {
         ensure_private(target)?;
         let create = if source.is_dir() { "mkdir -p" } else { "install -D /dev/null" };
@@ -139,28 +126,20 @@ impl Host {
     }
 
     /// Copies a file or directory in the home directory to the home directory of `target`.
-    ///
-    /// # Errors
-    /// Fails if `path` does not exist.
     pub fn copy_to(&self, path: &str, target: &Self) -> Result<()> {
         let home = format!("/proc/{}/root{HOME}", target.init.pid());
         process::run(self.command("cp").args(["-r", path, &home])).map(drop)
     }
 
     /// Serves the machine's `127.0.0.1:server_port` at `port` on all addresses of this host.
-    ///
-    /// # Errors
-    /// Fails if `port` is in use.
     pub fn forward(&self, port: u16, server_port: u16) -> Result<()> {
         let listener = self.namespace.enter(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
         self.forwarders.borrow_mut().push(Forwarder::start(listener, server_port)?);
         Ok(())
     }
 
-    /// Silently drops all packets between this host and `others`, until [`Partition::heal`].
-    ///
-    /// # Errors
-    /// Fails if the host is already partitioned.
+    /// Silently drops all packets between this host and `others`, until [`Partition::heal`]. Fails
+    /// if the host is already partitioned.
     pub fn partition<'a>(
         &self,
         others: impl IntoIterator<Item = &'a Self>,
@@ -173,10 +152,8 @@ impl Host {
     }
 
     /// Cuts this host off from a [forwarded](Self::forward) port, until [`Partition::heal`].
-    /// `verdict` is that of nftables, such as `drop` or `reject with tcp reset`.
-    ///
-    /// # Errors
-    /// Fails if the host is already partitioned.
+    /// `verdict` is that of nftables, such as `drop` or `reject with tcp reset`. Fails if the host
+    /// is already partitioned.
     pub fn block_port(&self, port: u16, verdict: &str) -> Result<Partition<'_>> {
         self.filter([
             ("input", format!("tcp dport {port} counter name dropped {verdict}")),
@@ -219,9 +196,6 @@ pub struct Partition<'a>(&'a Host);
 
 impl Partition<'_> {
     /// Removes the rules and returns the number of packets that they dropped.
-    ///
-    /// # Errors
-    /// Fails if nftables does.
     pub fn heal(self) -> Result<u64> {
         let listed = self.0.shell("nft --json list counters; nft delete table ip partition")?;
         let listed: Value = serde_json::from_str(&listed)?;

@@ -16,10 +16,8 @@ use super::flat_json::with_identity;
 use super::{Datum, Operation, Row};
 use crate::reader::Record;
 
-/// Decodes a record's change. Returns `None` for a tombstone.
-///
-/// # Errors
-/// Fails if the record is malformed or has no identity headers.
+/// Decodes a record's change. Returns `None` for a tombstone. The record must have identity
+/// headers.
 pub fn change(record: &Record) -> Result<Option<DeliveredChange>> {
     let Some(value) = record.value.as_deref() else { return Ok(None) };
     let value: Value = serde_json::from_slice(value)?;

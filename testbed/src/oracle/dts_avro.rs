@@ -54,18 +54,12 @@ pub struct DtsAvro {
 
 impl DtsAvro {
     /// Parses the bundled schema.
-    ///
-    /// # Errors
-    /// Fails only if the schema file is invalid.
     pub fn new() -> Result<Self> {
         let parts: Vec<serde_json::Value> = serde_json::from_str(SCHEMA)?;
         Ok(Self { schemas: Schema::parse_list(parts.iter().map(ToString::to_string))? })
     }
 
     /// Returns a reusable decoder.
-    ///
-    /// # Errors
-    /// Same as [`DtsAvro::new`].
     pub fn decoder(&self) -> Result<Decoder<'_>> {
         let (record, _) = self.schemas.split_last().context("an empty schema")?;
         let reader = GenericDatumReader::builder(record)
@@ -87,10 +81,7 @@ impl std::fmt::Debug for Decoder<'_> {
 }
 
 impl Decoder<'_> {
-    /// Decodes one record value.
-    ///
-    /// # Errors
-    /// Fails if the value is malformed or has trailing bytes.
+    /// Decodes one record value. Trailing bytes are an error.
     pub fn decode(&self, mut value: &[u8]) -> Result<DeliveredChange> {
         let decoded = self.reader.read_value(&mut value)?;
         ensure!(value.is_empty(), "{} trailing bytes after the record", value.len());

@@ -53,9 +53,6 @@ impl OracleSlot {
     /// `watched` lists the task's tables as unquoted `schema.table`. As with a publication, changes
     /// to other tables are neither numbered nor returned. Changes to a partition are attributed to
     /// its root.
-    ///
-    /// # Errors
-    /// Fails if a query fails.
     pub fn create(client: &mut Client, name: &str, watched: &[&str]) -> Result<Self> {
         let version = client.query_one("SELECT current_setting('server_version_num')::int", &[])?;
         let options = match version.get(0) {
@@ -89,9 +86,6 @@ impl OracleSlot {
     }
 
     /// Consumes the changes committed since the last call, in commit order.
-    ///
-    /// # Errors
-    /// Fails if a query fails or the plugin's output cannot be parsed.
     pub fn take(&mut self, client: &mut Client) -> Result<Vec<Change>> {
         let mut transaction = client.transaction()?;
         let roots = roots(&mut transaction)?;
@@ -156,9 +150,6 @@ impl OracleSlot {
     }
 
     /// Drops the slot.
-    ///
-    /// # Errors
-    /// Fails if the query fails.
     pub fn drop(self, client: &mut Client) -> Result<()> {
         client.execute("SELECT pg_drop_replication_slot($1::text::name)", &[&self.name])?;
         Ok(())
@@ -213,9 +204,6 @@ pub type Keys = BTreeMap<String, Vec<String>>;
 
 /// Reads each table's key columns from the catalog, in key order. Uses the primary key, or else the
 /// replica identity index. The list is empty if a table has neither.
-///
-/// # Errors
-/// Fails if a query fails.
 pub fn keys(client: &mut Client, tables: &[&str]) -> Result<Keys> {
     let mut keys = Keys::new();
     for table in tables {

@@ -15,10 +15,7 @@ use crate::reader::Record;
 /// A JSON row whose values are strings or null.
 type Object = Map<String, Value>;
 
-/// Decodes a `canal_json` record.
-///
-/// # Errors
-/// Fails if the record is malformed or has no identity headers.
+/// Decodes a `canal_json` record. The record must have identity headers.
 pub fn canal(record: &Record) -> Result<DeliveredChange> {
     let value = parsed(record)?;
     let data = value["data"].get(0).and_then(Value::as_object);
@@ -43,9 +40,6 @@ pub fn canal(record: &Record) -> Result<DeliveredChange> {
 }
 
 /// Decodes a `shareplex_json` record.
-///
-/// # Errors
-/// Same as [`canal`].
 pub fn shareplex(record: &Record) -> Result<DeliveredChange> {
     let value = parsed(record)?;
     let (meta, data, key) = (&value["meta"], value["data"].as_object(), value["key"].as_object());

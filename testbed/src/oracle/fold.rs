@@ -26,11 +26,8 @@ pub struct Fold {
 }
 
 impl Fold {
-    /// Folds `records` in the order of their identities.
-    ///
-    /// # Errors
-    /// Fails if a record is malformed, a partition's identities do not rise, or a snapshot record
-    /// contradicts the records before it.
+    /// Folds `records` in the order of their identities. Fails if a partition's identities do not
+    /// rise, or a snapshot record contradicts the records before it.
     pub fn of(format: Format, records: &[Record]) -> Result<Self> {
         let avro = DtsAvro::new()?;
         let decoder = RecordDecoder::new(format, &avro)?;

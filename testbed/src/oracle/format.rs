@@ -53,9 +53,6 @@ impl Format {
     }
 
     /// Decodes the changes in `records`, which must have the options of [`Format::document`].
-    ///
-    /// # Errors
-    /// Fails if a record is malformed.
     pub fn decode(self, records: &[Record]) -> Result<Vec<DeliveredChange>> {
         let avro = DtsAvro::new()?;
         let decoder = RecordDecoder::new(self, &avro)?;

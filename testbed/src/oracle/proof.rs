@@ -70,9 +70,6 @@ impl fmt::Display for Proof {
 
 /// Compares committed changes with all records of a task that partitions by primary key into
 /// `partitions` partitions.
-///
-/// # Errors
-/// Fails if a record cannot be read or decoded.
 pub fn prove(
     changes: &[Change],
     keys: &Keys,
@@ -183,9 +180,6 @@ impl<'t> Prover<'t> {
     }
 
     /// Decodes and checks a `dts_avro` record. Pass each partition's records in offset order.
-    ///
-    /// # Errors
-    /// Fails if the record is malformed.
     pub fn record(&mut self, record: &Record, decoder: &Decoder<'_>) -> Result<DeliveredChange> {
         let Record { topic, partition, offset, .. } = record;
         let location = format!("{topic}/{partition}@{offset}");

@@ -17,9 +17,6 @@ pub struct Cache {
 
 impl Cache {
     /// Opens the cache, creating its directory if necessary.
-    ///
-    /// # Errors
-    /// Fails if the home directory is unknown or the directory cannot be created.
     pub fn open() -> Result<Self> {
         let root = match (env::var_os("TIDEWIRE_CACHE"), env::var_os("XDG_CACHE_HOME")) {
             (Some(root), _) => PathBuf::from(root),
@@ -43,9 +40,6 @@ impl Cache {
 
     /// Returns the path of entry `name`. If it is missing, `fill` builds it in a temporary
     /// directory that is then renamed atomically, so an interrupted run leaves no partial entry.
-    ///
-    /// # Errors
-    /// Fails if `fill` or a file system operation fails.
     pub fn entry(&self, name: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
         let entry = self.root.join(name);
         // Tests that need the same entry at once wait for one download.

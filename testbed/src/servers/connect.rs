@@ -63,9 +63,6 @@ pub struct Connect {
 impl Connect {
     /// Starts a standalone worker with at-least-once `connectors`. Returns before they stream; poll
     /// their slots to detect that.
-    ///
-    /// # Errors
-    /// Fails if Java or the jars are unavailable.
     pub fn start(kafka: &Kafka, connectors: &[DebeziumConnector<'_>]) -> Result<Self> {
         let texts: Vec<_> = connectors.iter().map(DebeziumConnector::text).collect();
         Self::with(kafka, WorkerOptions::default(), &texts)
@@ -73,9 +70,6 @@ impl Connect {
 
     /// Starts `connector` with exactly-once delivery, which requires a distributed worker. Returns
     /// before the connector streams.
-    ///
-    /// # Errors
-    /// Fails if Java or the jars are unavailable, or the worker rejects the connector.
     pub fn start_exactly_once(kafka: &Kafka, connector: &DebeziumConnector<'_>) -> Result<Self> {
         let settings = "exactly.once.source.support=enabled";
         let options =
@@ -84,9 +78,6 @@ impl Connect {
     }
 
     /// Starts a worker with connectors that are given as the texts of properties files.
-    ///
-    /// # Errors
-    /// As [`Self::start_exactly_once`].
     pub fn with(kafka: &Kafka, options: WorkerOptions<'_>, connectors: &[String]) -> Result<Self> {
         let (folder, port) = (Scratch::new("tidewire-connect-")?, free_port()?);
         let mut command = worker(options, folder.path())?;
@@ -113,9 +104,6 @@ impl Connect {
     }
 
     /// Creates a connector from its JSON, once the worker answers.
-    ///
-    /// # Errors
-    /// Fails if the worker rejects it.
     pub fn submit(&self, connector: &str) -> Result<()> {
         let url = format!("{}/connectors", self.url());
         wait::within(START_TIMEOUT, "the connector is accepted", || {

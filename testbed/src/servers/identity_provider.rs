@@ -65,9 +65,6 @@ pub struct State {
 
 impl IdentityProvider {
     /// Starts a provider whose tokens are valid for `lifetime`.
-    ///
-    /// # Errors
-    /// Fails if no port is free.
     pub fn start(lifetime: Duration) -> Result<Self> {
         let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).map_err(|it| anyhow!("{it}"))?;
@@ -96,9 +93,6 @@ impl IdentityProvider {
     }
 
     /// Signs a new JWT.
-    ///
-    /// # Errors
-    /// Fails without randomness.
     pub fn jwt(&self) -> Result<String> {
         let now = Timestamp::now();
         let claims = json!({"sub": CLIENT_ID, "aud": "kafka", "iat": now.as_second(), "exp": (now + self.lifetime).as_second()});
@@ -111,9 +105,6 @@ impl IdentityProvider {
 
     /// Returns the options of a broker with a listener that accepts only this provider's JWTs, and ends each
     /// session after five seconds unless the client reauthenticates. `folder` must outlive the broker.
-    ///
-    /// # Errors
-    /// Fails if the key set cannot be written.
     pub fn broker(&self, folder: &Path) -> Result<(KafkaOptions, u16)> {
         let point = self.key.public_key().as_ref();
         let [x, y] = [&point[1..33], &point[33..]].map(|it| URL_SAFE_NO_PAD.encode(it));

@@ -54,9 +54,6 @@ pub struct ClassPath {
 
 impl ClassPath {
     /// Returns the class path of the Kafka helpers.
-    ///
-    /// # Errors
-    /// Fails if the libraries cannot be fetched or the helpers do not compile.
     pub fn kafka(cache: &Cache) -> Result<Self> {
         let classes = compiled(cache, &maven::kafka(cache)?, KAFKA_SOURCES, &[])?;
         // Class loading takes a third of a broker's startup time.
@@ -72,9 +69,6 @@ impl ClassPath {
 
     /// Returns the class path of the reader and writer for an old broker release. Uses the newest
     /// client that supports all such releases.
-    ///
-    /// # Errors
-    /// Same as [`ClassPath::kafka`].
     pub fn old_kafka(cache: &Cache, version: &str) -> Result<Self> {
         let libraries = maven::old_kafka(cache, old_kafka::V2_0)?;
         let options: &[&str] = match version {
@@ -86,33 +80,21 @@ impl ClassPath {
     }
 
     /// Returns the class path of the client applications and Kafka Streams.
-    ///
-    /// # Errors
-    /// Same as [`ClassPath::kafka`].
     pub fn applications(cache: &Cache) -> Result<Self> {
         compiled(cache, &maven::streams(cache)?, APPLICATION_SOURCES, &[])
     }
 
     /// Returns the class path of the DTS reader and the official consumer SDK.
-    ///
-    /// # Errors
-    /// Same as [`ClassPath::kafka`].
     pub fn dts(cache: &Cache) -> Result<Self> {
         compiled(cache, &maven::dts_sdk(cache)?, DTS_SOURCES, &["-Xlint:-removal"])
     }
 
     /// Returns the class path of the format reader and the Canal and Flink libraries.
-    ///
-    /// # Errors
-    /// Same as [`ClassPath::kafka`].
     pub fn formats(cache: &Cache) -> Result<Self> {
         compiled(cache, &maven::formats(cache)?, FORMAT_SOURCES, &[])
     }
 
     /// The mail server, with its libraries.
-    ///
-    /// # Errors
-    /// As [`ClassPath::kafka`].
     pub fn mail(cache: &Cache) -> Result<Self> {
         compiled(cache, &maven::mail(cache)?, MAIL_SOURCES, &[])
     }

@@ -105,9 +105,6 @@ pub struct Kafka {
 
 impl Kafka {
     /// Formats and starts the brokers, and waits until all respond.
-    ///
-    /// # Errors
-    /// Fails if Java or the jars are unavailable, or a broker does not start.
     pub fn start(options: KafkaOptions) -> Result<Self> {
         ensure!(matches!(options.brokers, 1 | 3), "{} brokers: only 1 or 3", options.brokers);
         let classes = ClassPath::kafka(&Cache::open()?)?;
@@ -170,9 +167,6 @@ impl Kafka {
     }
 
     /// Creates a topic with the cluster's replication factor and waits until it is writable.
-    ///
-    /// # Errors
-    /// Returns Kafka's error if the request fails.
     pub fn create_topic(
         &self,
         topic: &str,
@@ -183,74 +177,47 @@ impl Kafka {
     }
 
     /// Deletes a topic; returns when no broker lists it any more.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
         self.admin().delete(topic)
     }
 
     /// Raises the number of a topic's partitions.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn set_partitions(&self, topic: &str, count: u32) -> Result<()> {
         self.admin().set_partitions(topic, count)
     }
 
     /// Deletes the records of a partition before an offset, as retention does.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<()> {
         self.admin().delete_records(topic, partition, before)
     }
 
     /// Changes a topic's configuration. A `None` value removes the override.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn alter_topic_config(&self, topic: &str, configs: &[(&str, Option<&str>)]) -> Result<()> {
         self.admin().configure(topic, configs)
     }
 
     /// Returns a topic's configuration overrides.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn config_overrides(&self, topic: &str) -> Result<BTreeMap<String, String>> {
         self.admin().config_overrides(topic)
     }
 
     /// Adds an ACL that allows a principal (`User:NAME`) an operation (`READ`, `DESCRIBE`, …) on a
     /// topic. Requires an authorizer; see [`super::kafka_security::SecuredKafka::start_with_acls`].
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn allow(&self, principal: &str, operation: &str, topic: &str) -> Result<()> {
         self.admin().grant(principal, operation, topic)
     }
 
     /// As [`Kafka::allow`], on the transactional ids that begin with `prefix`.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn allow_transactions(&self, principal: &str, operation: &str, prefix: &str) -> Result<()> {
         self.admin().grant_transactions(principal, operation, prefix)
     }
 
     /// As [`Kafka::allow`], on a consumer group.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn allow_group(&self, principal: &str, operation: &str, group: &str) -> Result<()> {
         self.admin().grant_group(principal, operation, group)
     }
 
     /// Returns a topic's allow ACLs, sorted, in the form `User:ann READ`.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn acls(&self, topic: &str) -> Result<Vec<String>> {
         let mut acls = self.admin().acls(topic)?;
         acls.sort_unstable();
@@ -259,17 +226,11 @@ impl Kafka {
 
     /// Restricts anonymous clients to `operations` on a topic. An empty list removes the
     /// restriction. Requires [`KafkaOptions::authorizing`].
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn allow_only(&self, topic: &str, operations: &[&str]) -> Result<()> {
         self.admin().allow(topic, operations)
     }
 
     /// Sets the produce quota of a client ID. `None` removes the quota.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn set_quota(&self, client: &str, bytes_per_second: Option<u64>) -> Result<()> {
         self.admin().quota(client, bytes_per_second)
     }
@@ -282,33 +243,21 @@ impl Kafka {
     }
 
     /// Returns the end offsets of a topic's partitions.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn end_offsets(&self, topic: &str) -> Result<EndOffsets> {
         self.admin().end_offsets(topic)
     }
 
     /// Returns a consumer group's committed offsets for a topic, by partition.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::create_topic`].
     pub fn group_offsets(&self, group: &str, topic: &str) -> Result<BTreeMap<u32, u64>> {
         self.admin().group_offsets(group, topic)
     }
 
-    /// Returns the index of a partition's leader.
-    ///
-    /// # Errors
-    /// Fails if the request fails or the partition has no leader.
+    /// Returns the index of a partition's leader. Fails if it has none.
     pub fn leader_of(&self, topic: &str, partition: u32) -> Result<usize> {
         self.admin().leader(topic, partition)
     }
 
     /// The names of all topics that are not internal.
-    ///
-    /// # Errors
-    /// As [`Kafka::create_topic`].
     pub fn topics(&self) -> Result<Vec<String>> {
         self.admin().topics()
     }
@@ -329,18 +278,12 @@ impl Kafka {
     }
 
     /// Restarts a broker and waits until all brokers respond.
-    ///
-    /// # Errors
-    /// Fails if the broker does not start.
     pub fn restart_broker(&self, broker: usize) -> Result<()> {
         self.relaunch(broker)?;
         self.wait_ready()
     }
 
     /// Restarts all brokers together, since a single one could not form a quorum.
-    ///
-    /// # Errors
-    /// Fails if the brokers do not start.
     pub fn restart_all(&self) -> Result<()> {
         (0..self.plan.options.brokers).try_for_each(|broker| self.relaunch(broker))?;
         self.wait_ready()

@@ -27,9 +27,6 @@ pub struct EndOffsets {
 
 impl KafkaAdmin {
     /// Starts a client for the cluster at `bootstrap`.
-    ///
-    /// # Errors
-    /// Fails if Java does not start.
     pub fn start(classes: &ClassPath, bootstrap: &str) -> Result<Self> {
         JavaClient::open(classes.program("Admin"), &[bootstrap]).map(Self)
     }
@@ -42,9 +39,6 @@ impl KafkaAdmin {
     }
 
     /// Creates a topic with the cluster's replication factor and waits until it is writable.
-    ///
-    /// # Errors
-    /// Returns Kafka's error if the request fails.
     pub fn create(&mut self, topic: &str, partitions: u32, configs: &[(&str, &str)]) -> Result<()> {
         let configs: BTreeMap<_, _> = configs.iter().copied().collect();
         let command =

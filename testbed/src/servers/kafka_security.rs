@@ -31,18 +31,12 @@ pub struct SecuredKafka {
 
 impl SecuredKafka {
     /// Starts the broker without an authorizer.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::start`].
     pub fn start() -> Result<Self> {
         Self::start_with(Settings::new())
     }
 
     /// Starts a broker that denies [`USER`] everything not granted with [`Kafka::allow`]. Anonymous
     /// clients, including the testbed's, are superusers.
-    ///
-    /// # Errors
-    /// Same as [`Kafka::start`].
     pub fn start_with_acls() -> Result<Self> {
         let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
         Self::start_with(vec![

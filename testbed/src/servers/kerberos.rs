@@ -19,9 +19,6 @@ pub const REALM: &str = "TIDEWIRE.TEST";
 const BROKER: &str = "kafka/127.0.0.1";
 
 /// Installs what the Cargo feature `kerberos` needs to build.
-///
-/// # Errors
-/// Names the missing packages if they cannot be installed.
 pub fn install_libraries() -> Result<()> {
     let is_missing = |(library, _): &(&str, &str)| {
         process::run(Command::new("pkg-config").args(["--exists", library])).is_err()
@@ -34,9 +31,6 @@ pub fn install_libraries() -> Result<()> {
 
 /// Installs the Kerberos module of Cyrus SASL and the libraries of the KDC, and returns the directory of its
 /// programs. Their packages are only unpacked, because installing them would start services.
-///
-/// # Errors
-/// Names the missing packages if they cannot be installed.
 pub fn install_kdc() -> Result<PathBuf> {
     const SCRIPT: &str = r#"apt-get update -qq || true; apt-get download krb5-kdc krb5-admin-server &&
         for package in ./*.deb; do dpkg-deb -x "$package" .; done"#;
@@ -60,9 +54,6 @@ pub struct Kdc {
 
 impl Kdc {
     /// Creates the realm with a keytab for each of `clients`, whose tickets are valid for `lifetime`.
-    ///
-    /// # Errors
-    /// Fails if the KDC is not installed or does not start.
     pub fn start(clients: &[&str], lifetime: Duration) -> Result<Self> {
         let (programs, folder, port) =
             (install_kdc()?, Scratch::new("tidewire-kdc-")?, free_port()?);
@@ -133,9 +124,6 @@ impl Kdc {
 
     /// Returns the options of a broker with a GSSAPI listener, and its port. Sessions end after five seconds
     /// unless the client reauthenticates.
-    ///
-    /// # Errors
-    /// Fails if no port is free.
     pub fn broker(&self) -> Result<(KafkaOptions, u16)> {
         let module = format!(
             "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true isInitiator=false \

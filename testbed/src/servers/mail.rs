@@ -58,9 +58,6 @@ pub struct MailServer {
 
 impl MailServer {
     /// Starts the server on 127.0.0.1.
-    ///
-    /// # Errors
-    /// Fails if its libraries cannot be fetched or Java does not start.
     pub fn start(encryption: &Encryption) -> Result<Self> {
         let folder = Scratch::new("tidewire-mail-")?;
         let (mode, identity) = match encryption {
@@ -90,9 +87,6 @@ impl MailServer {
     }
 
     /// Returns all emails received so far.
-    ///
-    /// # Errors
-    /// Fails if the server has exited.
     pub fn received(&mut self) -> Result<Vec<ReceivedMail>> {
         let received: Vec<Line> = self.lines.request("mails")?;
         let read = |line: Line| {

@@ -19,9 +19,6 @@ pub const DEBEZIUM_VERSION: &str = "3.7.0.Final";
 type Coordinates<'a> = &'a str;
 
 /// Returns the jar directory for Kafka's broker, tools and clients.
-///
-/// # Errors
-/// Fails if a tool is missing or the download fails.
 pub fn kafka(cache: &Cache) -> Result<PathBuf> {
     let broker = format!("org.apache.kafka:kafka_2.13:{KAFKA_VERSION}");
     let tools = format!("org.apache.kafka:kafka-tools:{KAFKA_VERSION}");
@@ -29,18 +26,12 @@ pub fn kafka(cache: &Cache) -> Result<PathBuf> {
 }
 
 /// Returns the jar directory for a Kafka 2.5 to 3.9 broker and its ZooKeeper.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn kafka_with_zookeeper(cache: &Cache, version: &str) -> Result<PathBuf> {
     let broker = format!("org.apache.kafka:kafka_2.13:{version}");
     jars(cache, &format!("kafka-{version}"), &[&broker, "org.slf4j:slf4j-simple:1.7.36"])
 }
 
 /// Returns the jar directory for a broker older than Kafka 2.5 and its ZooKeeper.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn old_kafka(cache: &Cache, version: &str) -> Result<PathBuf> {
     let broker = format!("org.apache.kafka:kafka_2.11:{version}");
     // Kafka 0.10 needs JAXB, which was removed in Java 11.
@@ -63,17 +54,11 @@ pub fn old_kafka(cache: &Cache, version: &str) -> Result<PathBuf> {
 
 /// Returns the jar directory for the Alibaba Cloud DTS consumer SDK. It needs a separate class path
 /// because it uses older versions of Kafka's dependencies.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn dts_sdk(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "dts-sdk-2.0.0", &["com.aliyun.dts:dts-new-subscribe-sdk:2.0.0"])
 }
 
 /// Returns the jar directory for Kafka Connect and one of Debezium's connectors, such as `postgres`.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn debezium(cache: &Cache, connector: &str, version: &str) -> Result<PathBuf> {
     // Maven resolves version conflicts in favour of the dependency listed first.
     let connect = ["connect-runtime", "connect-json", "connect-api", "kafka-clients"]
@@ -86,9 +71,6 @@ pub fn debezium(cache: &Cache, connector: &str, version: &str) -> Result<PathBuf
 }
 
 /// Returns the jar directory for Apicurio's Avro converter.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn avro_converter(cache: &Cache) -> Result<PathBuf> {
     jars(
         cache,
@@ -98,9 +80,6 @@ pub fn avro_converter(cache: &Cache) -> Result<PathBuf> {
 }
 
 /// Returns the executable jar of Apicurio Registry.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn registry(cache: &Cache) -> Result<PathBuf> {
     let folder = cache.entry("registry-2.3.1", |into| {
         copy("io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all", into)?;
@@ -112,18 +91,12 @@ pub fn registry(cache: &Cache) -> Result<PathBuf> {
 }
 
 /// Returns the jar directory for Kafka Streams.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn streams(cache: &Cache) -> Result<PathBuf> {
     let streams = format!("org.apache.kafka:kafka-streams:{KAFKA_VERSION}");
     jars(cache, &format!("streams-{KAFKA_VERSION}"), &[&streams, "org.slf4j:slf4j-simple:1.7.36"])
 }
 
 /// Returns the jar directory for MirrorMaker 2.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn mirror(cache: &Cache) -> Result<PathBuf> {
     let artifacts = ["connect-mirror", "connect-runtime", "connect-json", "connect-api"]
         .map(|name| format!("org.apache.kafka:{name}:{KAFKA_VERSION}"));
@@ -133,9 +106,6 @@ pub fn mirror(cache: &Cache) -> Result<PathBuf> {
 }
 
 /// Returns the jar directory for Canal's client library and Flink's JSON formats.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn formats(cache: &Cache) -> Result<PathBuf> {
     let artifacts = [
         "org.apache.flink:flink-json:2.1.0",
@@ -146,17 +116,11 @@ pub fn formats(cache: &Cache) -> Result<PathBuf> {
 }
 
 /// Returns the jar directory for the SMTP server.
-///
-/// # Errors
-/// Same as [`kafka`].
 pub fn mail(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "subethasmtp-7.2.2", &["com.github.davidmoten:subethasmtp:7.2.2"])
 }
 
 /// Returns a PostgreSQL installation directory containing `bin`, `lib` and `share`.
-///
-/// # Errors
-/// Same as [`kafka`]. Also fails if no binaries are published for this platform.
 pub fn postgres(cache: &Cache, version: &str) -> Result<PathBuf> {
     let platform = match (std::env::consts::OS, std::env::consts::ARCH) {
         ("linux", "x86_64") => "linux-amd64",
@@ -226,17 +190,12 @@ fn maven() -> Result<Command> {
 }
 
 /// Ensures that a JDK and Maven are installed. Installs them if running as root on Debian.
-///
-/// # Errors
-/// Names the missing packages if they cannot be installed.
 pub fn install_tools() -> Result<()> {
     install(&[("javac", "default-jdk-headless"), ("mvn", "maven")])
 }
 
-/// Installs the Debian package of each missing program, given as `(program, package)`.
-///
-/// # Errors
-/// Fails if a program is missing and this process cannot run `apt-get` as root.
+/// Installs the Debian package of each missing program, given as `(program, package)`. Installing
+/// needs root.
 pub fn install(programs: &[(&str, &str)]) -> Result<()> {
     let missing: Vec<&str> = programs
         .iter()

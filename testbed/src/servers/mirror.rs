@@ -34,9 +34,6 @@ pub struct Mirror {
 impl Mirror {
     /// Starts copying `topics` from the earliest offset without renaming them. Returns before
     /// copying begins.
-    ///
-    /// # Errors
-    /// Fails if Java or the jars are unavailable.
     pub fn start(
         source: &Kafka,
         target: &Kafka,
@@ -48,9 +45,6 @@ impl Mirror {
     }
 
     /// Starts MirrorMaker with the text of its `mm2.properties`.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
     pub fn with(configuration: &str) -> Result<Self> {
         let jars = maven::mirror(&Cache::open()?)?;
         let folder = Scratch::new("tidewire-mirror-")?;

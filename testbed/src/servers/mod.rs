@@ -30,10 +30,8 @@ pub use kafka::{Kafka, KafkaOptions};
 pub use postgres::{Postgres, PostgresOptions};
 pub use registry::Registry;
 
-/// Sends a JSON request to a server of the testbed, and returns the body of its response.
-///
-/// # Errors
-/// Fails unless the status is a success.
+/// Sends a JSON request to a server of the testbed, and returns the body of its response. Fails
+/// unless the status is a success.
 pub fn http(method: &str, url: &str, body: &str) -> Result<String> {
     let mut curl = std::process::Command::new("curl");
     curl.args([
@@ -65,17 +63,11 @@ pub fn shell_exports(postgres: Option<&postgres::PostgresAddress>, brokers: &str
 ///
 /// The port is below the ephemeral range and this process never returns it twice, so it stays free
 /// while a server restarts.
-///
-/// # Errors
-/// Fails if no free port is found in 100 attempts.
 pub fn free_port() -> Result<u16> {
     first_free_port(1)
 }
 
 /// Returns the first of `count` consecutive free ports, chosen as by [`free_port`].
-///
-/// # Errors
-/// Same as [`free_port`].
 pub fn first_free_port(count: usize) -> Result<u16> {
     let listeners = bind_consecutive(count)?;
     Ok(listeners.first().context("no ports were requested")?.local_addr()?.port())

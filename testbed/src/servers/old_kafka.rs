@@ -38,9 +38,6 @@ pub struct OldKafka {
 
 impl OldKafka {
     /// Starts ZooKeeper and the broker, and waits until the broker accepts connections.
-    ///
-    /// # Errors
-    /// Fails if the jars are unavailable or either process does not start.
     pub fn start(version: &str) -> Result<Self> {
         let cache = Cache::open()?;
         let libraries = maven::old_kafka(&cache, version)?;
@@ -59,9 +56,6 @@ impl OldKafka {
     }
 
     /// Creates a topic.
-    ///
-    /// # Errors
-    /// When Kafka refuses.
     pub fn create_topic(&self, topic: &str, partitions: u32) -> Result<()> {
         let mut command = self.zookeeper.java();
         command
@@ -72,9 +66,6 @@ impl OldKafka {
     }
 
     /// Deletes a topic and waits until it is no longer listed.
-    ///
-    /// # Errors
-    /// Fails if the deletion is rejected or times out.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
         let command = |arguments: &[&str]| {
             let mut command = self.zookeeper.java();
@@ -89,25 +80,16 @@ impl OldKafka {
     }
 
     /// Starts a producer with the given compression (`none`, `gzip`, `snappy` or `lz4`).
-    ///
-    /// # Errors
-    /// Fails if Java does not start.
     pub fn writer(&self, compression: &str) -> Result<Writer> {
         WriterPlan::at(self.classes.clone(), self.bootstrap(), compression, None).start()
     }
 
     /// Reads all records of `topics` with a compatible old client.
-    ///
-    /// # Errors
-    /// Fails if the consumer fails before reaching the end.
     pub fn records(&self, topics: &[&str]) -> Result<Vec<Record>> {
         Reader::start(&self.classes, &self.bootstrap(), topics, "until-end")?.collect()
     }
 
     /// Returns a partition's record values as lines, in offset order.
-    ///
-    /// # Errors
-    /// Fails if the consumer cannot be started.
     pub fn values(&self, topic: &str, partition: u32) -> Result<Vec<String>> {
         let output = self
             .zookeeper
@@ -126,9 +108,6 @@ impl OldKafka {
     }
 
     /// Kills the broker if it is running, and starts it again.
-    ///
-    /// # Errors
-    /// Fails if the broker does not start.
     pub fn restart(&mut self) -> Result<()> {
         self.broker = None;
         self.zookeeper.unregister_broker(0);

@@ -80,17 +80,11 @@ pub struct PostgresAddress {
 
 impl PostgresAddress {
     /// Connects to the configured database.
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable or rejects the connection.
     pub fn connect(&self) -> Result<Client> {
         self.connect_to(&self.database)
     }
 
     /// Connects to the given database.
-    ///
-    /// # Errors
-    /// Same as [`PostgresAddress::connect`].
     pub fn connect_to(&self, database: &str) -> Result<Client> {
         let mut config = Config::new();
         config.host(&self.host).port(self.port).user(&self.user).password(&self.password);
@@ -132,9 +126,6 @@ pub struct Postgres {
 
 impl Postgres {
     /// Initializes and starts a new database cluster.
-    ///
-    /// # Errors
-    /// Fails if the binaries cannot be fetched or the server does not start.
     pub fn start(options: PostgresOptions) -> Result<Self> {
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(&options.version, folder.path())?;
@@ -155,9 +146,6 @@ impl Postgres {
     }
 
     /// Starts a server on a host of a test network. Only that network's hosts can connect to it.
-    ///
-    /// # Errors
-    /// Same as [`Postgres::start`].
     pub fn start_on(host: &Host, mut options: PostgresOptions) -> Result<Self> {
         let address = host.address();
         options.settings.push(("listen_addresses".to_owned(), format!("127.0.0.1,{address}")));
@@ -170,9 +158,6 @@ impl Postgres {
     }
 
     /// Defines a locale for `lc_monetary` whose currency has no decimal places, like the yen.
-    ///
-    /// # Errors
-    /// Fails if `localedef` cannot be run.
     pub fn define_currency_without_cents(&self, locale: &str) -> Result<()> {
         let folder = self.folder.path().join(LOCALES);
         fs::create_dir_all(&folder)?;
@@ -197,17 +182,11 @@ impl Postgres {
     }
 
     /// Connects as a superuser.
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable.
     pub fn connect(&self) -> Result<Client> {
         self.address.connect()
     }
 
     /// Creates a database and returns its address.
-    ///
-    /// # Errors
-    /// When PostgreSQL refuses.
     pub fn create_database(&self, name: &str) -> Result<PostgresAddress> {
         let quoted = crate::document::quoted(name);
         self.connect()?.batch_execute(&format!("CREATE DATABASE {quoted}"))?;
@@ -233,9 +212,6 @@ impl Postgres {
     }
 
     /// Restarts the server on the same port.
-    ///
-    /// # Errors
-    /// Fails if the server does not start.
     pub fn restart(&mut self, mode: StopMode) -> Result<()> {
         let first = match mode {
             StopMode::Fast => Signal::INT,
@@ -246,9 +222,6 @@ impl Postgres {
     }
 
     /// Briefly stops the server and copies its data directory, simulating a disk snapshot.
-    ///
-    /// # Errors
-    /// Fails if the copy fails or the server does not restart.
     pub fn take_snapshot(&mut self) -> Result<()> {
         self.server.stop(Signal::INT, STOP_GRACE);
         let home = self.folder.path().join("home");
@@ -258,9 +231,6 @@ impl Postgres {
     }
 
     /// Restores the data directory saved by [`Postgres::take_snapshot`].
-    ///
-    /// # Errors
-    /// Fails if there is no snapshot or the server does not restart.
     pub fn restore_snapshot(&mut self) -> Result<()> {
         self.server.stop(Signal::INT, STOP_GRACE);
         let home = self.folder.path().join("home");
@@ -275,9 +245,6 @@ impl Postgres {
     }
 
     /// Starts a stopped or killed server.
-    ///
-    /// # Errors
-    /// Fails if the server does not start.
     pub fn resume(&mut self) -> Result<()> {
         let since = Instant::now();
         loop {
@@ -295,9 +262,6 @@ impl Postgres {
 
     /// Starts a streaming standby on `port` from a base backup of this server. On PostgreSQL 17 and
     /// later, it synchronizes failover slots.
-    ///
-    /// # Errors
-    /// Fails if the backup fails or the standby does not start.
     pub fn standby(&self, port: u16) -> Result<Self> {
         let folder = Scratch::new("tidewire-standby-")?;
         let programs = programs(&self.options.version, folder.path())?;
@@ -334,9 +298,6 @@ impl Postgres {
 
     /// Sets `synchronized_standby_slots` (PostgreSQL 17 and later), so that failover slots only
     /// send changes that the standby has received and that therefore survive a promotion.
-    ///
-    /// # Errors
-    /// Fails if the server rejects the setting.
     pub fn wait_for_standby(&self) -> Result<()> {
         let mut client = self.address.connect_to("postgres")?;
         client.batch_execute("ALTER SYSTEM SET synchronized_standby_slots = 'standby'")?;
@@ -345,9 +306,6 @@ impl Postgres {
     }
 
     /// Waits until the standby has a valid, persistent copy of the slot.
-    ///
-    /// # Errors
-    /// Fails if the wait times out.
     pub fn wait_synced(&self, slot: &str) -> Result<()> {
         let mut client = self.address.connect_to("postgres")?;
         let synced = "SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name AND synced \
@@ -358,9 +316,6 @@ impl Postgres {
     }
 
     /// Waits until the standby has replayed the WAL that `primary` has flushed.
-    ///
-    /// # Errors
-    /// Fails if the wait times out.
     pub fn wait_replayed(&self, primary: &mut Client) -> Result<()> {
         let lsn: String = primary.query_one("SELECT pg_current_wal_flush_lsn()::text", &[])?.get(0);
         let mut client = self.address.connect_to("postgres")?;
@@ -371,9 +326,6 @@ impl Postgres {
     }
 
     /// Promotes a standby, which starts a new timeline.
-    ///
-    /// # Errors
-    /// Fails if the promotion times out.
     pub fn promote(&self) -> Result<()> {
         let mut promote = as_server_user(&self.programs.join("pg_ctl"))?;
         promote
@@ -383,9 +335,6 @@ impl Postgres {
     }
 
     /// Restarts the server with new setting overrides.
-    ///
-    /// # Errors
-    /// Fails if the server does not start.
     pub fn restart_with(&mut self, settings: &[(&str, &str)]) -> Result<()> {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         self.options.settings = settings.iter().map(owned).collect();

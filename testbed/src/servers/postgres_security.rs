@@ -17,9 +17,6 @@ const RELOAD_DELAY: Duration = Duration::from_millis(500);
 impl Postgres {
     /// Enables TLS with the given certificate, and trusts client certificates issued by
     /// `authority`.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be written or the server rejects a setting.
     pub fn enable_tls(&self, authority: &Authority, identity: &Identity) -> Result<()> {
         let data = self.show("data_directory")?;
         let owner = fs::metadata(&data)?;
@@ -42,9 +39,6 @@ impl Postgres {
 
     /// Replaces `pg_hba.conf` with `lines`. Each line is written twice, with `{}` replaced by `all`
     /// and by `replication`. The testbed's own sessions connect without TLS.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn set_hba_rules(&self, lines: &[&str]) -> Result<()> {
         let both =
             lines.iter().flat_map(|line| ["all", "replication"].map(|it| line.replace("{}", it)));

@@ -26,9 +26,6 @@ pub struct Registry {
 
 impl Registry {
     /// Starts the registry on 127.0.0.1.
-    ///
-    /// # Errors
-    /// Fails if it cannot be fetched or does not start.
     pub fn start() -> Result<Self> {
         let (folder, port) = (Scratch::new("tidewire-registry-")?, free_port()?);
         let mut command = Command::new("java");
@@ -83,9 +80,6 @@ impl Registry {
     }
 
     /// Returns the schema and the value of a key or value as JSON, or `None` if it is not framed.
-    ///
-    /// # Errors
-    /// Fails if the schema is unknown or the body does not fit it.
     pub fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Value, Value)>> {
         let Some((id, mut body)) = bytes.strip_prefix(&[0]).and_then(<[u8]>::split_first_chunk)
         else {
@@ -103,9 +97,6 @@ impl Registry {
     }
 
     /// Returns the schema with this ID.
-    ///
-    /// # Errors
-    /// Fails if there is none.
     pub fn schema(&self, id: u32) -> Result<Value> {
         let url = format!("http://127.0.0.1:{}/apis/registry/v2/ids/contentIds/{id}/", self.port);
         Ok(serde_json::from_str(&http("GET", &url, "")?)?)
