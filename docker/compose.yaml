@@ -153,7 +153,7 @@ services:
       test: [CMD, pg_isready, --host=127.0.0.1, --username=postgres]
 
   kafka:
-    image: apache/kafka:4.1.0
+    image: apache/kafka:4.4.0
     restart: unless-stopped
     environment:
       KAFKA_NODE_ID: 1

@@ -20,6 +20,7 @@ const KAFKA_SOURCES: &[(&str, &str)] = &[
     ("Reader.java", include_str!("../../java/Reader.java")),
     ("Writer.java", include_str!("../../java/Writer.java")),
 ];
+const BROKER_SOURCES: &[(&str, &str)] = &[("Broker.java", include_str!("../../java/Broker.java"))];
 /// The helpers that compile against pre-4.0 clients, which still support old brokers.
 const OLD_KAFKA_SOURCES: &[(&str, &str)] = &[
     ("Reader.java", include_str!("../../java/Reader.java")),
@@ -55,7 +56,8 @@ pub struct ClassPath {
 impl ClassPath {
     /// Returns the class path of the Kafka helpers.
     pub fn kafka(cache: &Cache) -> Result<Self> {
-        let classes = compiled(cache, &maven::kafka(cache)?, KAFKA_SOURCES, &[])?;
+        let classes =
+            compiled(cache, &maven::kafka(cache, maven::KAFKA_VERSION)?, KAFKA_SOURCES, &[])?;
         // Class loading takes a third of a broker's startup time.
         let name = classes.programs.file_name().unwrap_or_default().to_string_lossy();
         let archive = cache.entry(&format!("{name}-loaded"), |into| {
@@ -65,6 +67,11 @@ impl ClassPath {
         // A different JVM ignores the archive, but would print a warning into the JSON output.
         let options = vec![mapped, "-Xlog:cds*=off".to_owned()];
         Ok(Self { options, ..classes })
+    }
+
+    /// Returns the class path of a KRaft broker of another release than the helpers'.
+    pub(super) fn broker(cache: &Cache, release: &str) -> Result<Self> {
+        compiled(cache, &maven::kafka(cache, release)?, BROKER_SOURCES, &[])
     }
 
     /// Returns the class path of the reader and writer for an old broker release. Uses the newest

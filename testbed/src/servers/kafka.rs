@@ -20,6 +20,8 @@ pub const V2_5: &str = "2.5.1";
 pub const V2_8: &str = "2.8.2";
 /// The last release that supports ZooKeeper.
 pub const V3_9: &str = "3.9.1";
+/// An older release without ZooKeeper.
+pub const V4_1: &str = "4.1.0";
 
 /// Options for [`Kafka::start`].
 #[derive(Clone, Debug)]
@@ -36,8 +38,8 @@ pub struct KafkaOptions {
     pub format: Vec<String>,
     /// Additional JVM options for the brokers.
     pub java: Vec<String>,
-    /// A release from 2.5 to 3.9, run with ZooKeeper. Defaults to the release of the testbed's
-    /// clients, which work with all of these.
+    /// A release from 2.5 on. Those before 4.0 run with ZooKeeper. Defaults to the release of the
+    /// testbed's clients, which work with all of these.
     pub release: Option<&'static str>,
 }
 

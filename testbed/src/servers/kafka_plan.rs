@@ -30,7 +30,10 @@ pub(super) struct BrokerPlan {
     /// removed.
     pub(super) zookeeper: Option<ZooKeeper>,
     pub(super) folder: Scratch,
+    /// The class path of the testbed's clients.
     pub(super) classes: ClassPath,
+    /// The class path of brokers without ZooKeeper.
+    broker_classes: ClassPath,
     pub(super) options: KafkaOptions,
     pub(super) ports: Vec<Ports>,
 }
@@ -44,11 +47,16 @@ impl BrokerPlan {
                 Ok(Ports { client: free_port()?, inner: free_port()?, controller: free_port()? })
             })
             .collect::<Result<Vec<_>>>()?;
-        let zookeeper = options.release.map(|release| {
-            let libraries = maven::kafka_with_zookeeper(&Cache::open()?, release)?;
-            ZooKeeper::start(libraries, folder.path())
-        });
-        Ok(Self { zookeeper: zookeeper.transpose()?, folder, classes, options, ports })
+        let cache = Cache::open()?;
+        let (zookeeper, broker_classes) = match options.release {
+            Some(release) if release.starts_with(['2', '3']) => {
+                let libraries = maven::kafka_with_zookeeper(&cache, release)?;
+                (Some(ZooKeeper::start(libraries, folder.path())?), classes.clone())
+            }
+            Some(release) => (None, ClassPath::broker(&cache, release)?),
+            None => (None, classes.clone()),
+        };
+        Ok(Self { zookeeper, folder, classes, broker_classes, options, ports })
     }
 
     /// Returns the comma-separated addresses of all brokers, using the port that `which` selects.
@@ -74,7 +82,7 @@ impl BrokerPlan {
         let logging = home.join("log4j2.properties");
         fs::write(&logging, log4j("WARN"))?;
         let mut command =
-            self.zookeeper.as_ref().map_or_else(|| self.classes.java(), ZooKeeper::java);
+            self.zookeeper.as_ref().map_or_else(|| self.broker_classes.java(), ZooKeeper::java);
         command
             .arg(if self.options.brokers == 1 { "-Xmx512m" } else { "-Xmx384m" })
             .arg(format!("-Dlog4j2.configurationFile={}", logging.display()))

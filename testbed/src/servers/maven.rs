@@ -10,7 +10,10 @@ use super::cache::Cache;
 use crate::process;
 
 /// The Kafka version of brokers, admin client and reader.
-pub const KAFKA_VERSION: &str = "4.1.0";
+pub const KAFKA_VERSION: &str = "4.4.0";
+
+/// The version of MirrorMaker 2. Maven Central has no `connect-mirror` 4.4.0.
+const MIRROR_VERSION: &str = "4.3.2";
 
 /// The version of Debezium that `debezium_json` is compared with.
 pub const DEBEZIUM_VERSION: &str = "3.7.0.Final";
@@ -18,11 +21,11 @@ pub const DEBEZIUM_VERSION: &str = "3.7.0.Final";
 /// A library with its coordinates `group:artifact:version`.
 type Coordinates<'a> = &'a str;
 
-/// Returns the jar directory for Kafka's broker, tools and clients.
-pub fn kafka(cache: &Cache) -> Result<PathBuf> {
-    let broker = format!("org.apache.kafka:kafka_2.13:{KAFKA_VERSION}");
-    let tools = format!("org.apache.kafka:kafka-tools:{KAFKA_VERSION}");
-    jars(cache, &format!("kafka-{KAFKA_VERSION}"), &[&broker, &tools])
+/// Returns the jar directory for the broker, tools and clients of Kafka 4.0 or later.
+pub fn kafka(cache: &Cache, version: &str) -> Result<PathBuf> {
+    let broker = format!("org.apache.kafka:kafka_2.13:{version}");
+    let tools = format!("org.apache.kafka:kafka-tools:{version}");
+    jars(cache, &format!("kafka-{version}"), &[&broker, &tools])
 }
 
 /// Returns the jar directory for a Kafka 2.5 to 3.9 broker and its ZooKeeper.
@@ -67,7 +70,7 @@ pub fn debezium(cache: &Cache, connector: &str, version: &str) -> Result<PathBuf
     let logging = "org.apache.logging.log4j:log4j-slf4j-impl:2.24.3";
     let [runtime, json, api, clients] = &connect;
     let artifacts = [runtime, json, api, clients, plugin.as_str(), logging];
-    jars(cache, &format!("debezium-{connector}-{version}"), &artifacts)
+    jars(cache, &format!("debezium-{connector}-{version}-kafka-{KAFKA_VERSION}"), &artifacts)
 }
 
 /// Returns the jar directory for Apicurio's Avro converter.
@@ -99,10 +102,10 @@ pub fn streams(cache: &Cache) -> Result<PathBuf> {
 /// Returns the jar directory for MirrorMaker 2.
 pub fn mirror(cache: &Cache) -> Result<PathBuf> {
     let artifacts = ["connect-mirror", "connect-runtime", "connect-json", "connect-api"]
-        .map(|name| format!("org.apache.kafka:{name}:{KAFKA_VERSION}"));
+        .map(|name| format!("org.apache.kafka:{name}:{MIRROR_VERSION}"));
     let mut artifacts: Vec<_> = artifacts.iter().map(String::as_str).collect();
     artifacts.push("org.apache.logging.log4j:log4j-slf4j-impl:2.24.3");
-    jars(cache, &format!("mirror-{KAFKA_VERSION}"), &artifacts)
+    jars(cache, &format!("mirror-{MIRROR_VERSION}"), &artifacts)
 }
 
 /// Returns the jar directory for Canal's client library and Flink's JSON formats.

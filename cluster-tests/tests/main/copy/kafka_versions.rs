@@ -3,7 +3,7 @@
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::KafkaOptions;
-use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
+use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9, V4_1};
 
 use super::fill;
 
@@ -68,6 +68,12 @@ fn copies_exactly_once_on_kafka_2_8() {
 #[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
 fn copies_exactly_once_on_kafka_3_9() {
     check_exactly_once_copy(V3_9);
+}
+
+#[test]
+#[ignore = "variant of open_transaction_of_killed_owner_is_aborted_on_kafka_2_5"]
+fn copies_exactly_once_on_kafka_4_1() {
+    check_exactly_once_copy(V4_1);
 }
 
 #[test]
