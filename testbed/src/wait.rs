@@ -9,7 +9,8 @@ use anyhow::{Context, Result};
 /// The limit of [`until`]. Only a failing test waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-/// Many conditions start the CLI, so polling more often would slow down other tests.
+/// Many conditions start the CLI, which takes 10 to 20 ms of CPU time in a debug build. Polling more
+/// often would slow down other tests.
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of one poll. `false`, `None` and errors mean that the wait continues.
@@ -62,7 +63,7 @@ pub fn within<C: Condition>(
             Err(_) if Instant::now() < deadline => thread::sleep(interval),
             result => return result.with_context(|| format!("waited {limit:?} until {what}")),
         }
-        interval = (interval * 5 / 4).min(MAX_INTERVAL);
+        interval = (interval * 3 / 2).min(MAX_INTERVAL);
     }
 }
 
