@@ -68,9 +68,7 @@ impl Broker {
 
     /// Starts a dedicated Kafka cluster whose clients pass through a fault proxy.
     pub fn behind_proxy(options: KafkaOptions) -> Result<(KafkaProxy, Self)> {
-        let proxy = KafkaProxy::reserve(options.brokers)?;
-        let kafka = Kafka::start(KafkaOptions { advertised: Some(proxy.ports()?), ..options })?;
-        proxy.serve(&kafka.broker_ports())?;
+        let (proxy, kafka) = KafkaProxy::start_kafka(options)?;
         Ok((proxy, kafka.into()))
     }
 

@@ -4,9 +4,6 @@
 //! EndTxn commits or aborts a transaction. librdkafka resends it after a timeout or a lost
 //! connection, and a delayed request could end the *next* transaction. The injected failures
 //! provoke this. The proxy never forwards a request twice.
-//!
-//! Brokers must advertise the proxy's ports: call [`KafkaProxy::reserve`], start the brokers with
-//! [`KafkaProxy::ports`] advertised, then call [`KafkaProxy::serve`].
 
 mod tls;
 
@@ -20,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::servers::free_listener;
+use crate::servers::{Kafka, KafkaOptions, free_listener};
 use crate::wait;
 
 /// A failure to inject into an EndTxn request.
@@ -128,8 +125,16 @@ const REWRITE_DELAY: Duration = Duration::from_millis(500);
 const LARGEST_FRAME: usize = 128 << 20;
 
 impl KafkaProxy {
+    /// Starts a Kafka cluster whose brokers advertise the ports of a new proxy.
+    pub fn start_kafka(options: KafkaOptions) -> Result<(Self, Kafka)> {
+        let proxy = Self::reserve(options.brokers)?;
+        let kafka = Kafka::start(KafkaOptions { advertised: Some(proxy.ports()?), ..options })?;
+        proxy.serve(&kafka.broker_ports())?;
+        Ok((proxy, kafka))
+    }
+
     /// Reserves a port for each broker.
-    pub fn reserve(brokers: usize) -> Result<Self> {
+    fn reserve(brokers: usize) -> Result<Self> {
         let listeners = (0..brokers).map(|_| free_listener()).collect::<Result<_>>()?;
         Ok(Self { listeners, shared: Arc::default() })
     }
@@ -140,7 +145,7 @@ impl KafkaProxy {
     }
 
     /// Starts forwarding each proxy port to the corresponding broker port.
-    pub fn serve(&self, brokers: &[u16]) -> Result<()> {
+    fn serve(&self, brokers: &[u16]) -> Result<()> {
         ensure!(brokers.len() == self.listeners.len(), "one port per broker");
         for (listener, port) in self.listeners.iter().zip(brokers) {
             let listener = listener.try_clone()?;

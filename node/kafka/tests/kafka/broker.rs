@@ -61,13 +61,9 @@ pub(crate) fn broker_without_positions() -> MutexGuard<'static, Kafka> {
 pub(crate) fn proxied_broker() -> MutexGuard<'static, (KafkaProxy, Kafka)> {
     static EXCLUSIVE: OnceLock<Mutex<(KafkaProxy, Kafka)>> = OnceLock::new();
     lend(&EXCLUSIVE, || {
-        let proxy = KafkaProxy::reserve(1).expect("port");
-        let advertised = Some(proxy.ports().expect("port"));
         let format = vec!["--feature=transaction.version=1".to_owned()];
-        let kafka = Kafka::start(KafkaOptions { advertised, format, ..KafkaOptions::default() });
-        let kafka = kafka.expect("a broker");
-        proxy.serve(&kafka.broker_ports()).expect("serve");
-        (proxy, kafka)
+        KafkaProxy::start_kafka(KafkaOptions { format, ..KafkaOptions::default() })
+            .expect("a broker")
     })
 }
 
