@@ -1,6 +1,7 @@
 //! A fake node that registers, sends heartbeats, and reports every assigned shard as running.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,9 +26,6 @@ use tonic::{Request, Status, Streaming};
 
 use crate::group::{Group, eventually, password_of};
 
-/// The epoch of each running shard, keyed by task ID and shard index.
-pub(crate) type Shards = Arc<Mutex<BTreeMap<(String, u32), u64>>>;
-
 /// The table state that a fake node shares between all its shards.
 #[derive(Default)]
 pub(crate) struct Tables {
@@ -37,21 +35,36 @@ pub(crate) struct Tables {
     pub(crate) requests: Vec<task_pb::SnapshotRequest>,
 }
 
+/// What a fake node shares between its background tasks and the test.
+#[derive(Default)]
+pub(crate) struct NodeState {
+    /// The epoch of each running shard, keyed by task ID and shard index.
+    pub(crate) shards: Mutex<BTreeMap<(String, u32), u64>>,
+    /// Sequence number of the latest heartbeat that was granted a lease.
+    pub(crate) leased: Mutex<u64>,
+    pub(crate) dismissed: Mutex<bool>,
+    /// If set, every shard is reported as failed with this error.
+    pub(crate) fault: Mutex<Option<task_pb::Fault>>,
+    pub(crate) tables: Mutex<Tables>,
+    /// The passwords in the assigned specs, in order and without consecutive duplicates.
+    passwords: Mutex<Vec<String>>,
+}
+
 /// A connected fake node.
 pub(crate) struct NodeClient {
     pub(crate) name: String,
     pub(crate) instance: u64,
-    pub(crate) shards: Shards,
-    /// Sequence number of the latest heartbeat that was granted a lease.
-    pub(crate) leased: Arc<Mutex<u64>>,
-    pub(crate) dismissed: Arc<Mutex<bool>>,
-    /// If set, every shard is reported as failed with this error.
-    pub(crate) fault: Arc<Mutex<Option<task_pb::Fault>>>,
-    pub(crate) tables: Arc<Mutex<Tables>>,
-    /// The passwords in the assigned specs, in order and without consecutive duplicates.
-    passwords: Arc<Mutex<Vec<String>>>,
+    state: Arc<NodeState>,
     to_leader: mpsc::Sender<FromNode>,
     tasks: Vec<JoinHandle<()>>,
+}
+
+impl Deref for NodeClient {
+    type Target = NodeState;
+
+    fn deref(&self) -> &NodeState {
+        &self.state
+    }
 }
 
 pub(crate) fn node_service(address: &str) -> NodeServiceClient<Channel> {
@@ -107,42 +120,18 @@ impl NodeClient {
     ) -> Self {
         let find = || find_leader(endpoints, name, instance, supported);
         let (address, (to_leader, received)) = eventually("a session", find).await;
-        let mut node = Self {
-            name: name.to_owned(),
-            instance,
-            shards: Shards::default(),
-            leased: Arc::default(),
-            dismissed: Arc::default(),
-            fault: Arc::default(),
-            tables: Arc::default(),
-            passwords: Arc::default(),
-            to_leader,
-            tasks: Vec::new(),
-        };
         let (done, messages) = mpsc::channel(16);
         let hello = WorkDone { id: 0, node: name.to_owned(), instance, outcome: None };
         done.send(hello).await.expect("channel is open");
         let orders = node_service(&address).work(ReceiverStream::new(messages)).await;
         let orders = orders.expect("a work stream").into_inner();
-        node.tasks.push(tokio::spawn(work(orders, done, name.to_owned(), instance)));
-        let (shards, fault) = (Arc::clone(&node.shards), Arc::clone(&node.fault));
-        let tables = Arc::clone(&node.tables);
-        node.tasks.push(tokio::spawn(send_heartbeats(
-            shards,
-            fault,
-            tables,
-            node.to_leader.clone(),
-        )));
-        let listening = listen(
-            received,
-            Arc::clone(&node.shards),
-            node.to_leader.clone(),
-            (Arc::clone(&node.leased), Arc::clone(&node.dismissed)),
-            Arc::clone(&node.passwords),
-            Arc::clone(&node.tables),
-        );
-        node.tasks.push(tokio::spawn(listening));
-        node
+        let state = Arc::new(NodeState::default());
+        let tasks = vec![
+            tokio::spawn(work(orders, done, name.to_owned(), instance)),
+            tokio::spawn(send_heartbeats(Arc::clone(&state), to_leader.clone())),
+            tokio::spawn(listen(received, Arc::clone(&state), to_leader.clone())),
+        ];
+        Self { name: name.to_owned(), instance, state, to_leader, tasks }
     }
 
     /// Simulates a killed process by closing the connections without notice.
@@ -204,17 +193,12 @@ async fn find_leader(
     None
 }
 
-async fn send_heartbeats(
-    shards: Shards,
-    fault: Arc<Mutex<Option<task_pb::Fault>>>,
-    tables: Arc<Mutex<Tables>>,
-    to_leader: mpsc::Sender<FromNode>,
-) {
+async fn send_heartbeats(state: Arc<NodeState>, to_leader: mpsc::Sender<FromNode>) {
     for sequence in 1.. {
-        let running = shards.lock().expect("lock").clone();
-        let fault = fault.lock().expect("lock").clone();
+        let running = state.shards.lock().expect("lock").clone();
+        let fault = state.fault.lock().expect("lock").clone();
         let (tables, snapshot_request) = {
-            let tables = tables.lock().expect("lock");
+            let tables = state.tables.lock().expect("lock");
             (tables.reports.clone(), tables.requests.last().map_or(0, |request| request.id))
         };
         let phase = match fault {
@@ -246,31 +230,30 @@ async fn send_heartbeats(
 
 async fn listen(
     mut received: Streaming<ToNode>,
-    shards: Shards,
+    state: Arc<NodeState>,
     to_leader: mpsc::Sender<FromNode>,
-    (leased, dismissed): (Arc<Mutex<u64>>, Arc<Mutex<bool>>),
-    passwords: Arc<Mutex<Vec<String>>>,
-    tables: Arc<Mutex<Tables>>,
 ) {
     while let Ok(Some(message)) = received.message().await {
         match message.message {
             Some(LeaderMessage::Assign(assign)) => {
                 let Assign { task_id, shard, epoch, spec, snapshot_requests, .. } = assign;
-                tables.lock().expect("lock").requests = snapshot_requests;
+                state.tables.lock().expect("lock").requests = snapshot_requests;
                 if let Some(password) = password_of(spec) {
-                    let mut passwords = passwords.lock().expect("lock");
+                    let mut passwords = state.passwords.lock().expect("lock");
                     passwords.push(password);
                     passwords.dedup();
                 }
-                shards.lock().expect("lock").insert((task_id, shard), epoch);
+                state.shards.lock().expect("lock").insert((task_id, shard), epoch);
             }
             Some(LeaderMessage::Revoke(Revoke { task_id, shard, epoch })) => {
-                shards.lock().expect("lock").remove(&(task_id.clone(), shard));
+                state.shards.lock().expect("lock").remove(&(task_id.clone(), shard));
                 let released = Message::Released(Released { task_id, shard, epoch, report: None });
                 drop(to_leader.send(FromNode { message: Some(released) }).await);
             }
-            Some(LeaderMessage::Lease(lease)) => *leased.lock().expect("lock") = lease.sequence,
-            Some(LeaderMessage::Dismissed(_)) => *dismissed.lock().expect("lock") = true,
+            Some(LeaderMessage::Lease(lease)) => {
+                *state.leased.lock().expect("lock") = lease.sequence
+            }
+            Some(LeaderMessage::Dismissed(_)) => *state.dismissed.lock().expect("lock") = true,
             Some(LeaderMessage::Registered(_) | LeaderMessage::Prepare(_)) | None => {}
         }
     }
