@@ -11,7 +11,7 @@ mod variant;
 
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -22,6 +22,7 @@ use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{
     Connect, DebeziumConnector, Kafka, KafkaOptions, Postgres, PostgresOptions,
 };
+use tidewire_testbed::wait;
 
 use crate::{cargo, checks, screen};
 use compare::Difference;
@@ -188,21 +189,15 @@ fn start_connectors(postgres: &Postgres, kafka: &Kafka, schemas: bool) -> Result
 }
 
 fn until_streaming(client: &mut Client, connect: &mut Connect, connectors: usize) -> Result<()> {
-    let end = Instant::now() + Duration::from_secs(120);
+    let active = "SELECT count(*) FROM pg_replication_slots WHERE active";
     let expected = i64::try_from(connectors)?;
-    loop {
-        let active = "SELECT count(*) FROM pg_replication_slots WHERE active";
-        if client.query_one(active, &[])?.get::<_, i64>(0) >= expected {
-            return Ok(());
-        }
-        ensure!(connect.is_running(), "Kafka Connect exited\n{}", connect.log());
-        ensure!(
-            Instant::now() < end,
-            "timed out waiting for the connectors to start streaming\n{}",
-            connect.log()
-        );
-        thread::sleep(Duration::from_millis(200));
-    }
+    wait::until("the connectors are streaming", || {
+        let streaming: i64 = client.query_one(active, &[])?.get(0);
+        anyhow::Ok(streaming >= expected || !connect.is_running())
+    })
+    .with_context(|| connect.log())?;
+    ensure!(connect.is_running(), "Kafka Connect exited\n{}", connect.log());
+    Ok(())
 }
 
 fn document(variant: &Variant, postgres: &Postgres, kafka: &Kafka, schemas: bool) -> Document {
