@@ -6,6 +6,7 @@ import java.util.Properties;
 import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.common.serialization.StringDeserializer;
+import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Materialized;
@@ -52,7 +53,6 @@ public final class Application {
         properties.put("default.value.serde", Serdes.StringSerde.class);
         properties.put("statestore.cache.max.bytes", 0);
         properties.put("repartition.purge.interval.ms", Long.MAX_VALUE);
-        properties.put("consumer.internal.leave.group.on.close", true);
 
         StreamsBuilder builder = new StreamsBuilder();
         builder.<String, String>stream(input)
@@ -64,6 +64,7 @@ public final class Application {
         try (KafkaStreams streams = new KafkaStreams(builder.build(), properties)) {
             streams.start();
             System.in.read();
+            streams.close(CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP));
         }
     }
 }
