@@ -38,7 +38,6 @@ import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.resource.PatternType;
 import org.apache.kafka.common.resource.ResourcePattern;
 import org.apache.kafka.common.resource.ResourceType;
-import org.apache.kafka.common.utils.SecurityUtils;
 
 /** A long-lived admin client: one JSON command per line in, one JSON answer per line out. */
 public final class Admin {
@@ -204,8 +203,13 @@ public final class Admin {
         admin.deleteAcls(List.of(new AclBindingFilter(pattern.toFilter(), AccessControlEntryFilter.ANY))).all().get();
         List<AclBinding> bindings = new ArrayList<>();
         operations.forEach(operation -> bindings.add(new AclBinding(pattern, new AccessControlEntry(
-            "User:ANONYMOUS", "*", SecurityUtils.operation(operation.asText()), AclPermissionType.ALLOW))));
+            "User:ANONYMOUS", "*", aclOperation(operation.asText()), AclPermissionType.ALLOW))));
         admin.createAcls(bindings).all().get();
+    }
+
+    /** Parses a name such as DescribeConfigs. */
+    private static AclOperation aclOperation(String name) {
+        return AclOperation.fromString(name.replaceAll("\\B[A-Z]", "_$0"));
     }
 
     /** Bounds what clients of this id may write a second; null takes the bound away. */
