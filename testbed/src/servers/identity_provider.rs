@@ -23,6 +23,7 @@ use super::{free_listener, free_port};
 pub const CLIENT_ID: &str = "carrier";
 /// The secret of [`CLIENT_ID`].
 pub const CLIENT_SECRET: &str = "swordfish~client+secret";
+const ISSUER: &str = "testbed";
 /// The only role that STS lets callers assume.
 pub const ROLE: &str = "arn:aws:iam::123456789012:role/carrier";
 /// The access key ID of a session of [`ROLE`].
@@ -95,7 +96,13 @@ impl IdentityProvider {
     /// Signs a new JWT.
     pub fn jwt(&self) -> Result<String> {
         let now = Timestamp::now();
-        let claims = json!({"sub": CLIENT_ID, "aud": "kafka", "iat": now.as_second(), "exp": (now + self.lifetime).as_second()});
+        let claims = json!({
+            "iss": ISSUER,
+            "sub": CLIENT_ID,
+            "aud": "kafka",
+            "iat": now.as_second(),
+            "exp": (now + self.lifetime).as_second(),
+        });
         let parts = [json!({"alg": "ES256", "kid": "1"}), claims];
         let text = parts.map(|it| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
         let signature =
@@ -121,10 +128,11 @@ impl IdentityProvider {
                 "oauthbearer.sasl.server.callback.handler.class",
                 format!("{package}.OAuthBearerValidatorCallbackHandler"),
             ),
-            // The default validator of Kafka 4.1.0 does not check signatures.
+            // Not every release's default validator checks signatures.
             ("sasl.oauthbearer.jwt.validator.class", format!("{package}.BrokerJwtValidator")),
             ("sasl.oauthbearer.jwks.endpoint.url", url.clone()),
             ("sasl.oauthbearer.expected.audience", "kafka".to_owned()),
+            ("sasl.oauthbearer.expected.issuer", ISSUER.to_owned()),
             ("sasl.oauthbearer.clock.skew.seconds", "0".to_owned()),
         ];
         let options = KafkaOptions {
