@@ -40,6 +40,9 @@ const MAIL_SOURCES: &[(&str, &str)] =
 /// Self-contained sources that must compile without any lint warning.
 const LINTED_SOURCES: &[&str] = &["Application.java", "ManagedTopicPolicy.java"];
 
+/// The JVM option that sets the level of slf4j-simple. Its last occurrence applies.
+pub(super) const LOG_LEVEL: &str = "-Dorg.slf4j.simpleLogger.defaultLogLevel";
+
 /// File name of the class data sharing archive.
 const ARCHIVE: &str = "classes.jsa";
 
@@ -65,7 +68,7 @@ impl ClassPath {
         })?;
         let mapped = format!("-XX:SharedArchiveFile={}", archive.join(ARCHIVE).display());
         // A different JVM ignores the archive, but would print a warning into the JSON output.
-        let options = vec![mapped, "-Xlog:cds*=off".to_owned()];
+        let options = vec![mapped, "-Xlog:cds*=off".to_owned(), format!("{LOG_LEVEL}=off")];
         Ok(Self { options, ..classes })
     }
 

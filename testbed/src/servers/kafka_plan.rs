@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 
 use super::cache::Cache;
-use super::java::{ClassPath, log4j};
+use super::java::{ClassPath, LOG_LEVEL};
 use super::kafka::{KafkaOptions, Listener};
 use super::zookeeper::ZooKeeper;
 use super::{free_port, maven};
@@ -79,13 +79,11 @@ impl BrokerPlan {
         fs::create_dir_all(&data)?;
         let properties = home.join("server.properties");
         fs::write(&properties, self.settings(&data, broker)?)?;
-        let logging = home.join("log4j2.properties");
-        fs::write(&logging, log4j("WARN"))?;
         let mut command =
             self.zookeeper.as_ref().map_or_else(|| self.broker_classes.java(), ZooKeeper::java);
         command
             .arg(if self.options.brokers == 1 { "-Xmx512m" } else { "-Xmx384m" })
-            .arg(format!("-Dlog4j2.configurationFile={}", logging.display()))
+            .arg(format!("{LOG_LEVEL}=warn"))
             // Compression codecs unpack native libraries here, and a killed broker does not remove
             // them.
             .arg(format!("-Djava.io.tmpdir={}", home.display()))

@@ -25,7 +25,7 @@ type Coordinates<'a> = &'a str;
 pub fn kafka(cache: &Cache, version: &str) -> Result<PathBuf> {
     let broker = format!("org.apache.kafka:kafka_2.13:{version}");
     let tools = format!("org.apache.kafka:kafka-tools:{version}");
-    jars(cache, &format!("kafka-{version}"), &[&broker, &tools])
+    jars(cache, &format!("kafka-{version}"), &[&broker, &tools, "org.slf4j:slf4j-simple:1.7.36"])
 }
 
 /// Returns the jar directory for a Kafka 2.5 to 3.9 broker and its ZooKeeper.
