@@ -4,14 +4,15 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use indicatif::HumanDuration;
 use tidewire_testbed::cluster;
 use tidewire_testbed::servers::kerberos;
 
 use crate::screen;
+
+/// The features of the build that is linted and tested. Fault points are inert unless enabled by name.
+pub(crate) const TEST_FEATURES: &str = "tidewire/fault-points,tidewire/kerberos";
 
 /// Returns the repository root.
 pub(crate) fn repo_root() -> &'static Path {
@@ -19,7 +20,15 @@ pub(crate) fn repo_root() -> &'static Path {
     here.parent().unwrap_or(here)
 }
 
-fn cargo(arguments: &[&str]) -> Command {
+/// Returns the directory of a workspace member, relative to the repository root.
+pub(crate) fn package_of(manifest: &Path) -> Result<String> {
+    let directory = manifest.parent().and_then(|it| it.strip_prefix(repo_root()).ok());
+    let directory = directory.with_context(|| format!("{} is no member", manifest.display()))?;
+    Ok(directory.display().to_string())
+}
+
+/// Returns a cargo command that runs in the repository root.
+pub(crate) fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(repo_root()).args(arguments);
     // Remove the variables that cargo sets for programs that it runs. Build scripts track them, so
@@ -35,15 +44,12 @@ fn cargo(arguments: &[&str]) -> Command {
 /// Runs cargo with its output visible and prints the elapsed time.
 pub(crate) fn run(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
     screen::note(&format!("── {name}: cargo {}", arguments.join(" ")));
-    let started = Instant::now();
-    let status = cargo(arguments)
-        .envs(variables.iter().copied())
-        .stdin(Stdio::null())
-        .status()
-        .context("start cargo")?;
-    ensure!(status.success(), "{name} failed");
-    screen::note(&format!("✓ {name} ({})", HumanDuration(started.elapsed())));
-    Ok(())
+    screen::timed(name, || {
+        let mut cargo = command(arguments);
+        cargo.envs(variables.iter().copied()).stdin(Stdio::null());
+        ensure!(cargo.status().context("start cargo")?.success(), "{name} failed");
+        Ok(())
+    })
 }
 
 /// How the binary is built.
@@ -51,6 +57,8 @@ pub(crate) fn run(name: &str, arguments: &[&str], variables: &[(&str, &str)]) ->
 pub(crate) enum Profile {
     /// A debug build.
     Debug,
+    /// A debug build that takes the least time once: not incremental, and without debug information.
+    Demo,
     /// A debug build with the `fault-points` feature, stored separately from the normal binary.
     FaultPoints,
     /// A release build, with Kerberos.
@@ -62,31 +70,51 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     if env::var_os("TIDEWIRE_BIN").is_some() {
         return cluster::binary();
     }
-    let (options, folder): (&[&str], _) = match profile {
-        Profile::Debug => (&[], "debug"),
-        Profile::FaultPoints => (&["--features", "fault-points"], "debug"),
+    // With `--workspace`, dependencies have the features with which xtask has already compiled them.
+    let options: &[&str] = match profile {
+        Profile::Debug => &["--workspace"],
+        Profile::Demo => &[
+            "--workspace",
+            "--config=profile.dev.incremental=false",
+            "--config=profile.dev.debug=false",
+        ],
+        Profile::FaultPoints => &["--workspace", "--features", "tidewire/fault-points"],
         Profile::Release => {
             kerberos::install_libraries()?;
-            (&["--release", "--features", "kerberos"], "release")
+            &["--package", "tidewire", "--release", "--features", "kerberos"]
         }
     };
-    let build = ["build", "--package", "tidewire", "--bin", "tidewire"];
-    run("build", &[&build[..], options].concat(), &[])?;
+    run("build", &[&["build", "--bin", "tidewire"], options].concat(), &[])?;
     match profile {
-        Profile::FaultPoints => move_fault_binary(),
-        Profile::Debug | Profile::Release => Ok(target().join(folder).join("tidewire")),
+        Profile::Debug | Profile::Demo => Ok(debug_binary()),
+        Profile::FaultPoints => {
+            let path = link_fault_binary()?;
+            remove_debug_binary()?;
+            Ok(path)
+        }
+        Profile::Release => Ok(target().join("release/tidewire")),
     }
 }
 
-/// Moves the binary just built with fault points to its own directory, so that it is not mistaken
-/// for a normal build. Returns the new path.
-pub(crate) fn move_fault_binary() -> Result<PathBuf> {
+fn debug_binary() -> PathBuf {
+    target().join("debug/tidewire")
+}
+
+/// Gives the binary just built with fault points a path that no other build replaces.
+pub(crate) fn link_fault_binary() -> Result<PathBuf> {
     let directory = target().join("fault-points");
-    fs::create_dir_all(&directory)?;
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::create_dir(&directory)?;
     let path = directory.join("tidewire");
-    fs::rename(target().join("debug/tidewire"), &path)
-        .context("move the binary with fault points")?;
+    fs::hard_link(debug_binary(), &path).context("link the binary with fault points")?;
     Ok(path)
+}
+
+/// Keeps a binary with fault points from being mistaken for a normal build.
+pub(crate) fn remove_debug_binary() -> Result<()> {
+    fs::remove_file(debug_binary()).context("remove the binary with fault points")
 }
 
 /// Returns the directory that cargo builds in.
@@ -101,7 +129,7 @@ mod tests {
     #[test]
     fn child_cargo_does_not_inherit_package_variables() {
         assert!(env::var_os("CARGO_MANIFEST_DIR").is_some(), "these tests are run by cargo");
-        let command = cargo(&["build"]);
+        let command = command(&["build"]);
         let removed = command.get_envs().filter(|(_, value)| value.is_none());
         let removed: Vec<_> = removed.map(|(name, _)| name.to_string_lossy()).collect();
         assert!(removed.contains(&"CARGO_MANIFEST_DIR".into()), "{removed:?}");

@@ -1,15 +1,13 @@
-//! `cargo x verify`, `fix` and `test`.
+//! `cargo x verify` and `fix`.
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
-use std::{fs, thread};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{kerberos, maven, postgres};
-use tidewire_testbed::{previous_release, process, tools};
+use tidewire_testbed::{process, tools};
 
 use crate::{cargo, dependencies, screen, test_map, tidy};
 
@@ -20,7 +18,8 @@ pub(crate) fn verify() -> Result<()> {
     lint()
 }
 
-fn check_files() -> Result<()> {
+/// Runs the static checks that compile nothing.
+pub(crate) fn check_files() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
@@ -35,7 +34,7 @@ fn lint() -> Result<()> {
         "--workspace",
         "--all-targets",
         "--features",
-        FEATURES,
+        cargo::TEST_FEATURES,
         "--",
         "-D",
         "warnings",
@@ -58,102 +57,6 @@ pub(crate) fn fix() -> Result<()> {
     cargo::run("format", &["fmt", "--all"], &[])?;
     check_tidy()
 }
-
-/// Which tests to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TestScope {
-    /// Only the tests of the individual crates.
-    Quick,
-    /// Crate tests and cluster tests.
-    Standard,
-    /// All tests, including those marked `#[ignore]`.
-    All,
-}
-
-/// Runs the static checks and the tests. The test runner's summary is printed last.
-pub(crate) fn test(scope: TestScope) -> Result<()> {
-    install_test_tools()?;
-    // The downloads leave the cores mostly idle.
-    let preparation = thread::spawn(|| {
-        check_files().and_then(|()| screen::step("fetch the test servers", fetch_servers))
-    });
-    let lints = lint();
-    preparation.join().map_err(|_| anyhow!("the preparation of the tests panicked"))?.and(lints)?;
-    if scope == TestScope::All {
-        // Compiling during the cluster tests would cause timeouts.
-        previous_release::binary()?;
-    }
-    // Build with the whole workspace's features plus those that cluster tests need, so
-    // that nothing is compiled twice. Fault points are inert unless enabled by name. Use four
-    // threads, because most tests wait for their own server. Skip doctests: there are none, and
-    // searching for them rebuilds every crate.
-    let mut crates =
-        vec!["test", "--workspace", "--exclude", CLUSTER_TESTS, "--features", FEATURES];
-    crates.extend(["--tests", "--no-fail-fast", "--", "--test-threads=4"]);
-    let long = (scope == TestScope::All).then_some("--include-ignored");
-    crates.extend(long);
-    // A failure here is returned after the cluster tests, so that one run reports everything.
-    let crate_result = cargo::run("crate tests", &crates, &[quick_java()]);
-    let binary = cargo::move_fault_binary()?;
-    if scope == TestScope::Quick {
-        return crate_result;
-    }
-    // libtest reports each test's time only with an unstable option, which the variable enables for
-    // the test process alone.
-    let runner = "target.'cfg(all())'.runner='env RUSTC_BOOTSTRAP=1'";
-    let mut clusters = vec!["test", "--workspace", "--features", FEATURES, "--config", runner];
-    clusters.extend(["--test", CLUSTER_TARGET, "--", cluster_threads()]);
-    clusters.extend(["-Zunstable-options", "--report-time"]);
-    // The message of a failure then appears at once, beside the name of its test.
-    clusters.push("--no-capture");
-    clusters.extend(long);
-    let binary = binary.to_string_lossy();
-    cargo::run("cluster tests", &clusters, &[("TIDEWIRE_BIN", &binary), quick_java()])
-        .and(crate_result)
-}
-
-fn install_test_tools() -> Result<()> {
-    maven::install_tools()?;
-    // The getting-started page uses psql, which the PostgreSQL archives do not include.
-    maven::install(&[
-        ("psql", "postgresql-client"),
-        ("curl", "curl"),
-        ("shellcheck", "shellcheck"),
-        ("npm", "npm"),
-        ("chromedriver", "chromium-driver"),
-    ])?;
-    tools::unpacked("prometheus", "prometheus")?;
-    kerberos::install_kdc()?;
-    kerberos::install_libraries()
-}
-
-/// Three cluster tests keep one core busy. More only delay each other until their timeouts expire.
-fn cluster_threads() -> &'static str {
-    let idle_seconds = || -> Option<f64> {
-        fs::read_to_string("/proc/uptime").ok()?.split_whitespace().nth(1)?.parse().ok()
-    };
-    let before = idle_seconds();
-    thread::sleep(Duration::from_secs(2));
-    let idle_cores = before.zip(idle_seconds()).map(|(before, after)| (after - before) / 2.0);
-    if idle_cores.is_some_and(|it| it < 1.3) { "--test-threads=3" } else { "--test-threads=6" }
-}
-
-/// Returns options for JVMs that live for seconds: less JIT compilation and, where the kernel
-/// offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos omit them.
-fn quick_java() -> (&'static str, &'static str) {
-    let huge_pages = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    let options = if huge_pages.is_ok_and(|mode| mode.contains("[madvise]")) {
-        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UseTransparentHugePages"
-    } else {
-        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m"
-    };
-    ("JDK_JAVA_OPTIONS", options)
-}
-
-const CLUSTER_TESTS: &str = "tidewire-cluster-tests";
-/// No other package has a test target of this name.
-const CLUSTER_TARGET: &str = "main";
-const FEATURES: &str = "tidewire/fault-points,tidewire/kerberos";
 
 /// Builds the binary for cluster tests. Its fault points pause a node at exact steps of startup or
 /// commit, which an external signal cannot hit reliably. The demo and benchmarks use the normal

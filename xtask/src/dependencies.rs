@@ -12,14 +12,35 @@ use crate::{cargo, screen};
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0" };
 const CARGO_MACHETE: Tool = Tool { name: "cargo-machete", version: "0.9.1" };
 
-/// Checks licences, banned crates, sources and unused dependencies.
+/// Checks licences, banned crates, sources, unused dependencies and features.
 pub(crate) fn check() -> Result<()> {
     CARGO_DENY.run(["check", "licenses", "bans", "sources"])?;
     // The fuzzers are separate workspaces, whose dependencies would have to be downloaded.
     let list = ["ls-files", "*/Cargo.toml", ":!*/fuzz/*"];
     let manifests = process::run(Command::new("git").current_dir(cargo::repo_root()).args(list))?;
     // Without metadata, cargo-machete skips dev-dependencies.
-    CARGO_MACHETE.run(["--with-metadata"].into_iter().chain(manifests.lines()))
+    CARGO_MACHETE.run(["--with-metadata"].into_iter().chain(manifests.lines()))?;
+    check_features()
+}
+
+/// Checks that the tests enable no further feature of a crate that xtask needs. That crate and all
+/// that depend on it would be compiled twice.
+fn check_features() -> Result<()> {
+    let tree = |options: &[&str]| {
+        process::run(cargo::command(&["tree", "--prefix=none", "--format={p};{f};"]).args(options))
+    };
+    let xtask = tree(&["--package=xtask", "--edges=normal,build"])?;
+    let normal = tree(&["--workspace", "--edges=normal,build"])?;
+    let tests = tree(&["--workspace", "--features", cargo::TEST_FEATURES])?;
+    for line in normal.lines().filter(|line| !line.starts_with("tidewire")) {
+        let Some((package, _)) = line.split_once(';') else { continue };
+        ensure!(
+            !xtask.contains(&format!("\n{package};"))
+                || tests.contains(line.trim_end_matches(" (*)")),
+            "{package} has more features in the tests; enable them in testbed/Cargo.toml too"
+        );
+    }
+    Ok(())
 }
 
 /// Checks for security advisories and yanked versions. This downloads the RustSec database, and its

@@ -5,8 +5,6 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-use crate::checks::TestScope;
-
 mod cargo;
 mod chaos;
 mod checks;
@@ -17,6 +15,7 @@ mod parity;
 mod screen;
 mod servers;
 mod test_map;
+mod test_run;
 mod tidy;
 
 #[derive(Parser)]
@@ -31,14 +30,7 @@ enum Command {
     /// Start servers and a cluster, run a task under load, kill a node and verify delivery
     Demo(demo::DemoArguments),
     /// Run the static checks and the tests
-    Test {
-        /// Skip the cluster tests
-        #[arg(long)]
-        quick: bool,
-        /// Include the variants of other tests, and the tests that need root or further tools
-        #[arg(long, conflicts_with = "quick")]
-        all: bool,
-    },
+    Test(test_run::TestArguments),
     /// Run the benchmarks in bench/; all options, including `--help`, are passed through
     #[command(disable_help_flag = true)]
     Bench {
@@ -88,9 +80,7 @@ fn bench(options: &[String]) -> Result<()> {
 fn run(command: Command) -> Result<ExitCode> {
     match command {
         Command::Demo(arguments) => return demo::run(&arguments),
-        Command::Test { quick: true, .. } => checks::test(TestScope::Quick)?,
-        Command::Test { all: true, .. } => checks::test(TestScope::All)?,
-        Command::Test { .. } => checks::test(TestScope::Standard)?,
+        Command::Test(arguments) => test_run::run(&arguments)?,
         Command::Bench { options } => bench(&options)?,
         Command::Parity(arguments) => parity::run(&arguments)?,
         Command::Chaos(arguments) => return chaos::run(&arguments),

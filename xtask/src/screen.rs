@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 
 /// Prints a result line to stdout.
 pub(crate) fn result(line: impl Display) -> Result<()> {
@@ -29,10 +29,18 @@ pub(crate) fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T>
     if bar.is_hidden() {
         note(&format!("… {name}"));
     }
+    timed(name, || {
+        let done = work();
+        bar.finish_and_clear();
+        done
+    })
+}
+
+/// Runs a step that prints its own progress, then prints its duration.
+pub(crate) fn timed<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     let done = work();
-    bar.finish_and_clear();
     let sign = if done.is_ok() { "✓" } else { "✗" };
-    note(&format!("{sign} {name} ({})", HumanDuration(start.elapsed())));
+    note(&format!("{sign} {name} ({} s)", start.elapsed().as_secs()));
     done
 }

@@ -41,7 +41,7 @@ impl Demo for CopyDemo {
 
     fn start() -> Result<Self> {
         screen::step("fetch Kafka (once)", checks::fetch_servers)?;
-        let binary = cargo::build_binary(cargo::Profile::Debug)?;
+        let binary = cargo::build_binary(cargo::Profile::Demo)?;
         let (source, target) = screen::step("start two Kafka clusters", || {
             let source = thread::spawn(|| Kafka::start(KafkaOptions::default()));
             let target = Kafka::start(KafkaOptions::default())?;

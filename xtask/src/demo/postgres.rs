@@ -45,7 +45,7 @@ impl Demo for CdcDemo {
 
     fn start() -> Result<Self> {
         screen::step("fetch PostgreSQL and Kafka (once)", checks::fetch_servers)?;
-        let binary = cargo::build_binary(cargo::Profile::Debug)?;
+        let binary = cargo::build_binary(cargo::Profile::Demo)?;
         let (postgres, kafka) = screen::step("start PostgreSQL and Kafka", || {
             let kafka = thread::spawn(|| Kafka::start(KafkaOptions::default()));
             let postgres = Postgres::start(PostgresOptions::default())?;

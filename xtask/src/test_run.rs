@@ -1,0 +1,229 @@
+//! `cargo x test`: one build that also lints, then the crate tests beside the cluster tests.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::Args;
+use tidewire_testbed::servers::{kerberos, maven};
+use tidewire_testbed::{previous_release, process, tools};
+
+use crate::{cargo, checks, screen};
+
+mod build;
+mod changes;
+
+use build::TestProgram;
+use changes::Selection;
+
+const CLUSTER_TESTS: &str = "cluster-tests";
+
+#[derive(Args)]
+pub(crate) struct TestArguments {
+    /// Run only the tests whose names contain one of these, and no static check but Clippy
+    names: Vec<String>,
+    /// Skip the cluster tests
+    #[arg(long)]
+    quick: bool,
+    /// Include the variants of other tests, and the tests that need root or further tools
+    #[arg(long, conflicts_with = "quick")]
+    all: bool,
+    /// Run only the tests that the changes since REV can affect, committed or not
+    #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = "HEAD")]
+    changed: Option<String>,
+}
+
+/// Runs the static checks and the selected tests.
+pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
+    let selection = arguments.changed.as_deref().map(Selection::since).transpose()?;
+    screen::step("install the test tools", install_tools)?;
+    // The downloads leave the cores mostly idle.
+    let programs = side_by_side(build::linted, || {
+        if arguments.names.is_empty() {
+            checks::check_files()?;
+        }
+        screen::step("fetch the test servers", checks::fetch_servers)
+    })?;
+    if arguments.all && arguments.names.is_empty() {
+        // Compiling during the cluster tests would cause timeouts.
+        screen::step("build the previous release", previous_release::binary)?;
+    }
+    let plan = Plan::new(programs, arguments, selection.as_ref())?;
+    let run = Run { binary: cargo::link_fault_binary()?, includes_ignored: arguments.all };
+    let threads = cluster_threads();
+    let result = side_by_side(
+        || plan.cluster.iter().try_for_each(|tests| run.cluster_tests(tests, threads)),
+        || run.crate_tests(&plan.crates),
+    );
+    cargo::remove_debug_binary()?;
+    for (group, count) in &plan.left_out {
+        screen::note(&format!("left out by --changed: {group} ({count})"));
+    }
+    result
+}
+
+/// Runs both to their end, so that one run reports every failure.
+fn side_by_side<T>(
+    main: impl FnOnce() -> Result<T>,
+    other: impl FnOnce() -> Result<()> + Send,
+) -> Result<T> {
+    thread::scope(|scope| {
+        let other = scope.spawn(other);
+        let main = main();
+        match (main, other.join().map_err(|_| anyhow!("a thread panicked"))?) {
+            (Err(main), Err(other)) => Err(anyhow!("{main:#}\n{other:#}")),
+            (main, other) => other.and(main),
+        }
+    })
+}
+
+/// The tests to run from one program.
+struct Tests {
+    program: TestProgram,
+    names: Vec<String>,
+}
+
+#[derive(Default)]
+struct Plan {
+    crates: Vec<Tests>,
+    cluster: Option<Tests>,
+    /// How many tests the selection omits, by crate or group of cluster tests.
+    left_out: BTreeMap<String, usize>,
+}
+
+impl Plan {
+    fn new(
+        programs: Vec<TestProgram>,
+        arguments: &TestArguments,
+        selection: Option<&Selection>,
+    ) -> Result<Self> {
+        let mut plan = Self::default();
+        for program in programs {
+            let is_cluster = program.package == CLUSTER_TESTS && program.target == "main";
+            if is_cluster && arguments.quick {
+                continue;
+            }
+            let list =
+                process::run(Command::new(&program.path).arg("--list").args(&arguments.names))?;
+            let mut names = Vec::new();
+            for name in list.lines().filter_map(|line| line.strip_suffix(": test")) {
+                let is_selected = selection.is_none_or(|selection| match is_cluster {
+                    true => selection.has_cluster_test(name),
+                    false => selection.has_package(&program.package),
+                });
+                if is_selected {
+                    names.push(name.to_owned());
+                    continue;
+                }
+                let group = match name.split_once("::").filter(|_| is_cluster) {
+                    Some((module, _)) => format!("cluster tests in {module}"),
+                    None => format!("crate tests in {}", program.package),
+                };
+                *plan.left_out.entry(group).or_default() += 1;
+            }
+            if names.is_empty() {
+                continue;
+            }
+            if is_cluster {
+                plan.cluster = Some(Tests { program, names });
+            } else {
+                plan.crates.push(Tests { program, names });
+            }
+        }
+        let is_empty = plan.crates.is_empty() && plan.cluster.is_none();
+        ensure!(!is_empty || selection.is_some(), "no test is named like {:?}", arguments.names);
+        Ok(plan)
+    }
+}
+
+struct Run {
+    /// The `tidewire` binary with fault points.
+    binary: PathBuf,
+    includes_ignored: bool,
+}
+
+impl Run {
+    /// Prints each program's output in one piece, because the cluster tests print meanwhile.
+    fn crate_tests(&self, programs: &[Tests]) -> Result<()> {
+        screen::timed("crate tests", || {
+            let mut failed = Vec::new();
+            for tests in programs {
+                let TestProgram { package, target, .. } = &tests.program;
+                // Most tests wait for their own server.
+                let output = self.command(tests, 4).arg("--quiet").output()?;
+                let text = [output.stdout, output.stderr].concat();
+                let text = String::from_utf8_lossy(&text);
+                screen::result(format!("── {package} ({target})\n{}", text.trim()))?;
+                if !output.status.success() {
+                    failed.push(format!("{package} ({target})"));
+                }
+            }
+            ensure!(failed.is_empty(), "crate tests failed: {}", failed.join(", "));
+            Ok(())
+        })
+    }
+
+    fn cluster_tests(&self, tests: &Tests, threads: u32) -> Result<()> {
+        let mut command = self.command(tests, threads);
+        // libtest reports each test's time only with an unstable option, which the variable enables.
+        command.env("RUSTC_BOOTSTRAP", "1").args(["-Zunstable-options", "--report-time"]);
+        // The message of a failure then appears at once, beside the name of its test.
+        command.arg("--no-capture");
+        screen::timed("cluster tests", || {
+            let status = command.status().context("start the cluster tests")?;
+            ensure!(status.success(), "cluster tests failed");
+            Ok(())
+        })
+    }
+
+    /// Starts the program as `cargo test` would.
+    fn command(&self, Tests { program, names }: &Tests, threads: u32) -> Command {
+        let mut command = Command::new(&program.path);
+        let directory = cargo::repo_root().join(&program.package);
+        command.current_dir(&directory).env("CARGO_MANIFEST_DIR", directory).stdin(Stdio::null());
+        command.env("TIDEWIRE_BIN", &self.binary).env("JDK_JAVA_OPTIONS", quick_java());
+        command.arg(format!("--test-threads={threads}")).arg("--exact").args(names);
+        command.args(self.includes_ignored.then_some("--include-ignored"));
+        command
+    }
+}
+
+fn install_tools() -> Result<()> {
+    maven::install_tools()?;
+    // The getting-started page uses psql, which the PostgreSQL archives do not include.
+    maven::install(&[
+        ("psql", "postgresql-client"),
+        ("curl", "curl"),
+        ("shellcheck", "shellcheck"),
+        ("npm", "npm"),
+        ("chromedriver", "chromium-driver"),
+    ])?;
+    tools::unpacked("prometheus", "prometheus")?;
+    kerberos::install_kdc()?;
+    kerberos::install_libraries()
+}
+
+/// Three cluster tests keep one core busy. More only delay each other until their timeouts expire.
+fn cluster_threads() -> u32 {
+    let idle_seconds = || -> Option<f64> {
+        fs::read_to_string("/proc/uptime").ok()?.split_whitespace().nth(1)?.parse().ok()
+    };
+    let before = idle_seconds();
+    thread::sleep(Duration::from_secs(2));
+    let idle_cores = before.zip(idle_seconds()).map(|(before, after)| (after - before) / 2.0);
+    if idle_cores.is_some_and(|it| it < 1.3) { 3 } else { 6 }
+}
+
+/// Returns options for JVMs that live for seconds: less JIT compilation and, where the kernel
+/// offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos omit them.
+fn quick_java() -> &'static str {
+    let huge_pages = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if huge_pages.is_ok_and(|mode| mode.contains("[madvise]")) {
+        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UseTransparentHugePages"
+    } else {
+        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m"
+    }
+}
