@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidewire_client::Failure;
 use tidewire_document::SettingsError;
+use tidewire_shared::Remedy;
 
 use crate::target::{Target, variable};
 use crate::{input, private_file};
@@ -37,8 +38,10 @@ impl Profiles {
 
     pub(crate) fn get(&self, name: &str) -> Result<&Target, Failure> {
         self.profiles.get(name).ok_or_else(|| {
-            Failure::not_found(format!("profile {name}"), "does not exist")
-                .remedy("see `tidewire profile list`, or create it with `tidewire profile set`")
+            Failure::not_found(format!("profile {name}"), "does not exist").remedy(
+                Remedy::run("check the name", "tidewire profile list")
+                    .or("create it with `tidewire profile set`"),
+            )
         })
     }
 }

@@ -10,7 +10,7 @@
 //   data-clear          The field is emptied after its form has succeeded.
 //   data-variant        The `select` decides on the text input and the help beside it.
 //   data-only-with      The element is shown while the named field has one of `data-values`.
-//   data-copy           The button copies the nearest `data-text` element.
+//   data-copy           The button copies the nearest `data-text` elements, one per line.
 "use strict";
 
 const POLL_INTERVAL_MS = 2000;
@@ -304,13 +304,15 @@ function updateFields() {
 
 /** @param {HTMLElement} button */
 async function copy(button) {
-  const source = button.closest(":has([data-text])")?.querySelector("[data-text]");
-  if (!source) return;
+  const sources = [...(button.closest(":has([data-text])")?.querySelectorAll("[data-text]") ?? [])];
+  const [first, last] = [sources[0], sources.at(-1)];
+  if (!first || !last) return;
   // The clipboard needs HTTPS or loopback. Elsewhere the selection is left for the user to copy.
-  getSelection()?.selectAllChildren(source);
-  await navigator.clipboard?.writeText(source.textContent ?? "");
+  getSelection()?.setBaseAndExtent(first, 0, last, last.childNodes.length);
+  await navigator.clipboard?.writeText(sources.map((it) => it.textContent).join("\n"));
+  button.dataset.copy ||= button.textContent ?? "";
   button.textContent = navigator.clipboard ? "Copied" : "Press Ctrl+C";
-  setTimeout(() => (button.textContent = "Copy"), POLL_INTERVAL_MS);
+  setTimeout(() => (button.textContent = button.dataset.copy ?? ""), POLL_INTERVAL_MS);
 }
 
 /** @param {MouseEvent} event */

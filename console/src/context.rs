@@ -12,6 +12,7 @@ use tidewire_proto::caller::v1::Caller;
 use crate::format::Text;
 use crate::lru::Lru;
 use crate::params::Params;
+use crate::remedy::Fix;
 use crate::samples::Samples;
 use crate::session::{Session, Sessions};
 

@@ -6,8 +6,6 @@ use bytesize::ByteSize;
 use heck::ToSnakeCase;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::remedy::{self, Part};
-
 /// Shown in place of a value that is unknown or does not apply.
 const ABSENT: &str = "—";
 
@@ -160,10 +158,6 @@ pub(crate) trait Text: AsRef<str> {
         Badge { tone: self.tone(), label: self.label() }
     }
 
-    fn remedy(&self) -> Remedy<'_> {
-        Remedy { parts: remedy::parts(self.as_ref()) }
-    }
-
     fn prose(&self) -> Prose<'_> {
         let text = self.as_ref();
         let is_paired = text.matches('`').count().is_multiple_of(2);
@@ -191,17 +185,9 @@ pub(crate) struct Prose<'a> {
     parts: Vec<&'a str>,
 }
 
-/// A remedy whose commands can be copied.
-#[derive(Template)]
-#[template(path = "remedy.html")]
-pub(crate) struct Remedy<'a> {
-    parts: Vec<Part<'a>>,
-}
-
 // These templates have escaped their own contents.
 impl HtmlSafe for Time {}
 impl HtmlSafe for Badge {}
-impl HtmlSafe for Remedy<'_> {}
 impl HtmlSafe for Prose<'_> {}
 
 #[cfg(test)]

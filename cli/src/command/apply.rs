@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_document::{Resource, parse_all};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::Remedy;
 
 use super::task::change;
 use super::{alert, confirm, connection, for_each, task};
@@ -127,8 +128,8 @@ async fn check_references(client: &Client, entries: &[Entry]) -> Result<(), Fail
         external.into_iter().filter(|&(_, (noun, name))| !existing.contains(&(noun, name.into())));
     let problems = missing.map(|(location, (noun, name))| {
         Failure::not_found(location, format!("{noun} {name} does not exist")).remedy(match noun {
-            "secret" => format!("store it with `tidewire secret set {name}`"),
-            _ => "correct the name, or add its document with -f".to_owned(),
+            "secret" => Remedy::run("store it", format!("tidewire secret set {name}")),
+            _ => "correct the name, or add its document with -f".into(),
         })
     });
     Failure::all(problems).map_or(Ok(()), Err)

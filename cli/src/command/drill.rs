@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_client::{Client, Drills, Exit, Failure, request_id};
 use tidewire_proto::drill::v1 as pb;
-use tidewire_shared::Period;
+use tidewire_shared::{Period, Remedy};
 
 use super::confirm;
 use crate::args::drill::{DrillCommand, RunArgs};
@@ -73,8 +73,10 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
     let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
     let (id, mut shown, mut answered) = (drill.id.clone(), String::new(), Instant::now());
     let object = format!("drill {id}");
-    let remedy =
-        format!("the drill continues; run `tidewire drill get {id} --wait` on any coordinator");
+    let remedy = Remedy::run(
+        "follow the drill, which continues, on any coordinator",
+        format!("tidewire drill get {id} --wait"),
+    );
     while drill.result.is_none() {
         if shown != drill.headline() {
             shown = drill.headline();
@@ -94,6 +96,6 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
     }
     print(format, &drill, |_| drill.report())?;
     let Some(reason) = drill.failure() else { return Ok(()) };
-    Err(Failure::failed(object, reason)
-        .remedy(format!("see `tidewire task logs {}` for the takeover", drill.task)))
+    let logs = format!("tidewire task logs {}", drill.task);
+    Err(Failure::failed(object, reason).remedy(Remedy::run("read the log of the failover", logs)))
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidewire_client::{Admin, Exit, Failure, request_id};
+use tidewire_client::{Admin, Failure, request_id};
 use tidewire_document::Problem;
 use tidewire_import::{Import, Reference, Request};
 use tidewire_proto::admin::v1 as pb;
@@ -103,15 +103,6 @@ fn refusal(fault: Fault) -> Failure {
         FaultKind::SourceBusy | FaultKind::SourceState => {
             Failure::refused(fault.object, fault.message).remedy(fault.remedy)
         }
-        _ if fault.object.starts_with("secret ") => Failure::new(
-            Exit::Usage,
-            "invalid",
-            fault.object,
-            "is needed to read the position, and its value is not available here",
-        )
-        .remedy(
-            "replace its reference in the configuration with ${env:NAME}, and set that variable",
-        ),
         _ => fault.into(),
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tidewire_client::{Client, Failure, Membership, request_id};
 use tidewire_proto::membership::v1 as pb;
-use tidewire_shared::NodeName;
+use tidewire_shared::{NodeName, Remedy};
 use tidewire_tls::Role;
 
 use super::cluster::view;
@@ -71,8 +71,9 @@ async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<()
             return print(format, &view, |_| format!("{object} {state}"));
         }
         if Instant::now() >= deadline {
+            let remove = Remedy::run("remove it", format!("tidewire cluster remove-member {name}"));
             return Err(Failure::failed(object, "timed out waiting for it to become a voter")
-                .remedy(format!("check its log, or run `tidewire cluster remove-member {name}`")));
+                .remedy(Remedy::from("check its log").or(remove)));
         }
         if state != reported {
             progress(format, &format!("{object} {state}"));

@@ -4,7 +4,7 @@ use serde_json::json;
 use tidewire_client::{Client, Failure, Tokens, request_id};
 use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_proto::token::v1 as pb;
-use tidewire_shared::TokenName;
+use tidewire_shared::{Remedy, TokenName};
 
 use super::for_each;
 use crate::args::token::TokenCommand;
@@ -36,7 +36,8 @@ async fn create(
     let object = format!("token {}", request.name);
     let response = match client.call_once(&object, request, Tokens::create_token).await {
         Err(failure) if failure.code == "unknown_outcome" => {
-            let remedy = "revoke the token if `tidewire token list` shows it, then create it again";
+            let remedy = Remedy::run("check whether the token exists", "tidewire token list")
+                .then("revoke it if it does, and create it again");
             return Err(failure.remedy(remedy));
         }
         response => response?,

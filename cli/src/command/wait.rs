@@ -12,11 +12,12 @@ use tidewire_client::{Admin, Cause, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Fault, Phase, TableReport, TaskName, TopicHold};
+use tidewire_shared::{Desired, Fault, Phase, Remedy, TableReport, TaskName, TopicHold};
 
 use self::catch_up::CatchUp;
 use self::progress::Progress;
 use crate::args::goal::Goal;
+use crate::output::precheck::precheck_remedy;
 use crate::output::task::tables::snapshots_done;
 use crate::output::{Format, warn};
 
@@ -72,9 +73,10 @@ pub(super) async fn until(
         }
         if let Some(topic) = catch_up.held_back_topic(&task) {
             let reason = format!("cannot catch up: topic {topic} is cut over, but has new records");
-            let remedy = format!(
-                "see `tidewire task get {name}`, or run `tidewire task resume {name} --topic {topic}`"
-            );
+            let remedy = inspect(name, "get").or(Remedy::run(
+                "copy the new records",
+                format!("tidewire task resume {name} --topic {topic}"),
+            ));
             return Err(Failure::refused(format!("task {name}"), reason).remedy(remedy));
         }
         if Instant::now() + POLL_INTERVAL >= deadline {
@@ -136,7 +138,7 @@ pub(super) async fn revision(
             let object = format!("task {name}");
             let reason = format!("the precheck of revision {revision} is still running");
             return Err(Failure::new(Exit::Unreachable, "unknown_outcome", object, reason)
-                .remedy(format!("see `tidewire task history {name}`")));
+                .remedy(inspect(name, "history")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -150,8 +152,7 @@ fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::T
     }
     let reason =
         format!("revision {revision} was abandoned; revision {} remains active", task.revision);
-    Err(Failure::refused(format!("task {name}"), reason)
-        .remedy(format!("see `tidewire task history {name}`")))
+    Err(Failure::refused(format!("task {name}"), reason).remedy(inspect(name, "history")))
 }
 
 /// Explains why a precheck cannot begin. The wait continues, because a node may be starting.
@@ -229,7 +230,7 @@ fn timeout_error(
         reason.push_str(&format!(": cannot read the end of its source: {error}"));
     }
     Failure::new(Exit::Unreachable, "timed_out", format!("task {name}"), reason)
-        .remedy(format!("see `tidewire task get {name}`, or wait again with a longer --timeout"))
+        .remedy(inspect(name, "get").or("wait again with a longer --timeout"))
 }
 
 /// Returns an error if the task cannot catch up because it is paused or not started.
@@ -243,7 +244,12 @@ fn inactive_error(name: &TaskName, task: &pb::Task) -> Option<Failure> {
     };
     let reason = format!("is {} and cannot catch up until it is {done}", task.phase);
     let failure = Failure::refused(format!("task {name}"), reason);
-    Some(failure.remedy(format!("run `tidewire task {verb} {name}`, then wait again")))
+    let remedy = Remedy::run(format!("{verb} the task"), format!("tidewire task {verb} {name}"));
+    Some(failure.remedy(remedy.then("wait again")))
+}
+
+fn inspect(name: &TaskName, subcommand: &str) -> Remedy {
+    Remedy::run("inspect the task", format!("tidewire task {subcommand} {name}"))
 }
 
 fn failed(object: &str, fault: Option<Fault>) -> Failure {
@@ -265,19 +271,16 @@ pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure 
     }
     let causes = failed.iter().map(|item| {
         let (name, message, found) = (&item.name, &item.message, &item.found);
-        let or = if item.overridable { format!(", or --override {name}") } else { String::new() };
         let what = match found.contains('\n') {
             false => format!(", found {found}: {message}"),
             true => format!(": {message}\n{found}"),
         };
-        Cause {
-            message: format!("{name} failed{what}"),
-            remedy: format!("{}{or}", item.remedy).into(),
-        }
+        Cause { message: format!("{name} failed{what}"), remedy: precheck_remedy(item) }
     });
     let names: Vec<_> = failed.iter().map(|item| item.name.as_str()).collect();
     let reason = format!("precheck failed at {}", names.join(", "));
-    let remedy = failed.first().map_or("run the precheck again", |item| &item.remedy);
+    let remedy =
+        failed.first().map_or_else(|| "run the precheck again".into(), |item| item.remedy.clone());
     let mut failure = failure(reason);
     failure.details.causes = causes.collect();
     failure.remedy(remedy)

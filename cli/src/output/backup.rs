@@ -70,7 +70,8 @@ impl<'a> RestoreView<'a> {
             "cluster {cluster_id} restored into {data_dir} as of {state_at}; tasks: {tasks}"
         )];
         for RestoreNotice { task, message, remedy } in self.held {
-            lines.push(format!("task {task} is held: {message}\n  fix: {remedy}"));
+            lines
+                .push(format!("task {task} is held: {message}\n{}", remedy.after_label("  fix: ")));
         }
         if let Some(token) = self.token {
             lines.push(format!(

@@ -102,12 +102,13 @@ pub(crate) fn test_table(view: &TestView) -> String {
         .column("VERSION", |it| &it.version)
         .column("ENCRYPTED", |it| if_reached(it, if it.encrypted { "yes" } else { "no" }))
         .column("TOOK", |it| if_reached(it, &duration(it.took_ms)))
-        .column("WHY", |it| match &it.fault {
-            None => String::new(),
-            Some(fault) if fault.remedy.is_empty() => fault.to_string(),
-            Some(fault) => format!("{fault}: {}", fault.remedy),
-        })
         .render();
+    for HostTest { address, fault, .. } in &view.hosts {
+        if let Some(fault) = fault {
+            let advice = super::why_and_do(&fault.to_string(), &fault.remedy);
+            text.push_str(&format!("\n\n{address}\n{advice}"));
+        }
+    }
     if !view.rights.is_empty() {
         let privileges = Table::of(&view.rights)
             .column("PRIVILEGE", |it| &it.name)

@@ -32,6 +32,7 @@ use bytesize::ByteSize;
 use clap::ValueEnum;
 use serde::Serialize;
 use tidewire_client::Failure;
+use tidewire_shared::Remedy;
 
 use self::table::Table;
 
@@ -138,4 +139,12 @@ fn or_dash(value: Option<impl ToString>) -> String {
 fn time(ms: i64) -> Option<String> {
     let time = jiff::Timestamp::from_millisecond(ms).ok()?;
     (ms != 0).then(|| format!("{time:.3}"))
+}
+
+/// Renders the cause of a problem and the steps that fix it, for the lines below its heading.
+fn why_and_do(message: &str, remedy: &Remedy) -> String {
+    if remedy.is_empty() {
+        return format!("  why: {message}");
+    }
+    format!("  why: {message}\n{}", remedy.after_label("  do:  "))
 }

@@ -1,11 +1,12 @@
 //! A precheck, as JSON and as a table.
 
 use serde::Serialize;
+use tidewire_shared::Remedy;
 use tidewire_shared::precheck::{
     CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind, item_rule,
 };
 
-use super::{Table, time};
+use super::{Table, time, why_and_do};
 
 /// The `precheck` object in a task's JSON.
 #[derive(Clone, Debug, Serialize)]
@@ -24,7 +25,10 @@ struct ItemView {
     result: CheckResult,
     found: String,
     message: String,
-    remedy: String,
+    remedy: Remedy,
+    /// The remedy, with the option to override the item.
+    #[serde(skip)]
+    steps: Remedy,
     /// Whether this failure may be overridden.
     overridable: bool,
     /// Null if there is no waiver or it has no effect.
@@ -50,10 +54,11 @@ impl From<PrecheckReport> for PrecheckView {
 
 impl From<CheckItem> for ItemView {
     fn from(item: CheckItem) -> Self {
+        let steps = precheck_remedy(&item);
         let CheckItem { name, result, found, message, remedy, overridable, waiver, .. } = item;
         let waiver = waiver.map(WaiverView::from);
         let title = item_rule(&name).and_then(|rule| rule.title);
-        Self { name, title, result, found, message, remedy, overridable, waiver }
+        Self { name, title, result, found, message, remedy, steps, overridable, waiver }
     }
 }
 
@@ -63,16 +68,27 @@ impl From<Waiver> for WaiverView {
     }
 }
 
-/// Renders one row per item, with a remedy if needed. Wide output adds the item's title.
+/// Returns the steps that resolve an item, or else override it.
+pub(crate) fn precheck_remedy(item: &CheckItem) -> Remedy {
+    if item.overridable && item.waiver.is_none() {
+        item.remedy.clone().or(format!("accept this with --override {}", item.name))
+    } else {
+        item.remedy.clone()
+    }
+}
+
+/// Renders one row per item, and below them the advice for those that did not pass. A table cell
+/// would wrap its commands. Wide output adds the item's title.
 pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
     let table = Table::of(&view.items)
         .column("ITEM", |it| &it.name)
         .column_if(wide, "TITLE", |it| it.title.unwrap_or_default())
         .column("RESULT", ItemView::label)
         .column("FOUND", |it| &it.found)
-        .column("WHAT TO DO", ItemView::advice)
         .render();
-    format!("{table}\nprecheck {}", view.result)
+    let findings = view.items.iter().filter(|it| it.result != CheckResult::Pass);
+    let advice: String = findings.map(|it| format!("\n{}\n", it.advice())).collect();
+    format!("{table}\n{advice}precheck {}", view.result)
 }
 
 impl ItemView {
@@ -90,23 +106,9 @@ impl ItemView {
     }
 
     fn advice(&self) -> String {
-        let repair = match self.result {
-            CheckResult::Pass => return String::new(),
-            _ if self.remedy.is_empty() => self.message.clone(),
-            _ => format!("{}: {}", self.message, self.remedy),
-        };
-        match (&self.waiver, self.overridable) {
-            (Some(WaiverView { by, .. }), _) if by.is_empty() => repair,
-            (Some(WaiverView { by, kind, .. }), _) => {
-                let label = match kind {
-                    WaiverKind::Ignored => "ignored",
-                    WaiverKind::Overridden => "overridden",
-                };
-                format!("{repair} ({label} by {by})")
-            }
-            (None, true) => format!("{repair}, or --override {}", self.name),
-            (None, false) => repair,
-        }
+        let author = self.waiver.as_ref().map(|it| it.by.as_str()).filter(|by| !by.is_empty());
+        let by = author.map(|by| format!(" by {by}")).unwrap_or_default();
+        format!("{} ({}{by})\n{}", self.name, self.label(), why_and_do(&self.message, &self.steps))
     }
 }
 
@@ -120,7 +122,7 @@ mod tests {
             result: CheckResult::Fail,
             found: "orders takes 1000 bytes".to_owned(),
             message: "records would be refused".to_owned(),
-            remedy: "set it".to_owned(),
+            remedy: "set it".into(),
             overridable: true,
             setting: None,
             waiver: waiver.map(|kind| Waiver { kind, by: "ann".to_owned(), at_ms: 1_000 }),
@@ -141,7 +143,8 @@ mod tests {
         );
         assert_eq!(json, expected);
         assert_eq!(view.items[0].label(), "FAIL, overridden");
-        assert_eq!(view.items[0].advice(), "records would be refused: set it (overridden by ann)");
+        let advice = "topic_policy (FAIL, overridden by ann)\n  why: records would be refused\n  do:  set it";
+        assert_eq!(view.items[0].advice(), advice);
     }
 
     #[test]
@@ -159,7 +162,15 @@ mod tests {
     fn overridable_failure_suggests_the_flag() {
         let view = PrecheckView::from(PrecheckReport { at_ms: 1_000, items: vec![item(None)] });
         assert_eq!((view.result, view.items[0].label().as_str()), ("failed", "FAIL"));
-        let advice = "records would be refused: set it, or --override topic_policy";
-        assert_eq!(view.items[0].advice(), advice);
+        expect_test::expect![[r#"
+             ITEM          RESULT  FOUND
+             topic_policy  FAIL    orders takes 1000 bytes
+
+            topic_policy (FAIL)
+              why: records would be refused
+              do:  set it
+                   or accept this with --override topic_policy
+            precheck failed"#]]
+        .assert_eq(&precheck_table(&view, false));
     }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_shared::{Repair, RepairFailure, TableReport};
 
-use super::Table;
+use super::{Table, why_and_do};
 
 #[derive(Serialize)]
 pub(crate) struct RepairView {
@@ -29,8 +29,7 @@ impl RepairView {
             let Repair { written, deleted, failure, .. } =
                 table.repair.clone().unwrap_or_else(|| {
                     let message = "the repair was cancelled, or the table is new".to_owned();
-                    let failure =
-                        Some(RepairFailure { message, remedy: "repair again".to_owned() });
+                    let failure = Some(RepairFailure { message, remedy: "repair again".into() });
                     Repair { failure, ..Repair::default() }
                 });
             let warning = table.warning(task).filter(|_| failure.is_none());
@@ -60,7 +59,7 @@ impl RepairView {
             .render_or("the task has no tables");
         for TableView { table, reason, warning, .. } in &self.tables {
             if let Some(RepairFailure { message, remedy }) = reason {
-                text.push_str(&format!("\n\n{table}\n  why: {message}\n  do:  {remedy}"));
+                text.push_str(&format!("\n\n{table}\n{}", why_and_do(message, remedy)));
             }
             if let Some(warning) = warning {
                 text.push_str(&format!("\n\nwarning: table {table}: {warning}"));

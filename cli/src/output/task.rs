@@ -374,8 +374,7 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
 }
 
 fn fault_lines(Fault { object, message, remedy, .. }: &Fault) -> String {
-    let remedy = if remedy.is_empty() { String::new() } else { format!("\n  do:  {remedy}") };
-    format!("error: {object}\n  why: {message}{remedy}")
+    format!("error: {object}\n{}", super::why_and_do(message, remedy))
 }
 
 /// Renders one row per shard.

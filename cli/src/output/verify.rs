@@ -4,6 +4,7 @@ mod partitions;
 
 use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
+use tidewire_shared::Remedy;
 
 use super::Table;
 use partitions::PartitionView;
@@ -51,7 +52,7 @@ struct KeyView {
 #[derive(Serialize)]
 struct ReasonView {
     message: String,
-    remedy: String,
+    remedy: Remedy,
 }
 
 impl From<pb::Verdict> for Verdict {
@@ -72,13 +73,13 @@ impl Verdict {
 
 impl From<pb::InconclusiveReason> for ReasonView {
     fn from(pb::InconclusiveReason { message, remedy }: pb::InconclusiveReason) -> Self {
-        Self { message, remedy }
+        Self { message, remedy: Remedy::from_text(remedy) }
     }
 }
 
 impl ReasonView {
     fn lines(&self) -> String {
-        format!("  why: {}\n  do:  {}", self.message, self.remedy)
+        super::why_and_do(&self.message, &self.remedy)
     }
 }
 

@@ -42,6 +42,12 @@ pub async fn take_over(
         return Err(Fault::new(FaultKind::Configuration, "--take-over", message)
             .remedy("provide them with --worker FILE; it must set offset.storage.topic or offset.storage.file.filename"));
     }
+    if let Some(name) = spec.stored_secrets().next() {
+        let message = "is needed to read the position, and its value is not available here";
+        return Err(Fault::new(FaultKind::Configuration, format!("secret {name}"), message).remedy(
+            "replace its reference in the configuration with ${env:NAME}, and set that variable",
+        ));
+    }
     let ImportedTask { document, connector, worker } = task;
     match (&spec, &*connector) {
         (TaskSpec::PostgresToKafka(spec), Connector::Debezium { name, slot, publication }) => {

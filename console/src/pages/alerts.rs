@@ -19,6 +19,7 @@ use crate::document::{Document, check_digest, digest};
 use crate::form::{self, Control, Form, Group, field, group};
 use crate::format::{Moment, Text};
 use crate::paging::Paged;
+use crate::remedy::Fix;
 
 async fn fetch(cx: &Context) -> Result<pb::ListAlertsResponse, Failure> {
     cx.reader().call("alerts", pb::ListAlertsRequest {}, Admin::list_alerts).await

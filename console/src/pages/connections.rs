@@ -14,6 +14,7 @@ use tidewire_shared::connection::{ConnectionTest, HostTest, Verdict};
 use super::confirm::Confirmation;
 use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Quantity, Text};
+use crate::remedy::Fix;
 
 /// A registered connection.
 pub(super) struct Registered {

@@ -11,6 +11,7 @@ use tidewire_proto::admin::v1 as pb;
 use super::{found, secrets};
 use crate::context::{Context, Page, redirect};
 use crate::format::Text;
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "import.html")]

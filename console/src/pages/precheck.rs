@@ -7,6 +7,7 @@ use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, WaiverKi
 
 use crate::format::{Moment, Text};
 use crate::params::Params;
+use crate::remedy::Fix;
 
 /// A report inside a form.
 #[derive(Template)]

@@ -9,6 +9,7 @@ use tidewire_proto::admin::v1 as pb;
 use super::confirm::Confirmation;
 use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Text};
+use crate::remedy::Fix;
 
 /// Leaves space for a key and a number within the 64 characters of a name.
 const OWNER_CHARS_MAX: usize = 48;

@@ -10,6 +10,7 @@ use tidewire_proto::caller::v1::GetCallerRequest;
 
 use crate::context::{Context, Page};
 use crate::format::Text;
+use crate::remedy::Fix;
 
 pub(crate) const PATH: &str = "/sign-in";
 pub(crate) const SIGN_OUT_PATH: &str = "/sign-out";

@@ -9,6 +9,7 @@ use tidewire_proto::token::v1 as pb;
 use super::confirm::Confirmation;
 use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Text};
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "tokens.html")]

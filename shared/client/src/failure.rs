@@ -167,9 +167,8 @@ impl Failure {
         let own = [Cause { message: self.message.clone(), remedy }];
         let mut text = format!("error: {} ({})", self.object, self.code.replace('_', " "));
         for cause in if causes.is_empty() { own.as_slice() } else { causes } {
-            let [why, fix] =
-                [&cause.message, cause.remedy.text()].map(|it| it.replace('\n', "\n       "));
-            text.push_str(&format!("\n  why: {why}\n  do:  {fix}"));
+            let why = cause.message.replace('\n', "\n       ");
+            text.push_str(&format!("\n  why: {why}\n{}", cause.remedy.after_label("  do:  ")));
         }
         text
     }
@@ -255,16 +254,20 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_three_lines_or_one_object() {
-        let failure =
-            Failure::not_found("task orders", "there is none").remedy("see `tidewire task list`");
-        assert_eq!(
-            failure.lines(),
-            "error: task orders (not found)\n  why: there is none\n  do:  see `tidewire task list`"
-        );
+    fn errors_are_aligned_lines_or_one_object() {
+        let remedy = Remedy::run("list the tasks", "tidewire task list").then("correct the name");
+        let failure = Failure::not_found("task orders", "there is none").remedy(remedy);
+        let lines = [
+            "error: task orders (not found)",
+            "  why: there is none",
+            "  do:  1. list the tasks:",
+            "            tidewire task list",
+            "       2. correct the name",
+        ];
+        assert_eq!(failure.lines(), lines.join("\n"));
         assert_eq!(
             failure.json().to_string(),
-            r#"{"error":{"code":"not_found","message":"there is none","object":"task orders","remedy":"see `tidewire task list`"}}"#
+            r#"{"error":{"code":"not_found","message":"there is none","object":"task orders","remedy":"1. list the tasks:\n     tidewire task list\n2. correct the name"}}"#
         );
     }
 }

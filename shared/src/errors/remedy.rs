@@ -122,6 +122,19 @@ impl Remedy {
         &self.0
     }
 
+    /// Returns the text form after `label`, with its further lines aligned below the first.
+    #[must_use]
+    pub fn after_label(&self, label: &str) -> String {
+        format!("{label}{}", self.0.replace('\n', &format!("\n{}", " ".repeat(label.len()))))
+    }
+
+    /// Returns the commands of all steps and choices.
+    #[must_use]
+    pub fn all_commands(&self) -> Vec<String> {
+        let choices = self.steps().into_iter().flat_map(|step| step.choices);
+        choices.flat_map(|choice| choice.commands).collect()
+    }
+
     /// Reads the text form from a protobuf message. Any text is valid, and is kept unchanged.
     pub fn from_text(text: impl Into<String>) -> Self {
         Self(text.into())
@@ -307,11 +320,6 @@ impl PartialEq<String> for Remedy {
 mod tests {
     use super::*;
 
-    fn commands(remedy: &Remedy) -> Vec<String> {
-        let choices = remedy.steps().into_iter().flat_map(|step| step.choices);
-        choices.flat_map(|choice| choice.commands).collect()
-    }
-
     #[test]
     fn steps_are_numbered_and_commands_have_their_own_lines() {
         let remedy = Remedy::from("grant the privileges")
@@ -336,7 +344,7 @@ mod tests {
              resume the task: `tidewire task resume shop`; afterwards, repair the tables: \
              `tidewire task verify shop --repair`"
         );
-        assert_eq!(commands(&remedy.after_resume()), ["tidewire task verify shop --repair"]);
+        assert_eq!(remedy.after_resume().all_commands(), ["tidewire task verify shop --repair"]);
     }
 
     #[test]
@@ -354,7 +362,7 @@ mod tests {
         for name in ["a\n     rm x", "a\n2. b:\n     rm x", "a\nor b", "`rm x`", "a\n\n       b:"] {
             let statement = format!("DROP TABLE \"{name}\";");
             let remedy = Remedy::run(format!("drop {name}"), &statement).then(name);
-            assert_eq!(commands(&remedy), [statement], "{name:?}");
+            assert_eq!(remedy.all_commands(), [statement], "{name:?}");
             assert_eq!(Vec::from_iter(remedy.steps().iter().map(|it| it.choices.len())), [1, 1]);
         }
     }

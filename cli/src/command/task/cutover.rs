@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_client::{Admin, CALL_TIMEOUT, Client, Exit, Failure};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Stage};
+use tidewire_shared::Remedy;
 
 use crate::args::task::CutoverArgs;
 use crate::command::wait::WAIT_TIMEOUT;
@@ -47,6 +48,6 @@ pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> R
     let obstacles = response
         .obstacles
         .into_iter()
-        .map(|it| Failure::refused(it.object, it.message).remedy(it.remedy));
+        .map(|it| Failure::refused(it.object, it.message).remedy(Remedy::from_text(it.remedy)));
     Failure::all(obstacles).map_or(Ok(()), Err)
 }

@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::task::{reports, tables};
 use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Phase, TableReport, TaskName};
+use tidewire_shared::{Phase, Remedy, TableReport, TaskName};
 
 use crate::args::goal::Goal;
 use crate::args::verify::{DismissArgs, VerifyArgs};
@@ -100,7 +100,10 @@ async fn follow(
         if client.timeout_is_explicit && Instant::now() + POLL_INTERVAL >= deadline {
             let reason = format!("was not repaired within the timeout: {line}");
             return Err(Failure::new(Exit::Unreachable, "timeout", format!("task {name}"), reason)
-                .remedy(format!("the repair continues; see `tidewire task get {name}`")));
+                .remedy(Remedy::run(
+                    "follow the repair, which continues",
+                    format!("tidewire task get {name}"),
+                )));
         }
         if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {
             progress(format, &line);

@@ -2,7 +2,7 @@
 
 use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Desired, Phase, RewindTarget};
+use tidewire_shared::{Desired, Phase, Remedy, RewindTarget};
 
 use crate::args::task::RewindArgs;
 use crate::command::confirm;
@@ -38,10 +38,13 @@ pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, F
     }
     let response = client.call_once(&object, request, Admin::rewind_task);
     let response = response.await.map_err(|failure| match failure.code.as_str() {
-        "unknown_outcome" => failure.remedy(format!(
-            "the positions may have changed: check `tidewire positions show {name}`, and rewind \
-             again if they are wrong"
-        )),
+        "unknown_outcome" => failure.remedy(
+            Remedy::run(
+                "check the positions, which may have changed",
+                format!("tidewire positions show {name}"),
+            )
+            .then("rewind again if they are wrong"),
+        ),
         _ => failure,
     })?;
     response.moved.iter().for_each(|moved| note(moved));

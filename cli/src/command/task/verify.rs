@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
+use tidewire_shared::Remedy;
 use tidewire_shared::remedy::shell_word;
 
 use crate::args::verify::VerifyArgs;
@@ -38,24 +39,22 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
     print(format, &view, |wide| view.report(wide))?;
     let (exit, code, remedy) = match view.result {
         Verdict::Match => return Ok(()),
-        Verdict::Differs if view.is_copy() => (
-            Exit::Failed,
-            "differs",
-            format!(
-                "check `tidewire task history {name}` for rewinds, `tidewire task logs {name}` for skipped \
-                 records, and the target for other producers"
-            ),
-        ),
-        Verdict::Differs => (
-            Exit::Failed,
-            "differs",
-            format!(
-                "{}`tidewire task verify {name} --repair{selection}` writes the records that make the topics match",
-                if show_keys { "" } else { "list keys with --show-keys; " }
-            ),
-        ),
+        Verdict::Differs if view.is_copy() => {
+            let remedy = Remedy::run("look for rewinds", format!("tidewire task history {name}"))
+                .then(Remedy::run("look for skipped records", format!("tidewire task logs {name}")))
+                .then("check the target for other producers");
+            (Exit::Failed, "differs", remedy)
+        }
+        Verdict::Differs => {
+            let list = if show_keys { "" } else { "list keys with --show-keys" };
+            let repair = Remedy::run(
+                "write the records that make the topics match",
+                format!("tidewire task verify {name} --repair{selection}"),
+            );
+            (Exit::Failed, "differs", Remedy::from(list).then(repair))
+        }
         Verdict::Inconclusive => {
-            (Exit::Refused, "inconclusive", "see the reasons in the report".to_owned())
+            (Exit::Refused, "inconclusive", "see the reasons in the report".into())
         }
     };
     Err(Failure::new(exit, code, object, view.summary()).remedy(remedy))

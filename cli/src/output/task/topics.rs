@@ -43,7 +43,7 @@ pub(super) fn render_held(held: &BTreeMap<String, String>, task: &str) -> Vec<St
 
 fn paragraph(TopicProblem { topic, partition, blocked, fault }: &TopicProblem) -> String {
     if !blocked {
-        return format!("warning: {fault}\n  do:  {}", fault.remedy);
+        return format!("warning: {fault}\n{}", fault.remedy.after_label("  do:  "));
     }
     let object = match partition {
         Some(partition) => format!("partition {partition} of topic {topic} is blocked"),

@@ -21,6 +21,7 @@ use crate::context::{Context, Page, redirect};
 use crate::document::{Document, check_digest, digest, problem};
 use crate::form::{self, Form, Group, NEW_SECRET};
 use crate::format::Text;
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "editor.html")]

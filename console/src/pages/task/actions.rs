@@ -12,6 +12,7 @@ use super::Header;
 use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Text};
 use crate::pages::confirm::Confirmation;
+use crate::remedy::Fix;
 
 fn task_request(cx: &Context) -> pb::TaskRequest {
     pb::TaskRequest { request_id: request_id(), name: cx.name(), waive: None }

@@ -13,6 +13,7 @@ use super::Header;
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::paging::Search;
+use crate::remedy::Fix;
 
 /// How long to wait for the rest of a log that has started to arrive.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,6 +10,7 @@ use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage
 use super::Header;
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "task/cutover.html")]

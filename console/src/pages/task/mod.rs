@@ -30,6 +30,7 @@ use super::precheck::{Report, Waivers, update_waivers};
 use crate::context::{Context, Page, redirect};
 use crate::document::Document;
 use crate::format::{Moment, Text};
+use crate::remedy::Fix;
 
 /// The RPC behind each action of a task.
 const ACTIONS: [(&str, &str); 10] = [

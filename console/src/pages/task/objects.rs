@@ -11,6 +11,7 @@ use super::Header;
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::paging::{Paged, Search};
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "task/tables.html")]

@@ -12,6 +12,7 @@ use crate::chart::{self, Chart};
 use crate::context::{Context, Page};
 use crate::document::Document;
 use crate::format::{Moment, Quantity, Text};
+use crate::remedy::Fix;
 use crate::samples::Sample;
 
 /// The lengths of the charts, in minutes.

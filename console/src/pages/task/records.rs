@@ -16,6 +16,7 @@ use super::Header;
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::pages::editor;
+use crate::remedy::Fix;
 
 const RECORDS_SHOWN: u32 = 25;
 /// The number of records among which those of a table without a topic of its own are searched.

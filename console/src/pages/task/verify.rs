@@ -14,6 +14,7 @@ use super::Header;
 use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Quantity, Text};
 use crate::paging::Paged;
+use crate::remedy::Fix;
 
 /// A running or finished verification. Dropping it stops the comparison.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use super::{Draft, Frame, Step, mapping};
 use crate::context::{Context, Page};
 use crate::format::{Quantity, Text};
 use crate::paging::{Paged, Search};
+use crate::remedy::Fix;
 
 /// The buttons that page through the available and the selected objects.
 const PAGE_BUTTONS: [&str; 2] = ["page", "selected-page"];

@@ -16,6 +16,7 @@ use crate::context::{Context, Page};
 use crate::format::Text;
 use crate::pages::precheck::{Report, Waivers, update_waivers};
 use crate::pages::task::{self, Status};
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "wizard/precheck.html")]

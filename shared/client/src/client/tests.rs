@@ -34,7 +34,7 @@ async fn cut_short(late: Option<Status>) -> Failure {
 async fn deadline_during_a_retry_keeps_the_earlier_error() {
     for late in [None, Some(Status::cancelled("Timeout expired"))] {
         let failure = cut_short(late).await;
-        assert_eq!((&*failure.message, &*failure.remedy), ("no leader", "start c2"));
+        assert_eq!((&*failure.message, failure.remedy.text()), ("no leader", "start c2"));
         assert_eq!((failure.exit, &*failure.code), (Exit::Unreachable, "unknown_outcome"));
     }
 }

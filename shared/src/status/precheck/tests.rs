@@ -6,7 +6,7 @@ fn item(result: CheckResult, overridable: bool) -> CheckItem {
         result,
         found: String::new(),
         message: String::new(),
-        remedy: Default::default(),
+        remedy: Remedy::default(),
         overridable,
         setting: None,
         waiver: None,
