@@ -276,46 +276,6 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-// TRANSITIONAL: removed once every crate uses the type.
-impl std::ops::Deref for Remedy {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        &self.0
-    }
-}
-
-impl From<Remedy> for String {
-    fn from(remedy: Remedy) -> Self {
-        remedy.0
-    }
-}
-
-impl From<&Remedy> for String {
-    fn from(remedy: &Remedy) -> Self {
-        remedy.0.clone()
-    }
-}
-
-impl PartialEq<&str> for Remedy {
-    fn eq(&self, other: &&str) -> bool {
-        self.0 == *other
-    }
-}
-
-impl PartialEq<str> for Remedy {
-    fn eq(&self, other: &str) -> bool {
-        self.0 == other
-    }
-}
-
-impl PartialEq<String> for Remedy {
-    fn eq(&self, other: &String) -> bool {
-        self.0 == *other
-    }
-}
-// END TRANSITIONAL
-
 #[cfg(test)]
 mod tests {
     use super::*;
