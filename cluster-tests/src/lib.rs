@@ -37,7 +37,7 @@ pub mod prelude {
     pub use crate::copy::CopyTask;
     pub use crate::servers::{Broker, acl_broker, dedicated_postgres, kafka, postgres};
     pub use crate::task::{FaultTarget, Task};
-    pub use crate::{assert_mentions, faults, items, until};
+    pub use crate::{assert_mentions, commands, faults, items, until};
 }
 
 /// Like [`wait::until`], but panics on a timeout.
@@ -52,6 +52,13 @@ pub fn assert_mentions(text: &str, fragments: &[&str]) {
     for fragment in fragments {
         assert!(text.contains(fragment), "{fragment:?} is not in {text}");
     }
+}
+
+/// Returns the commands in the remedy of an error or a precheck item, which are its indented lines.
+#[must_use]
+pub fn commands(finding: &Value) -> Vec<&str> {
+    let lines = finding["remedy"].as_str().unwrap().lines();
+    lines.filter_map(|line| line.strip_prefix("     ")).collect()
 }
 
 /// Iterates over a JSON array. Any other value has no items.

@@ -138,9 +138,10 @@ pub trait Task {
     /// Runs the rewind in the failed task's remedy, resumes the task, and returns the rewind's stderr.
     #[track_caller]
     fn rewind_as_suggested(&self) -> String {
-        let remedy = self.status()["error"]["remedy"].to_string();
-        let rewind = remedy.split('`').find(|it| it.starts_with("tidewire task rewind "));
-        let rewind = rewind.unwrap_or_else(|| panic!("no rewind in {remedy}"));
+        let error = &self.status()["error"];
+        let rewind =
+            crate::commands(error).into_iter().find(|it| it.starts_with("tidewire task rewind "));
+        let rewind = rewind.unwrap_or_else(|| panic!("no rewind in {error}"));
         let output = self.cluster().exits(rewind.trim_start_matches("tidewire"), 0, &[]);
         self.resume();
         output.stderr

@@ -110,7 +110,7 @@ fn errors_map_to_exit_codes() {
         (
             &["task", "wait", "resting", "--for", "caught-up"],
             4,
-            "until it is resumed\n  do:  run `tidewire task resume resting`",
+            "until it is resumed\n  do:  1. resume the task:\n            tidewire task resume resting\n",
         ),
     ];
     for (arguments, expected, message) in cases {
@@ -129,7 +129,7 @@ fn rewind_is_not_retried_after_lost_response() {
     let text = stderr(&output);
     assert_eq!(code(&output), 6, "{text}");
     assert!(text.contains("unknown outcome"), "{text}");
-    assert!(text.contains("`tidewire positions show orders`"), "{text}");
+    assert!(text.contains(" tidewire positions show orders\n"), "{text}");
 }
 
 #[test]

@@ -23,9 +23,7 @@ pub(super) struct TestProgram {
 #[serde(tag = "reason")]
 enum Message {
     #[serde(rename = "compiler-message")]
-    Diagnostic {
-        message: Diagnostic,
-    },
+    Diagnostic { message: Diagnostic },
     #[serde(rename = "compiler-artifact")]
     Artifact(Artifact),
     #[serde(other)]
@@ -83,9 +81,7 @@ fn read(output: impl BufRead) -> Result<Vec<TestProgram>> {
                 screen::note(&message.rendered);
                 diagnostics.insert(message.rendered);
             }
-            Message::Artifact(artifact)
-                if artifact.profile.test && artifact.target.test =>
-            {
+            Message::Artifact(artifact) if artifact.profile.test && artifact.target.test => {
                 programs.push(TestProgram {
                     package: cargo::package_of(&artifact.manifest_path)?,
                     target: artifact.target.name,

@@ -172,7 +172,11 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     browser.wait_for("#tasks .error", "lines")?;
     inspect(browser, "tasks-failing")?;
     browser.click(&task.name)?;
-    browser.wait_for("#task-error .fix", "Copy")?;
+    browser.wait_for("#task-error .fix", "tidewire task resume")?;
+    // The last button. Without permission to read the clipboard, the selection shows what it copied.
+    browser.click("Copy")?;
+    let copied = browser.run("return getSelection().toString()", &[])?;
+    assert_eq!(copied, format!("tidewire task resume {}", task.name));
     inspect(browser, "task-failing")?;
     open(browser, &task.cluster, "/tasks/missing")?;
     inspect(browser, "not-found")

@@ -78,12 +78,10 @@ fn check_dropped_slot(name: &str, lines: &str) {
     task.pause();
     task.sql(&drop_slot);
     task.insert(6..=6);
-    task.assert_resume_fails(&[
-        slot,
-        "does not exist any more",
-        "--to now --yes`; then `tidewire task resume",
-        "--repair --yes",
-    ]);
+    task.assert_resume_fails(&[slot, "does not exist any more"]);
+    let steps = ["rewind NAME --to now --yes", "resume NAME", "verify NAME --repair --yes"];
+    let steps = steps.map(|it| format!("tidewire task {}", it.replace("NAME", &task.name)));
+    assert_eq!(commands(&task.status()["error"]), steps);
     task.exits("rewind --to slot --yes", 4, &["--to now --yes"]);
     assert_mentions(&task.rewind_as_suggested(), &[&format!("slot {slot} is recreated")]);
     task.insert(7..=8);

@@ -117,7 +117,7 @@ fn key_column_renamed_during_a_pause_keeps_the_record_key() {
 fn assert_warns_until_repaired(name: &str, schema: &str, finding: &str) {
     let mut task = CdcTask::named(name).schema(schema).with(DEBEZIUM).create();
     let item = cluster().assert_precheck(&task.document, "tables_keyed", "warn", &[finding]);
-    task.sql(item["remedy"].as_str().unwrap().lines().nth(1).unwrap());
+    task.sql(commands(&item)[0]);
     cluster().assert_precheck(&task.document, "tables_keyed", "pass", &[]);
 }
 

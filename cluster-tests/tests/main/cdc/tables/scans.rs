@@ -83,7 +83,7 @@ fn precheck_gives_the_grant_for_the_schema_of_a_key_type() {
     let grant = r#"GRANT USAGE ON SCHEMA "extensions" TO "keyschema";"#;
     let (_, checks) = cluster().precheck(&task.document);
     let failed = checks.iter().find(|it| it["result"] == "fail").unwrap();
-    assert_mentions(failed["remedy"].as_str().unwrap(), &[grant]);
+    assert_eq!(commands(failed), [grant]);
     task.sql(grant);
     task.launch("");
     assert_topic_equals(&mut task, "t");

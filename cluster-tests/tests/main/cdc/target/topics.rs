@@ -42,7 +42,15 @@ fn recreated_topic_receives_backlog_once_accepted() {
     deliver(&mut task, 1..=5);
     kafka().delete_topic("made-again").unwrap();
     let (topic, remedy) = ("topic made-again", "onTopicChange: accept,");
-    task.wait_for_error("Failed", &["TargetState", topic, "does not exist any more", remedy]);
+    let status =
+        task.wait_for_error("Failed", &["TargetState", topic, "does not exist any more", remedy]);
+    let brokers = kafka().bootstrap();
+    assert_eq!(
+        commands(&status["error"])[0],
+        format!(
+            "kafka-topics.sh --bootstrap-server {brokers} --create --topic made-again --partitions 1"
+        )
+    );
     task.insert(6..=9);
     kafka().create_topic("made-again", 1, &[]).unwrap();
     task.assert_resume_fails(&[topic, "deleted and recreated", remedy]);
