@@ -249,11 +249,7 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         incomplete = true;
         let (name, root) = (qualified(&partition.name), qualified(&partition.root));
         problems.push(format!("partition {name} has a different replica identity than {root}"));
-        let text = match partition.root_identity {
-            'd' | 'f' => SET_IDENTITY,
-            _ => "set the replica identity to the index attached to the root's identity index",
-        };
-        remedies.push(Remedy::run(text, match_root_identity_sql(partition)));
+        remedies.push(match_root_identity(partition));
     }
     let harm = "publishing such tables would make the application's UPDATE and DELETE fail";
     let loss =
@@ -293,6 +289,14 @@ fn outside_identity(
         missing.push(format!("{} not in the replica identity", hidden.join(", ")));
     }
     missing
+}
+
+fn match_root_identity(partition: &MismatchedPartition) -> Remedy {
+    let text = match partition.root_identity {
+        'd' | 'f' => SET_IDENTITY,
+        _ => "set the replica identity to the index attached to the root's identity index",
+    };
+    Remedy::run(text, match_root_identity_sql(partition))
 }
 
 /// The statement that gives a partition the replica identity of its root.
