@@ -8,8 +8,8 @@ use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{SourcePartition, Transactional};
 use tidewire_node_core::copy::batch_read::Step;
 use tidewire_shared::{Fault, FaultKind};
-use tidewire_testbed::proxy::{EndTxnFault, Ending};
-use tidewire_testbed::servers::Kafka;
+use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
+use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V4_1};
 
 use crate::broker::{
     PRODUCERS, REQUEST_TIMEOUT, batch_producer, broker, fresh_topic, proxied_broker, settings,
@@ -62,9 +62,13 @@ fn commit(
 }
 
 /// The first refusal meets a partition without producer state, and the second a deep window.
+/// The producer opens a deep window only to some releases, so this test has its own broker.
 #[test]
 fn refused_batch_is_resent_before_the_later_ones() {
-    let (proxy, kafka) = &*proxied_broker();
+    // Transactions v1 make the producer name topics, which the proxy rewrites.
+    let format = vec!["--feature=transaction.version=1".to_owned()];
+    let options = KafkaOptions { release: Some(V4_1), format, ..KafkaOptions::default() };
+    let (proxy, kafka) = &KafkaProxy::start_kafka(options).expect("a broker");
     let topic = format!("{}.refused", unique_name("topic"));
     kafka.create_topic(&topic, 1, &[]).expect("topic");
     let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
