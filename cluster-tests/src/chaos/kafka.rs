@@ -12,7 +12,6 @@ use anyhow::{Context, Result, ensure};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::writer::WriterPlan;
@@ -59,7 +58,11 @@ impl KafkaRounds {
         let mut random = StdRng::seed_from_u64(seed);
         faults.shuffle(&mut random);
         let (source, target) = (self.brokers.start()?, self.brokers.start()?);
-        let mut task = CopyTask::between(source.kafka, target.kafka, self.start_cluster(seed)?);
+        let mut task = CopyTask::between(
+            source.kafka,
+            target.kafka,
+            TestCluster::with(round::cluster_options(&self.binary))?,
+        );
         let mut load = Load::start(&task.source, seed)?;
         let security =
             format!("source.security: {}\ntarget.security: {}", source.security, target.security);
@@ -87,16 +90,6 @@ impl KafkaRounds {
             .context("prove");
         let proof = proof.map(|proof| Verdict { holds: proof.holds(), report: proof.to_string() });
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })
-    }
-
-    /// Starts Tidewire. In half of librdkafka's rounds, nodes read busy partitions separately, as they
-    /// do when copying hundreds of topics.
-    fn start_cluster(&self, seed: u64) -> Result<TestCluster> {
-        let mut processes = round::cluster_options(&self.binary);
-        if seed % 8 == 4 {
-            processes.env.push(FaultPoints::flags("short_intervals,always_abort,read_apart"));
-        }
-        TestCluster::with(processes)
     }
 }
 

@@ -229,7 +229,7 @@ fn combine_errors(mut faults: Vec<Fault>) -> Fault {
     let own = combined.message.clone();
     for other in faults.into_iter().filter(|other| other.message != own) {
         combined.message = format!("{}; {other}", combined.message);
-        combined.remedy = combined.remedy.then(other.remedy);
+        combined.remedy = combined.remedy.then(other.remedy.concerning(&other.object));
     }
     combined
 }

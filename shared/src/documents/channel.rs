@@ -44,7 +44,7 @@ pub struct Webhook {
     /// Signing key, if the receiver verifies signatures.
     #[schemars(transform = only_with("shape", Shape::SIGNING))]
     pub sign: Option<SecretRef>,
-    /// PEM CA for the receiver's certificate. Defaults to the public CAs.
+    /// PEM CA for the receiver's certificate. Defaults to the system's and the public CAs.
     #[schemars(with = "Option<Pem>")]
     pub ca: Option<SecretRef>,
 }
@@ -116,7 +116,7 @@ pub struct Mail {
     /// Recipients, in the same syntax as `from`.
     #[schemars(with = "Vec<Mailbox>", transform = non_empty())]
     pub to: Vec<String>,
-    /// PEM CA for the server's certificate. Defaults to the public CAs.
+    /// PEM CA for the server's certificate. Defaults to the system's and the public CAs.
     #[schemars(with = "Option<Pem>")]
     #[schemars(transform = only_with("security", [MailSecurity::StartTls, MailSecurity::Tls]))]
     pub ca: Option<SecretRef>,

@@ -110,6 +110,16 @@ impl Remedy {
         Self(self.0.replace("<task>", task.as_str()))
     }
 
+    /// Says in the first step which of several objects the remedy is for.
+    #[must_use]
+    pub fn concerning(&self, object: &str) -> Self {
+        let mut steps = self.steps();
+        if let Some(choice) = steps.first_mut().and_then(|step| step.choices.first_mut()) {
+            choice.text = Self::from(format!("for {object}, {}", choice.text)).0;
+        }
+        Self::from_steps(&steps)
+    }
+
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -276,6 +286,13 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// Returns the command that deletes one topic. The tool reads its name as a regular expression.
+#[must_use]
+pub fn delete_topic_command(brokers: &str, topic: &str) -> String {
+    let pattern = shell_word(&topic.replace('.', r"\."));
+    format!("kafka-topics.sh --bootstrap-server {brokers} --delete --if-exists --topic {pattern}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,6 +332,11 @@ mod tests {
             Remedy::run("list them", "ls").or("wait").text(),
             "list them:\n     ls\nor wait"
         );
+    }
+
+    #[test]
+    fn delete_command_matches_only_its_topic() {
+        assert!(delete_topic_command("k:9092", "dr.orders").ends_with(r"--topic 'dr\.orders'"));
     }
 
     #[test]

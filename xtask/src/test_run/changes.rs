@@ -27,12 +27,18 @@ const CDC: &[&str] = &["cdc", "console", "control", "deployment", "migration", "
 const COPY: &[&str] = &["copy", "console", "control", "deployment", "migration", "security"];
 const IMPORT: &[&str] = &["console::import", "migration"];
 /// The tests that run the commands of a page, or read a deployment file.
-const FILES: &[&str] =
-    &["control::restore", "copy::cutover_guide", "deployment", "migration", "security::revocation"];
+const FILES: &[&str] = &[
+    "control::restore",
+    "copy::cutover_guide",
+    "deployment",
+    "migration",
+    "security::enrollment",
+    "security::revocation",
+];
 
 /// The groups of cluster tests for the files that start with a prefix. The first match decides.
 const SUBJECTS: &[(&str, &[&str])] = &[
-    ("console/", &["console", "deployment::getting_started"]),
+    ("console/", &["console", "deployment"]),
     ("node/core/src/cdc/encode/", RECORDS),
     ("node/registry/", RECORDS),
     ("node/core/src/cdc", CDC),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::copy_load::CopyLoad;
-use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::shards::ShardStatus;
 
 use super::{FREEZE, with_three_coordinators};
@@ -93,26 +92,10 @@ fn shards_rebalance_onto_new_node_under_load() {
 
 #[test]
 #[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
-fn separately_read_partitions_survive_owner_kill_and_broker_restart() {
-    let env = vec![FaultPoints::flags("read_apart")];
-    let cluster = TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 2) }).unwrap();
-    survives(
-        CopyTask::between(Broker::lease(), Broker::lease(), cluster),
-        2,
-        150,
-        "dataPath: librdkafka",
-        |task| {
-            let wait_for_split = |task: &CopyTask, before: usize| {
-                until("busy partitions are read separately", || {
-                    let splits =
-                        task.cluster.logged("moved busy partitions to a dedicated consumer");
-                    splits.map(|splits| (splits > before).then_some(splits))
-                })
-            };
-            let before = wait_for_split(task, 0);
-            faults::kill_owner(task)?;
-            wait_for_split(task, before);
-            faults::restart_broker(&task.source, 0)
-        },
-    );
+fn many_partitions_survive_owner_kill_and_broker_restart_with_librdkafka() {
+    let task = CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(1, 2));
+    survives(task, 2, 150, "dataPath: librdkafka", |task| {
+        faults::kill_owner(task)?;
+        faults::restart_broker(&task.source, 0)
+    });
 }

@@ -178,7 +178,6 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
     };
     let topic = match fault.kind {
         SourceDenied | SourceState | SourceHistory | Decode => name,
-
         Encode | TargetDenied | TargetState => layout.source_of(name)?,
         _ => return None,
     };

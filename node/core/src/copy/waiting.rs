@@ -119,11 +119,14 @@ impl PartitionEnds<'_> {
             ))
             .remedy(
                 Remedy::from("make its producer commit or abort")
-                    .or("if the producer is gone, confirm that the transaction hangs, and abort it")
-                    .commands([
+                    .or(Remedy::run(
+                        "if the producer is gone, check whether the transaction hangs",
                         transactions("find-hanging"),
+                    ))
+                    .then(Remedy::run(
+                        "only if it is listed as hanging, abort it",
                         format!("{} --start-offset {stable}", transactions("abort")),
-                    ]),
+                    )),
             ),
             None => stuck(format!("delivers no records at offset {durable}, with a lag of {lag}"))
                 .remedy("check the partition's leader; to reconnect, pause and resume the task"),

@@ -274,7 +274,7 @@ impl SlotFailover {
 pub struct Tls {
     /// Equivalent to libpq's `sslmode`.
     pub mode: TlsMode,
-    /// Certificates to trust, as PEM or a Java trust store; the system's roots when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when absent.
     #[schemars(with = "Option<Pem>", transform = only_with("mode", TlsMode::VERIFYING))]
     pub ca: Option<SecretRef>,
     /// Client certificate, as PEM or a Java key store.

@@ -222,7 +222,7 @@ fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     let remedy = Remedy::from("let it read them on the source")
         .or("copy them by rewinding each partition, which copies the later records twice")
         .commands([
-            "tidewire task pause <task>".to_owned(),
+            "tidewire task pause <task> --wait".to_owned(),
             format!("tidewire task rewind <task> --to {topic}/{partition}={offset} --yes"),
             "tidewire task resume <task>".to_owned(),
         ]);

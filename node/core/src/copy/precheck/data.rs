@@ -2,14 +2,13 @@
 
 use tidewire_shared::Remedy;
 use tidewire_shared::precheck::CheckResult;
-use tidewire_shared::remedy::shell_word;
+use tidewire_shared::remedy::delete_topic_command;
 use tidewire_shared::spec::ExistingData;
 
 use super::{CopyContext, Finding, listed, loops};
 use crate::copy::CopiedTopic;
 use crate::copy::facts::CopyTopicFacts;
 use crate::facts::Release;
-use crate::precheck::topics::topics_command;
 use crate::precheck::{MAX_LISTED, counted};
 
 /// A target topic that contains records.
@@ -102,11 +101,9 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
         non_empty.iter().filter(|it| it.is_compacted_only()).collect();
     if !compacted.is_empty() {
         let found: Vec<String> = compacted.iter().map(|it| it.describe()).collect();
-        let commands = compacted.iter().take(MAX_LISTED).map(|it| {
-            // `--delete` reads the name as a regular expression.
-            let pattern = shell_word(&it.topic.replace('.', r"\."));
-            topics_command(&context.task.target.brokers, &format!("--delete --topic {pattern}"))
-        });
+        let brokers = context.task.target.brokers.join(",");
+        let commands =
+            compacted.iter().take(MAX_LISTED).map(|it| delete_topic_command(&brokers, &it.topic));
         return Finding::fail(
             listed(&found, ", "),
             "existingData: rewrite cannot delete records from topics that are only compacted \

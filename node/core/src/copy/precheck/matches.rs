@@ -140,7 +140,6 @@ fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
         context.copies.iter().filter_map(before).unzip();
     (!description.is_empty()).then(|| {
         let commands = [
-            "tidewire task apply -f FILE --override topics_match".to_owned(),
             format!("tidewire task rewind <task> --to {} --yes", from_begin.join(",")),
             "tidewire task resume <task>".to_owned(),
         ];
@@ -149,7 +148,8 @@ fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
             "the new target topics would be missing the records already copied, so the task \
              would stop",
             Remedy::from("restore the previous target names")
-                .or("override this check and, once the task has stopped, copy from the beginning")
+                .or(Remedy::run("override this check", "tidewire task apply -f FILE --override topics_match"))
+                .then("after an override, wait until the task has stopped, and copy from the beginning")
                 .commands(commands),
         )
         .overridable()

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use tidewire_shared::remedy::delete_topic_command;
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
@@ -153,9 +154,7 @@ fn copy_again(reason: &str, topic: &str, brokers: &str) -> Remedy {
          copy), and rewind its source topic TOPIC"
     ))
     .commands([
-        format!(
-            "kafka-topics.sh --bootstrap-server {brokers} --delete --if-exists --topic {topic}"
-        ),
+        delete_topic_command(brokers, topic),
         "tidewire task rewind <task> --to TOPIC=earliest --yes".to_owned(),
     ])
     .or(Remedy::apply("to continue with only the other topics, exclude TOPIC"))

@@ -36,7 +36,7 @@ fn rewrite_fails_if_records_cannot_be_deleted(check: &Check) {
             it.copy().settings = it.original().settings.clone();
         })
     };
-    with_policy("compact", Fail).runs(r"east:9092 --delete --topic 'dr\.orders'");
+    with_policy("compact", Fail).runs(r"east:9092 --delete --if-exists --topic 'dr\.orders'");
     with_policy("compact,delete", Warn);
     check.item("topic_data", Fail, |it| {
         fill(it, Rewrite);
