@@ -1,10 +1,11 @@
-//! `cargo x test`: one build that also lints, then the crate tests beside the cluster tests.
+//! `cargo x test`: one build that also lints, then the crate tests and the cluster tests.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, iter, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -53,16 +54,14 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
     }
     let plan = Plan::new(programs, arguments, selection.as_ref())?;
     let run = Run { binary: cargo::link_fault_binary()?, includes_ignored: arguments.all };
-    let threads = cluster_threads();
-    let result = side_by_side(
-        || plan.cluster.iter().try_for_each(|tests| run.cluster_tests(tests, threads)),
-        || run.crate_tests(&plan.crates),
-    );
+    // Beside the cluster tests, the crate tests would only wait for the cores until they time out.
+    let crates = screen::timed("crate tests", || run.crate_tests(&plan.crates));
+    let cluster = plan.cluster.iter().try_for_each(|tests| run.cluster_tests(tests));
     cargo::remove_debug_binary()?;
     for (group, count) in &plan.left_out {
         screen::note(&format!("left out by --changed: {group} ({count})"));
     }
-    result
+    both(cluster, crates)
 }
 
 /// Runs both to their end, so that one run reports every failure.
@@ -72,12 +71,15 @@ fn side_by_side<T>(
 ) -> Result<T> {
     thread::scope(|scope| {
         let other = scope.spawn(other);
-        let main = main();
-        match (main, other.join().map_err(|_| anyhow!("a thread panicked"))?) {
-            (Err(main), Err(other)) => Err(anyhow!("{main:#}\n{other:#}")),
-            (main, other) => other.and(main),
-        }
+        both(main(), other.join().map_err(|_| anyhow!("a thread panicked"))?)
     })
+}
+
+fn both<T>(main: Result<T>, other: Result<()>) -> Result<T> {
+    match (main, other) {
+        (Err(main), Err(other)) => Err(anyhow!("{main:#}\n{other:#}")),
+        (main, other) => other.and(main),
+    }
 }
 
 /// The tests to run from one program.
@@ -146,28 +148,28 @@ struct Run {
 }
 
 impl Run {
-    /// Prints each program's output in one piece, because the cluster tests print meanwhile.
+    /// Runs two programs at a time, because some only compute and others wait for their servers.
     fn crate_tests(&self, programs: &[Tests]) -> Result<()> {
-        screen::timed("crate tests", || {
-            let mut failed = Vec::new();
-            for tests in programs {
-                let TestProgram { package, target, .. } = &tests.program;
-                // Most tests wait for their own server.
-                let output = self.command(tests, 4).arg("--quiet").output()?;
-                let text = [output.stdout, output.stderr].concat();
-                let text = String::from_utf8_lossy(&text);
-                screen::result(format!("── {package} ({target})\n{}", text.trim()))?;
-                if !output.status.success() {
-                    failed.push(format!("{package} ({target})"));
-                }
-            }
-            ensure!(failed.is_empty(), "crate tests failed: {}", failed.join(", "));
-            Ok(())
-        })
+        let next = AtomicUsize::new(0);
+        let worker = || {
+            let taken = iter::from_fn(|| programs.get(next.fetch_add(1, Ordering::Relaxed)));
+            taken.map(|tests| self.crate_program(tests)).reduce(both).unwrap_or(Ok(()))
+        };
+        side_by_side(worker, worker)
     }
 
-    fn cluster_tests(&self, tests: &Tests, threads: u32) -> Result<()> {
-        let mut command = self.command(tests, threads);
+    /// Prints the program's output in one piece.
+    fn crate_program(&self, tests: &Tests) -> Result<()> {
+        let name = format!("{} ({})", tests.program.package, tests.program.target);
+        let output = self.command(tests, 4).arg("--quiet").output()?;
+        let text = [output.stdout, output.stderr].concat();
+        screen::result(format!("── {name}\n{}", String::from_utf8_lossy(&text).trim()))?;
+        ensure!(output.status.success(), "the tests of {name} failed");
+        Ok(())
+    }
+
+    fn cluster_tests(&self, tests: &Tests) -> Result<()> {
+        let mut command = self.command(tests, cluster_threads());
         // libtest reports each test's time only with an unstable option, which the variable enables.
         command.env("RUSTC_BOOTSTRAP", "1").args(["-Zunstable-options", "--report-time"]);
         // The message of a failure then appears at once, beside the name of its test.
