@@ -74,7 +74,7 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
     let (id, mut shown, mut answered) = (drill.id.clone(), String::new(), Instant::now());
     let object = format!("drill {id}");
     let remedy = Remedy::run(
-        "follow the drill, which continues, on any coordinator",
+        "the drill continues; follow it on any coordinator",
         format!("tidewire drill get {id} --wait"),
     );
     while drill.result.is_none() {

@@ -261,7 +261,7 @@ mod tests {
         });
         let text = test_table(&view);
         assert!(
-            text.contains("db2:5432: connection refused: check that the server runs"),
+            text.contains("db2:5432: connection refused\n  do:  check that the server runs"),
             "{text}"
         );
         assert!(text.ends_with("test failed, run on node-1"), "{text}");

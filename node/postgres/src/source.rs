@@ -269,7 +269,10 @@ mod tests {
             combine_errors(vec![unreachable("db1:5432"), denied.clone(), unreachable("db3:5432")]);
         assert_eq!((combined.kind, &*combined.object), (FaultKind::SourceUnreachable, "db3:5432"));
         assert_eq!(combined.message, "Connection refused; db2:5432: no right (42501)");
-        assert_eq!(combined.remedy, unreachable("db3:5432").remedy.then(&denied.remedy));
+        assert_eq!(
+            combined.remedy,
+            unreachable("db3:5432").remedy.then("for db2:5432, ALTER ROLE")
+        );
         assert_eq!(combine_errors(vec![denied.clone()]), denied);
     }
 

@@ -49,6 +49,8 @@ impl Browser {
             "--window-size=1440,1000",
             "--disable-gpu",
             "--hide-scrollbars",
+            // The spinner would be redrawn in software for as long as a page waits.
+            "--force-prefers-reduced-motion",
             "--disable-dev-shm-usage",
             "--disable-background-networking",
             "--disable-component-update",

@@ -101,7 +101,7 @@ async fn follow(
             let reason = format!("was not repaired within the timeout: {line}");
             return Err(Failure::new(Exit::Unreachable, "timeout", format!("task {name}"), reason)
                 .remedy(Remedy::run(
-                    "follow the repair, which continues",
+                    "the repair continues; follow it",
                     format!("tidewire task get {name}"),
                 )));
         }

@@ -57,7 +57,7 @@ fn failures_can_be_overridden_and_warnings_ignored() -> Result<()> {
     let task = CdcTask::named("waived").with("source.heartbeat: {mode: off}").create();
     kafka().alter_topic_config("waived", &[("max.message.bytes", Some("1000"))])?;
     let apply = format!("task apply -f {} --start", cluster().file(&task.document));
-    cluster().exits(&apply, 5, &["topic_policy failed", "or --override topic_policy"]);
+    cluster().exits(&apply, 5, &["topic_policy failed", "with --override topic_policy"]);
     let unknown = ["precheck item topic_polcy", "did you mean topic_policy"];
     task.exits("start --ignore topic_polcy", 2, &unknown);
     let harmful = "cannot be overridden: it would harm the source database";
