@@ -278,9 +278,7 @@ impl fmt::Display for Remedy {
 /// Quotes `text` for a POSIX shell if necessary.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | ':' | '='))
-        && !text.is_empty()
-    {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:=/".contains(c)) && !text.is_empty() {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))

@@ -156,9 +156,9 @@ fn groups_translate_on_both_sides_of_an_upgrade() -> Result<()> {
         wait_for_unread(target, group, "orders", usize::try_from(100 - offset).unwrap());
     }
     assert_eq!(target.client().group_offsets("early", TIMEOUT)?[0].metadata, "state");
-    // The old CLI prints no findings, but fails with them.
+    // Only the map that the old node wrote can place an offset among identical records.
     source.commit("ambiguous", "identical", 20, "");
-    let errors = task.exits("cutover", 4, &["--accept inexact:ambiguous"]).stderr;
-    assert_eq!(errors.matches("--accept").count(), 1, "{errors}");
+    task.run("cutover");
+    assert_eq!(unread(target, "ambiguous", "identical").unwrap().len(), 30);
     Ok(())
 }

@@ -84,7 +84,7 @@ fn release_of_the_previous_chart_can_be_upgraded() {
     let folder = tempfile::tempdir().unwrap();
     // `--reuse-values` combines the new templates with the old values.yaml.
     let script = format!(
-        r#"git archive --prefix=old/ {PREVIOUS_CHART}:docker/helm | tar -xC "$0"
+        r#"git archive --prefix=old/ {PREVIOUS_CHART}:docker | tar -xC "$0"
            for commit in {OLDEST_CHART} {PREVIOUS_CHART}; do
                cp -RL docker/helm "$0/$commit"
                git show "$commit:docker/helm/values.yaml" > "$0/$commit/values.yaml"
@@ -101,7 +101,7 @@ fn release_of_the_previous_chart_can_be_upgraded() {
         }
     }
 
-    let releases = [Release::of_chart(&folder.path().join("old"), all), Release::render(all)];
+    let releases = [Release::of_chart(&folder.path().join("old/helm"), all), Release::render(all)];
     let [old, new] = releases.each_ref().map(|it| it.spec("StatefulSet", "coordinator"));
     for key in ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"] {
         assert_eq!(old[key], new[key], "{key} is immutable");
