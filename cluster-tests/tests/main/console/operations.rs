@@ -173,9 +173,9 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     inspect(browser, "tasks-failing")?;
     browser.click(&task.name)?;
     browser.wait_for("#task-error .fix", "tidewire task resume")?;
-    // The last button. Without permission to read the clipboard, the selection shows what it copied.
-    browser.click("Copy")?;
-    let copied = browser.run("return getSelection().toString()", &[])?;
+    // The page may not read the clipboard, so the selection shows what the last button copied. One
+    // script does both, because a live update would clear the selection.
+    let copied = browser.run("control('Copy').click(); return getSelection().toString()", &[])?;
     assert_eq!(copied, format!("tidewire task resume {}", task.name));
     inspect(browser, "task-failing")?;
     open(browser, &task.cluster, "/tasks/missing")?;
