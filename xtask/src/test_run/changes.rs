@@ -14,6 +14,10 @@ use tidewire_testbed::process;
 use super::CLUSTER_TESTS;
 use crate::cargo;
 
+const ENCODERS: &str = "node/core/src/cdc/encode/";
+/// This crate depends on that of the encoders, but does not use them, and its tests take minutes.
+const KAFKA_CLIENT: &str = "node/kafka";
+
 const EVERY_GROUP: &[&str] = &[""];
 const RECORDS: &[&str] = &[
     "cdc::records",
@@ -21,7 +25,8 @@ const RECORDS: &[&str] = &[
     "cdc::tables::repair",
     "console::records",
     "control::task_tail",
-    "migration",
+    "migration::debezium",
+    "migration::jdbc_sink",
 ];
 const CDC: &[&str] = &["cdc", "console", "control", "deployment", "migration", "security"];
 const COPY: &[&str] = &["copy", "console", "control", "deployment", "migration", "security"];
@@ -39,7 +44,7 @@ const FILES: &[&str] = &[
 /// The groups of cluster tests for the files that start with a prefix. The first match decides.
 const SUBJECTS: &[(&str, &[&str])] = &[
     ("console/", &["console", "deployment"]),
-    ("node/core/src/cdc/encode/", RECORDS),
+    (ENCODERS, RECORDS),
     ("node/registry/", RECORDS),
     ("node/core/src/cdc", CDC),
     ("node/src/cdc", CDC),
@@ -112,7 +117,13 @@ impl Selection {
                 self.packages.insert(name.clone());
                 return;
             }
-            Some((name, _)) => self.packages.extend(dependents(name, workspace)),
+            Some((name, _)) => {
+                let mut affected = dependents(name, workspace);
+                if file.starts_with(ENCODERS) {
+                    affected.remove(KAFKA_CLIENT);
+                }
+                self.packages.extend(affected);
+            }
             // Any crate's tests may read a page, an example or a deployment file.
             None => self.packages.extend(workspace.iter().map(|it| it.name.clone())),
         }
@@ -196,6 +207,13 @@ mod tests {
                 Vec::from_iter(tests.into_iter().filter(|it| selection.has_cluster_test(it)));
             assert_eq!(selected, expected_tests, "{file}");
         }
+    }
+
+    #[test]
+    fn kafka_client_does_not_use_the_encoders() {
+        let mut search = Command::new("git");
+        search.current_dir(cargo::repo_root()).args(["grep", "cdc::encode", KAFKA_CLIENT]);
+        assert_eq!(search.status().unwrap().code(), Some(1));
     }
 
     #[test]
