@@ -7,6 +7,9 @@ mod decoder;
 mod difference;
 mod http;
 
+#[cfg(test)]
+mod tests;
+
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
@@ -19,6 +22,11 @@ use http::{Http, Response};
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 /// The registry's error code for a subject that exists, but has no such schema.
 const SCHEMA_NOT_FOUND: u32 = 40_403;
+/// Karapace also answers with this code if the account may not use the subject.
+const SUBJECT_NOT_FOUND: u32 = 40_401;
+/// The subject or the registry is in the mode `READONLY` or `IMPORT`.
+const OPERATION_NOT_PERMITTED: u32 = 42_205;
+const SCHEMA_TOO_LARGE: u32 = 42_209;
 
 /// A connection to one registry.
 #[derive(Clone, Debug)]
@@ -72,7 +80,8 @@ impl Registry {
     /// Returns the ID of `schema` in `subject`, registering it if the settings allow that.
     ///
     /// # Errors
-    /// `Encode` if the registry rejects or lacks the schema; otherwise as for [`Self::check`].
+    /// `Encode` if the registry rejects or lacks the schema, `TargetDenied` if it refuses access, and
+    /// `TargetState` if it is read-only; otherwise as for [`Self::check`].
     pub fn id(&self, subject: &str, schema: &str) -> Result<SchemaId, Fault> {
         let path = format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED));
         let body = json!({"schema": schema, "schemaType": "AVRO"}).to_string();
@@ -84,25 +93,69 @@ impl Registry {
         if let Some(Identified { id }) = response.json() {
             return Ok(SchemaId { id, is_new_version });
         }
-        let (kind, problem, remedy) = match response.status {
-            404 if !self.registers => (FaultKind::Encode, "does not have the schema", "register it, or set format.schemaRegistry.register: true".to_owned()),
-            409 => (
-                FaultKind::Encode,
-                "rejects the schema as incompatible",
-                format!("once consumers can read the new schema, relax the subject's compatibility level: PUT /config/{subject} with {{\"compatibility\": \"NONE\"}}"),
-            ),
-            400 | 422 => (
-                FaultKind::Encode,
-                "rejects the schema as invalid",
-                "rename or exclude the column that Avro does not accept, or create the task with format.fieldNames: avro and format.schemaNames: avro".to_owned(),
-            ),
-            403 => (FaultKind::TargetDenied, "refuses access", "let the task's account read and write the subject".to_owned()),
-            _ => return Err(self.unexpected(&response)),
+        let Some((kind, problem, remedy)) = self.refusal(subject, &response) else {
+            return Err(self.unexpected(&response));
         };
         let difference = (response.status == 409).then(|| self.difference(&path, schema)).flatten();
         let difference = difference.map(|it| format!(" (it {it})")).unwrap_or_default();
         let message = format!("the registry {problem}{difference}: {}", response.message());
         Err(Fault::new(kind, format!("subject {subject}"), message).remedy(remedy))
+    }
+
+    /// Returns the kind, the problem and the remedy of an error response, if a registry gives such a one.
+    fn refusal(
+        &self,
+        subject: &str,
+        response: &Response,
+    ) -> Option<(FaultKind, &'static str, String)> {
+        const REGISTER: &str = "register the schema, or set format.schemaRegistry.register: true";
+        Some(match (response.status, response.error_code()) {
+            (404, Some(SUBJECT_NOT_FOUND)) if !self.registers => (
+                FaultKind::Encode,
+                "does not have the schema, or hides the subject from this account",
+                format!(
+                    "let the task's account read the subject if it exists; otherwise {REGISTER}"
+                ),
+            ),
+            (404, _) if !self.registers => {
+                (FaultKind::Encode, "does not have the schema", REGISTER.to_owned())
+            }
+            // Registering creates a missing subject.
+            (403, _) | (404, Some(SUBJECT_NOT_FOUND)) => (
+                FaultKind::TargetDenied,
+                "refuses access",
+                "let the task's account read and write the subject".to_owned(),
+            ),
+            (409, _) => (
+                FaultKind::Encode,
+                "rejects the schema as incompatible",
+                format!(
+                    "once consumers can read the new schema, relax the subject's compatibility \
+                     level: PUT /config/{subject} with {{\"compatibility\": \"NONE\"}}"
+                ),
+            ),
+            (_, Some(OPERATION_NOT_PERMITTED)) => (
+                FaultKind::TargetState,
+                "accepts no new schema in its current mode",
+                format!(
+                    "use the primary registry, or make the subject writable: \
+                     PUT /mode/{subject} with {{\"mode\": \"READWRITE\"}}"
+                ),
+            ),
+            (413, _) | (_, Some(SCHEMA_TOO_LARGE)) => (
+                FaultKind::Encode,
+                "rejects the schema as too large",
+                "exclude columns, or raise the registry's limit on the size of a schema".to_owned(),
+            ),
+            (400 | 422, _) => (
+                FaultKind::Encode,
+                "rejects the schema as invalid",
+                "rename or exclude the column that Avro does not accept, or create the task with \
+                 format.fieldNames: avro and format.schemaNames: avro"
+                    .to_owned(),
+            ),
+            _ => return None,
+        })
     }
 
     /// Compares `schema` with the latest version of the subject at `path`.
@@ -120,7 +173,8 @@ impl Registry {
         let response = self.http.send(&format!("/schemas/ids/{id}"), None)?;
         match response.json() {
             Some(Stored { schema }) => Ok(Some(schema)),
-            None if response.status == 404 => Ok(None),
+            // Without an error code, the answer comes from a proxy or another server.
+            None if response.status == 404 && response.error_code().is_some() => Ok(None),
             None => Err(self.unexpected(&response)),
         }
     }
