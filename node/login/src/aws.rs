@@ -2,6 +2,7 @@
 
 mod credentials;
 
+use std::sync::Once;
 use std::time::{Duration, SystemTime};
 
 use aws_credential_types::Credentials;
@@ -19,6 +20,10 @@ use crate::{Cache, Token, escaped};
 /// The longest that either service accepts.
 const LIFETIME: Duration = Duration::from_secs(900);
 
+/// EKS Pod Identity sets this variable in each pod.
+const POD_IDENTITY_VARIABLE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+
+static POD_IDENTITY_WARNING: Once = Once::new();
 static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
 
 /// Returns a bearer token for the brokers of Amazon MSK.
@@ -28,9 +33,20 @@ static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
 /// no credentials or STS rejects them, and `TargetUnreachable` if their provider is unavailable.
 pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
     let credentials = credentials::get(settings)?;
+    if changes_principal(settings, std::env::var_os(POD_IDENTITY_VARIABLE).is_some()) {
+        POD_IDENTITY_WARNING.call_once(|| {
+tracing::warn!("EKS Pod Identity changes its session name at each renewal, and MSK then refuses \
+                 to reauthenticate open connections; set awsIam.role to a role that the pod may assume");
+});
+    }
     MSK_TOKENS.get((settings.clone(), credentials.clone()), || {
         Signer { credentials, region: &settings.region, time: SystemTime::now() }.msk()
     })
+}
+
+/// Whether renewed credentials have another session name. That of an assumed role is fixed.
+fn changes_principal(settings: &AwsIam, has_pod_identity: bool) -> bool {
+    has_pod_identity && settings.role.is_none() && settings.access_key_id.is_none()
 }
 
 /// Returns a new password for `user` on the Amazon RDS server at `address`, which is `host:port`.
@@ -123,6 +139,14 @@ mod tests {
 
     fn decoded(token: &str) -> String {
         String::from_utf8(URL_SAFE_NO_PAD.decode(token).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn pod_identity_needs_a_role_to_keep_its_principal() {
+        let mut settings: AwsIam = serde_json::from_str(r#"{"region": "eu-west-1"}"#).unwrap();
+        assert!(changes_principal(&settings, true) && !changes_principal(&settings, false));
+        settings.role = Some("arn:aws:iam::123456789012:role/tidewire".to_owned());
+        assert!(!changes_principal(&settings, true));
     }
 
     #[test]

@@ -95,6 +95,13 @@ impl Part {
             Self::Cert => ("cert", "keyPassword"),
             Self::Key => ("key", "keyPassword"),
         };
+        let convert = Remedy::run(
+            "convert the store to PEM; PBMAC1 needs OpenSSL 3.4 or later",
+            match self {
+                Self::Ca | Self::Cert => "openssl pkcs12 -in FILE -nokeys -out NEW",
+                Self::Key => "openssl pkcs12 -in FILE -nocerts -nodes -out NEW",
+            },
+        );
         let (message, remedy) = match problem {
             Problem::Unreadable => (
                 "cannot be opened as a JKS or PKCS#12 store: the password is wrong or missing, or \
@@ -104,8 +111,9 @@ impl Part {
                     format!("set {section}.{password}, and check the store"),
                     "keytool -list -keystore FILE",
                 )
-                .or("convert a DER file to PEM"),
-            ),
+                ,),
+Problem::Encoding => ("is not a PKCS#12 store in DER: it uses BER, is damaged, or is another kind of file".to_owned(), convert.or("convert a single DER certificate or key to PEM")),
+Problem::Algorithm => ("is a PKCS#12 store with an unsupported MAC or cipher, such as PBMAC1".to_owned(), convert),
             Problem::NoCertificate => (
                 "is a store without certificates".to_owned(),
                 Remedy::run(

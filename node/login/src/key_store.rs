@@ -3,6 +3,7 @@
 use jks::common::{MAGIC, PRIVATE_KEY_TAG, TRUSTED_CERT_TAG, VERSION_01, password_bytes};
 use jks::decoder::Decoder;
 use jks::{KeyStoreError, keyprotector};
+use p12_keystore::error::Error as Pkcs12Error;
 use p12_keystore::{KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
 
 #[derive(Clone, Copy)]
@@ -20,9 +21,26 @@ pub(crate) struct Identity {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Problem {
     Unreadable,
+    /// A PKCS#12 store that is not in DER.
+    Encoding,
+    /// A PKCS#12 store with an unsupported MAC or cipher.
+    Algorithm,
     NoCertificate,
     /// The number of private keys, which is not one.
     Keys(usize),
+}
+
+impl From<Pkcs12Error> for Problem {
+    fn from(error: Pkcs12Error) -> Self {
+        match error {
+            Pkcs12Error::DerError(_) => Self::Encoding,
+            Pkcs12Error::InvalidParameters
+            | Pkcs12Error::UnsupportedContentType
+            | Pkcs12Error::UnsupportedEncryptionScheme
+            | Pkcs12Error::UnsupportedMacAlgorithm => Self::Algorithm,
+            _ => Self::Unreadable,
+        }
+    }
 }
 
 /// The entries of a JKS store. Only its keys are encrypted.
@@ -53,7 +71,7 @@ impl<'a> KeyStore<'a> {
             }
             Self::Pkcs12(bytes) => {
                 let Pkcs12Archive { certs, keys, .. } =
-                    Pkcs12Archive::from_pkcs12(bytes, password).map_err(|_| Problem::Unreadable)?;
+                    Pkcs12Archive::from_pkcs12(bytes, password)?;
                 // OpenSSL does not mark the certificates of a trust store.
                 let trusted = certs
                     .iter()
@@ -84,8 +102,7 @@ impl<'a> KeyStore<'a> {
                     bytes,
                     password,
                     Pkcs12ImportPolicy::Strict,
-                )
-                .map_err(|_| Problem::Unreadable)?;
+                )?;
                 let identities = store.entries().filter_map(|(_, entry)| match entry {
                     KeyStoreEntry::PrivateKeyChain(it) => Some(Identity {
                         key: it.key().as_der().to_vec(),

@@ -65,3 +65,21 @@ fn a_damaged_jks_store_is_an_error() {
         assert_eq!(read(json!({"key": {"value": store}})).unwrap_err().object, "tls.key");
     }
 }
+
+#[test]
+fn unsupported_pkcs12_store_is_not_reported_as_a_wrong_password() {
+    const SHA_256: [u8; 9] = [0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02, 0x01];
+    const PBMAC1: [u8; 9] = [0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 0x01, 0x05, 0x0E];
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("trust");
+    write_store(&path, "PKCS12", "swordfish", &Authority::new("stores").unwrap(), None).unwrap();
+    let mut store = std::fs::read(path).unwrap();
+    let indefinite_length = [&[0x30, 0x80], &store[4..], &[0, 0]].concat();
+    let mac = store.windows(SHA_256.len()).rposition(|it| it == SHA_256).unwrap();
+    store[mac..][..PBMAC1.len()].copy_from_slice(&PBMAC1);
+    for (store, cause) in [(indefinite_length, "BER"), (store, "PBMAC1")] {
+        let ca = json!({"value": STANDARD.encode(store)});
+        let fault = read(json!({"ca": ca, "caPassword": {"value": "swordfish"}})).unwrap_err();
+        assert!(fault.message.contains(cause) && !fault.message.contains("password"), "{fault}");
+    }
+}
