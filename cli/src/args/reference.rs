@@ -75,7 +75,9 @@ fn server_configuration_reference_is_current() {
          commas and write a peer as `NAME=HOST:PORT`.\n\n\
          The file has the size and nesting limits of a document. Numbers and booleans may be quoted, and a list \
          may be one string\nwith commas. A key without a value counts as omitted. If a key is repeated, the last \
-         one applies and a warning is logged.\n\n\
+         one applies and a warning is logged.\n\
+         Conflicting values of a security setting are refused: `tls` and its keys, `adminTokenHash`, `certDir`, \
+         and the keys\nthat start with `allow` or end in `File`.\n\n\
          See also [Deployment](../guides/deployment.md) and the [log options](cli.md#global-options).\n",
         &settings::<tidewire_coordinator::Config>(
             "coordinator",

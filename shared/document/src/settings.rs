@@ -4,8 +4,7 @@
 //! `capacity: "5"` is a number and `name: 007` is text.
 
 mod reader;
-
-use std::collections::HashSet;
+mod repeated;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -40,12 +39,13 @@ impl Settings {
     /// Parses YAML or JSON text. An empty text has no settings.
     ///
     /// # Errors
-    /// The text is malformed, exceeds the limits of a document, or is not one mapping.
+    /// The text is malformed, exceeds the limits of a document, is not one mapping, or has
+    /// conflicting values for a security setting.
     pub fn parse(text: &str) -> Result<Self, Problems> {
         let mut text = text.trim_start_matches('\u{feff}').to_owned();
         let mut documents = parse_leniently(&mut text)?;
         let repeated = documents_with(&text, DuplicateKeyPolicy::Error).err().map(|problem| {
-            let remedy = "remove the earlier one, which is ignored";
+            let remedy = "keep only the intended one; the last one applies";
             Problem { remedy: remedy.to_owned(), ..problem }
         });
         if let Some(second) = documents.get(1) {
@@ -58,7 +58,7 @@ impl Settings {
             let problem = Problem::new("is not a mapping", "write one `key: value` on each line");
             return Err(cause.unwrap_or(problem).at(root.position).into());
         }
-        remove_repeated(&mut root);
+        repeated::remove(&mut root, None)?;
         let mut warnings = Vec::from_iter(repeated);
         warn_of_joined_values(&root, &mut warnings);
         // A value without a position takes that of its section, which would be the first line.
@@ -150,16 +150,6 @@ fn joined_comment(text: &str, problem: &Problem) -> Option<usize> {
     let (offset, _) = text.get(start..)?.char_indices().nth(index(problem.column)?)?;
     let (before, after) = text.split_at(start + offset);
     (after.starts_with('#') && !before.ends_with(char::is_whitespace)).then_some(before.len())
-}
-
-/// Keeps the last entry of each key.
-fn remove_repeated(node: &mut Node) {
-    let Data::Map(entries) = &mut node.data else { return };
-    let mut seen = HashSet::new();
-    entries.reverse();
-    entries.retain(|(key, _)| seen.insert(key.clone()));
-    entries.reverse();
-    entries.iter_mut().for_each(|(_, value)| remove_repeated(value));
 }
 
 /// Between braces, YAML reads `lease:5s` as a key without a value.

@@ -71,7 +71,7 @@ fn forms_that_earlier_releases_accept_keep_their_meaning() {
         ("name: &n 1_0\njoin: [*n, no, tRue]", "name: '1_0'\njoin: ['1_0', 'no', 'tRue']"),
         ("name: !!str 5\ncapacity: 0x10", "name: '5'\ncapacity: 16"),
         ("peers: {01: a}", "peers: {'01': a}"),
-        ("name: a\ntls: {ca: a, mode: allow}\nname: b\ntls: {ca: b}", "name: b\ntls: {ca: b}"),
+        ("name: a\ntls:\ntls: {ca: b}\nname: b\ntls: {ca: b}", "name: b\ntls: {ca: b}"),
         ("join: {}\ntls: {ca: }\ntiming: []\nunknown:\nname: ~", "{}"),
         ("tls: {ca: a, mode: 1}", "tls: {ca: a, mode: prefer}"),
         ("join: [\n'a',\n'b'\n]\nname:\tc", "{join: [a, b], name: c}"),
@@ -128,4 +128,21 @@ fn overrides_replace_values_and_extend_sections() {
     settings.merge(&flags, "peers");
     let expected = read("{name: a, join: [b], peers: {a: x, b: y}, tls: {ca: a, mode: allow}}");
     assert_eq!(settings.read(), expected);
+}
+
+#[test]
+fn conflicting_security_settings_are_refused() {
+    for text in [
+        "tls: {ca: a}\ntls:",
+        "tls: {ca: a}\n'tls': {}",
+        "tls: {ca: a, mode: prefer,\n  mode: allow}",
+        "allowFiles: []\nallowFiles:",
+        "adminTokenHash: hunter2\nadminTokenHash: b",
+        "profiles: {a: {token: hunter2},\n  a: {}}",
+    ] {
+        let problems = Settings::parse(text).expect_err(text);
+        let message = problems.to_string();
+        assert_eq!(problems.first().line, 2, "{text}");
+        assert!(message.contains("line 1") && !message.contains("hunter2"), "{message}");
+    }
 }

@@ -1,0 +1,63 @@
+//! Resolves repeated keys. The last one applies, unless that would discard a security setting.
+
+use std::collections::HashMap;
+
+use serde_json::json;
+
+use crate::Problem;
+use crate::node::{Data, Node};
+
+/// The keys of servers and profiles that decide who is trusted, and what they may do.
+const SECURITY_KEYS: [&str; 16] = [
+    "adminTokenHash",
+    "allowCloudIdentity",
+    "allowDrills",
+    "allowEnv",
+    "allowFiles",
+    "ca",
+    "caKeyFile",
+    "cert",
+    "certDir",
+    "insecure",
+    "joinTokenFile",
+    "key",
+    "secretKeyFile",
+    "tls",
+    "token",
+    "tokenFile",
+];
+
+/// Keeps the last entry of each key. `section` is the security setting that `node` is a part of.
+pub(super) fn remove(node: &mut Node, section: Option<&'static str>) -> Result<(), Problem> {
+    let Data::Map(entries) = &mut node.data else { return Ok(()) };
+    let mut latest: HashMap<String, usize> = HashMap::new();
+    for (index, (key, value)) in entries.iter().enumerate() {
+        let Some(earlier) = latest.insert(key.clone(), index) else { continue };
+        let (_, earlier) = &entries[earlier];
+        if let Some(setting) = section.or_else(|| security_key_within(key, earlier))
+            && !earlier.is_null()
+            && json!(earlier) != json!(value)
+        {
+            let (line, _) = earlier.key_position;
+            let problem = format!(
+                "repeats the key on line {line} with another value, which affects the security setting `{setting}`"
+            );
+            let remedy = "merge the two into one key with the intended value";
+            return Err(Problem::new(problem, remedy).at(value.key_position));
+        }
+    }
+    let mut indexes = 0..;
+    entries.retain(|(key, _)| latest.get(key).copied() == indexes.next());
+    entries
+        .iter_mut()
+        .try_for_each(|(key, value)| remove(value, section.or_else(|| security_key(key))))
+}
+
+fn security_key(key: &str) -> Option<&'static str> {
+    SECURITY_KEYS.into_iter().find(|it| *it == key)
+}
+
+fn security_key_within(key: &str, value: &Node) -> Option<&'static str> {
+    let mut nested = value.entries().iter();
+    security_key(key).or_else(|| nested.find_map(|(key, value)| security_key_within(key, value)))
+}
