@@ -20,4 +20,7 @@ pub(crate) struct ImportArgs {
     /// Store the configuration's passwords in the cluster, under the names that the documents use.
     #[arg(long)]
     pub(crate) store_secrets: bool,
+    /// Let --store-secrets replace secrets that a task, connection or channel uses.
+    #[arg(long, requires = "store_secrets")]
+    pub(crate) overwrite_secrets: bool,
 }

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_document::Problem;
 use tidewire_import::{Import, Reference, Request};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 use tidewire_takeover::{Report, take_over};
 
 use crate::args::Common;
@@ -28,6 +28,9 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
     };
     let mut import =
         tidewire_import::import(request).map_err(|problems| failure(&args.file, &problems))?;
+    if args.store_secrets && !args.overwrite_secrets {
+        check_unused(&import, common).await?;
+    }
     if args.take_over {
         let mut report = Messages { format, warnings: &mut import.warnings };
         for task in &mut import.tasks {
@@ -57,6 +60,31 @@ fn resolve(reference: &Reference<'_>) -> Option<String> {
         Reference::Property { path, name } => Reference::property(&text(path)?, name),
         Reference::External => None,
     }
+}
+
+/// Fails if a secret that the import would store is in use.
+async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
+    let is_stored = |name: &String| import.secrets.get(name).is_some_and(|it| it.value.is_some());
+    if !import.secrets.keys().any(is_stored) {
+        return Ok(());
+    }
+    let existing = connect::client(common)?
+        .call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets)
+        .await?;
+    for secret in existing.secrets.iter().filter(|it| is_stored(&it.name)) {
+        let users = secret_users(secret);
+        if !users.is_empty() {
+            let remedy = Remedy::from("give the connector another name in the configuration")
+                .or("leave out --store-secrets to use the stored value")
+                .or("add --overwrite-secrets to replace it");
+            return Err(Failure::refused(
+                format!("secret {}", secret.name),
+                format!("is used by {users}"),
+            )
+            .remedy(remedy));
+        }
+    }
+    Ok(())
 }
 
 /// Stores the secrets if `stores` is set and their values are known, and says how to store the others.

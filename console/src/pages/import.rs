@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_document::Problem;
 use tidewire_import::{Import, Request};
 use tidewire_proto::admin::v1 as pb;
@@ -56,7 +56,7 @@ async fn create(cx: &Context, import: &Import) -> Result<(), Failure> {
     let existing = secrets::fetch(cx).await?;
     for (name, secret) in &import.secrets {
         let Some(value) = &secret.value else { continue };
-        if existing.iter().any(|it| it.name == *name && !secrets::users(it).is_empty()) {
+        if existing.iter().any(|it| it.name == *name && !secret_users(it).is_empty()) {
             return Err(Failure::refused(format!("secret {name}"), "is already in use")
                 .remedy("change `name` in the configuration"));
         }

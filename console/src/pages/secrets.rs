@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_proto::admin::v1 as pb;
 
 use super::confirm::Confirmation;
@@ -20,18 +20,6 @@ struct List<'a> {
     cx: &'a Context,
     secrets: Vec<pb::StoredSecret>,
     failure: Option<Failure>,
-}
-
-/// Lists the objects that refer to a secret.
-pub(super) fn users(secret: &pb::StoredSecret) -> String {
-    let kinds = [
-        ("task", &secret.tasks),
-        ("connection", &secret.connections),
-        ("channel", &secret.channels),
-    ];
-    let users =
-        kinds.iter().flat_map(|(kind, names)| names.iter().map(move |it| format!("{kind} {it}")));
-    users.collect::<Vec<_>>().join(", ")
 }
 
 pub(super) async fn fetch(cx: &Context) -> Result<Vec<pb::StoredSecret>, Failure> {

@@ -8,9 +8,11 @@ mod failure;
 pub mod node;
 pub mod record;
 pub mod report;
+mod secret;
 mod service;
 pub mod task;
 
 pub use client::{CALL_TIMEOUT, Client, request_id};
 pub use failure::{Cause, Details, Exit, Failure};
+pub use secret::secret_users;
 pub use service::{Admin, Callers, Drills, Enrollment, Membership, Recovery, Service, Tokens};

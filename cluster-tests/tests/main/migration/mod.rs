@@ -3,6 +3,7 @@
 mod debezium;
 mod jdbc_sink;
 mod mirror;
+mod secrets;
 
 use std::path::Path;
 
