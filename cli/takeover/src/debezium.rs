@@ -37,7 +37,7 @@ pub(crate) async fn take_over(
 
     let cluster =
         Cluster::new(Settings::for_inspection(&task.target.brokers, &task.target.security)?)?;
-    let tables = table_topics(task, &publication);
+    let tables = table_topics(task, &publication)?;
     let options = &task.format.debezium;
     let others = [
         options.transactions.as_ref().map(|it| &it.topic),
@@ -132,15 +132,17 @@ async fn replication(
     Ok((slot, facts.ok_or_else(|| missing(format!("publication {publication}")))?))
 }
 
-fn table_topics(task: &PostgresTask, publication: &PublicationFacts) -> BTreeSet<String> {
-    let topic = |table| {
-        Some(
-            task.objects
-                .get(ObjectRule::index_of(&task.objects, table)?)?
-                .topic_of(&task.source.database, table),
-        )
-    };
-    publication.tables.iter().filter_map(|table| topic(&table.name)).collect()
+fn table_topics(
+    task: &PostgresTask,
+    publication: &PublicationFacts,
+) -> Result<BTreeSet<String>, Fault> {
+    let mut topics = BTreeSet::new();
+    for table in &publication.tables {
+        if let Some(rule) = ObjectRule::find(&task.objects, &table.name)? {
+            topics.insert(rule.topic_of(&task.source.database, &table.name)?);
+        }
+    }
+    Ok(topics)
 }
 
 fn tails(

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tidewire_import::TaskDocument;
 use tidewire_kafka::{Settings, SourceRecord, Timestamp};
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{KafkaTask, rule_of};
+use tidewire_shared::spec::{KafkaTask, target_of};
 
 use crate::Report;
 use crate::cluster::{Cluster, Log};
@@ -119,15 +119,12 @@ pub(crate) fn take_over(
         task.limits.record_bytes,
     )?)?;
     let target = Cluster::new(Settings::for_inspection(&to.brokers, &to.security)?)?;
-    let originals = source.logs(|topic| rule_of(&task.topics, topic).is_some())?;
-    let renamed = |log: &Log| {
-        rule_of(&task.topics, &log.topic).map(|rule| rule.renamed(&log.topic)).unwrap_or_default()
-    };
-    let indexes: HashMap<_, _> = originals
-        .iter()
-        .enumerate()
-        .map(|(index, log)| ((renamed(log), log.partition), index))
-        .collect();
+    let originals = source.logs(|topic| task.topics.iter().any(|rule| rule.may_select(topic)))?;
+    let mut indexes = HashMap::new();
+    for (index, log) in originals.iter().enumerate() {
+        let copy = target_of(&task.topics, &log.topic)?;
+        indexes.extend(copy.map(|topic| ((topic, log.partition), index)));
+    }
     let mut copies = target.logs(|topic| indexes.contains_key(&(topic.to_owned(), 0)))?;
     copies.retain(|log| indexes.contains_key(&(log.topic.clone(), log.partition)));
     report

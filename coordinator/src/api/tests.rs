@@ -1,4 +1,4 @@
-//! Tests the handlers at cluster version 1, and on specs that only release 0.1.0 could have stored.
+//! Tests the handlers at cluster version 1, and on specs that only earlier releases could have stored.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use tidewire_document::Document;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint};
 use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::spec::TopicRewrite;
 use tidewire_shared::{Connection, Period, SecretRef, TaskSpec, version};
 use tonic::Code;
 
@@ -15,12 +16,16 @@ use super::context;
 use super::resource::connection;
 use super::task::control;
 use crate::TimingConfig;
-use crate::leader::{Leader, WorkError};
+use crate::leader::{Leader, WorkError, other_topics, target_topic_rules};
 use crate::raft::Identity;
 use crate::raft::start::{FIRST_ID, Stores};
 use crate::vault::Vault;
 
 async fn sole_leader(directory: &Path) -> Leader {
+    leader_at(directory, version::OLDEST).await
+}
+
+async fn leader_at(directory: &Path, cluster_version: u32) -> Leader {
     let identity = Identity { id: FIRST_ID, name: "c1".into(), cluster: "c1".parse().expect("ID") };
     let timing = TimingConfig::default();
     let stores = Stores::open(directory).expect("opened");
@@ -28,7 +33,7 @@ async fn sole_leader(directory: &Path) -> Leader {
         .start(identity, "127.0.0.1:0", &timing, &tidewire_tls::Dialer::plaintext())
         .await
         .expect("started");
-    tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), version::OLDEST));
+    tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), cluster_version));
     let leader = Leader::new(handle, timing.timing(), Vault::default());
     tokio::spawn(leader.clone().run());
     let elected = async {
@@ -123,4 +128,29 @@ async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
     let line = r#"by="token:ann" object="task orders" action="precheck: db1:5432, k1:9092""#;
     let logged = std::fs::read_to_string(log.path()).expect("readable");
     assert_eq!(logged.matches(line).count(), 1, "{logged}");
+}
+
+#[tokio::test]
+async fn stored_task_with_a_bad_rewrite_affects_no_other_and_can_be_deleted() {
+    let directory = tempfile::tempdir().expect("directory");
+    let leader = leader_at(directory.path(), version::NEWEST).await;
+    let create = |spec| control::apply_command(&leader.handle().state(), spec).expect("command");
+    let good = spec("good", Period::from_secs(1));
+    commit(&leader, create(good.clone())).await;
+    for (name, from) in [("growing", "(.*)"), ("recursive", r"(a\g<1>?\g<1>?\g<1>?\g<1>?)")] {
+        let mut bad = spec(name, Period::from_secs(1)).as_postgres().expect("CDC").clone();
+        let rewrite = TopicRewrite { from: from.to_owned().into(), to: "{1}".repeat(100) };
+        bad.objects[0].topic_rewrites = vec![rewrite; 4];
+        let bad = TaskSpec::from(bad);
+        let request = pb::ApplyTaskRequest { spec: Some(bad.clone().into()), ..Default::default() };
+        let refusal = control::apply(leader.clone(), request).await.expect_err("invalid");
+        assert_eq!(refusal.code(), Code::InvalidArgument);
+
+        commit(&leader, create(bad.clone())).await;
+        let state = leader.handle().state();
+        assert!(other_topics(&state, state.task_named(good.name()).expect("stored")).is_empty());
+        assert!(target_topic_rules(&bad).is_err());
+        let request = pb::TaskRequest { name: name.into(), ..Default::default() };
+        control::delete(leader.clone(), request).await.expect("deleted");
+    }
 }

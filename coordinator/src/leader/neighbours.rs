@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
 use tidewire_shared::spec::{
-    Managed, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRewrite, TopicRule,
-    fill, rule_of,
+    Managed, MatchError, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRewrite,
+    TopicRule, fill, target_of,
 };
 use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
 
@@ -45,7 +45,8 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     let cut_over = state.cut_over_topics(task.spec());
     let Some(copy) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return };
     let exact = cut_over.into_iter().filter_map(|topic| {
-        let rename = rule_of(&copy.topics, &topic)?.renamed(&topic);
+        // Without a rule, the topic is checked for loops when the task is resumed.
+        let rename = target_of(&copy.topics, &topic).ok()??;
         Some(
             TopicRule { topics: vec![NamePattern::Exact(topic)], exclude: Vec::new(), rename }
                 .into(),
@@ -82,16 +83,13 @@ impl TopicSet {
     fn new(topics: Vec<String>) -> Self {
         let (patterns, names): (BTreeSet<_>, _) =
             topics.into_iter().partition(|it| NamePattern::is_topic_pattern(it));
-        // A pattern that does not parse could select any topic.
-        let parse =
-            |text| NamePattern::parse_topic(text).unwrap_or_else(|_| NamePattern::Glob("*".into()));
-        Self { names, patterns: patterns.iter().map(String::as_str).map(parse).collect() }
+        Self { names, patterns: patterns.iter().map(|it| NamePattern::parse_topic(it)).collect() }
     }
 
     fn may_overlap(&self, topic: &str) -> bool {
         NamePattern::is_topic_pattern(topic)
             || self.names.contains(topic)
-            || self.patterns.iter().any(|pattern| pattern.matches(topic))
+            || self.patterns.iter().any(|it| it.is_regex() || it.matches(topic) != Ok(false))
     }
 }
 
@@ -170,17 +168,18 @@ fn neighbour(spec: &TaskSpec) -> Neighbour {
 /// Returns the names and patterns of a task's topics at the target.
 fn target_topics(spec: &TaskSpec) -> Vec<String> {
     match spec {
-        TaskSpec::PostgresToKafka(task) => topics(task).into_iter().collect(),
+        // A task whose rewrites fail cannot write. Its own precheck reports that, and no other is affected.
+        TaskSpec::PostgresToKafka(task) => Vec::from_iter(topics(task).unwrap_or_default()),
         TaskSpec::KafkaToKafka(task) => task.topics.iter().flat_map(copy_topics).collect(),
     }
 }
 
 /// Returns rules that select a task's topics by their names at the target.
-pub(crate) fn target_topic_rules(spec: &TaskSpec) -> Vec<TopicRule> {
-    match spec {
-        TaskSpec::PostgresToKafka(task) => vec![selecting(topics(task), [])],
+pub(crate) fn target_topic_rules(spec: &TaskSpec) -> Result<Vec<TopicRule>, MatchError> {
+    Ok(match spec {
+        TaskSpec::PostgresToKafka(task) => vec![selecting(topics(task)?, [])],
         TaskSpec::KafkaToKafka(task) => task.topics.iter().map(copy_target_rule).collect(),
-    }
+    })
 }
 
 fn copy_target_rule(rule: &TopicRule) -> TopicRule {
@@ -193,8 +192,7 @@ fn selecting(
     topics: impl IntoIterator<Item = String>,
     exclude: impl IntoIterator<Item = String>,
 ) -> TopicRule {
-    let pattern =
-        |text: String| NamePattern::parse_topic(&text).unwrap_or(NamePattern::Exact(text));
+    let pattern = |text: String| NamePattern::parse_topic(&text);
     TopicRule {
         topics: topics.into_iter().map(pattern).collect(),
         exclude: exclude.into_iter().map(pattern).collect(),
@@ -211,22 +209,23 @@ fn copy_topics(rule: &TopicRule) -> Vec<String> {
 }
 
 /// Returns the target topics of a CDC task. Table patterns keep their `*` and `?` wildcards.
-fn topics(spec: &PostgresTask) -> BTreeSet<String> {
-    let mut topics: BTreeSet<String> =
-        spec.objects.iter().flat_map(|rule| rule_topics(rule, &spec.source.database)).collect();
-    topics.extend(spec.auxiliary_topics().map(str::to_owned));
-    topics
+fn topics(spec: &PostgresTask) -> Result<BTreeSet<String>, MatchError> {
+    let mut topics: BTreeSet<_> = spec.auxiliary_topics().map(str::to_owned).collect();
+    for rule in &spec.objects {
+        topics.extend(rule_topics(rule, &spec.source.database)?);
+    }
+    Ok(topics)
 }
 
-fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
+fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchError> {
     // The names are not known yet, so the rewrites get a word in place of each wildcard.
     let rewritten = |glob: String| {
         TopicRewrite::apply_all(&rule.topic_rewrites, glob.replace('*', "anyname"))
-            .replace("anyname", "*")
+            .map(|topic| topic.replace("anyname", "*"))
     };
-    let exact = rule.tables.iter().map(|name| match rule.topic_of(database, name) {
+    let exact = rule.tables.iter().map(|name| match rule.topic_of(database, name)? {
         topic if rule.routes_rows() => rewritten(topic.replace(Outbox::ROUTE, "*")),
-        topic => topic,
+        topic => Ok(topic),
     });
     let patterns = rule.patterns.iter().map(|TablePattern { schema, table }| {
         fill(&rule.topic, |variable| match variable {
@@ -236,9 +235,9 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Vec<String> {
             _ => "*".to_owned(),
         })
     });
-    let mut topics: Vec<_> = exact.chain(patterns.map(rewritten)).collect();
+    let mut topics: Vec<_> = exact.chain(patterns.map(rewritten)).collect::<Result<_, _>>()?;
     topics.dedup();
-    topics
+    Ok(topics)
 }
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.
@@ -302,13 +301,12 @@ mod tests {
             topic: "{database}.{schema}.{table}".into(),
             ..ObjectRule::default()
         };
-        assert_eq!(rule_topics(&rule, "shop"), ["shop.public.a_b", "shop.public.order_*"]);
+        assert_eq!(rule_topics(&rule, "shop").unwrap(), ["shop.public.a_b", "shop.public.order_*"]);
         let plain = ObjectRule { topic: "all".into(), ..rule };
-        assert_eq!(rule_topics(&plain, "shop"), ["all"]);
-        let rewrite =
-            TopicRewrite { from: r"x\.(.*)".to_owned().try_into().unwrap(), to: "y.{1}".into() };
+        assert_eq!(rule_topics(&plain, "shop").unwrap(), ["all"]);
+        let rewrite = TopicRewrite { from: r"x\.(.*)".to_owned().into(), to: "y.{1}".into() };
         let rewritten =
             ObjectRule { topic: "x.{table}".into(), topic_rewrites: vec![rewrite], ..plain };
-        assert_eq!(rule_topics(&rewritten, "shop"), ["y.a_b", "y.order_*"]);
+        assert_eq!(rule_topics(&rewritten, "shop").unwrap(), ["y.a_b", "y.order_*"]);
     }
 }

@@ -51,7 +51,7 @@ pub use resume::{
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};
-pub use tidewire_shared::spec::rule_of;
+pub use tidewire_shared::spec::{rule_of, target_of};
 pub use tombstones::TombstoneWatch;
 pub use waiting::{PartitionEnds, WaitingRecords};
 

@@ -209,8 +209,9 @@ impl Run<'_> {
     }
 
     fn has_other_task(&self, topic: &str) -> bool {
-        let mut others = self.order.other_topics.iter().flat_map(|it| NamePattern::parse_topic(it));
-        others.any(|other| other.matches(topic))
+        let mut others = self.order.other_topics.iter().map(|it| NamePattern::parse_topic(it));
+        // A failed match does not prove that the topic is exclusive.
+        others.any(|other| other.matches(topic) != Ok(false))
     }
 
     /// Marks the tables on which a query also returns rows that this verification does not compare.

@@ -12,6 +12,7 @@ use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
+    unresolved_tables,
 };
 use tidewire_node_core::cdc::publish::has_replica_identity;
 use tidewire_node_core::facts::OtherTask;
@@ -79,7 +80,10 @@ pub(crate) async fn precheck(
     let names = SourceNames::new(spec, shard);
     let running = positions_in.map(|_| previous.unwrap_or(spec));
     let listed = list_tables(cluster, spec, shard, running).await;
-    let mut tables = objects::resolve(&spec.objects, &spec.source.database, &listed);
+    let mut tables = match objects::resolve(&spec.objects, &spec.source.database, &listed) {
+        Ok(tables) => tables,
+        Err(error) => return Ok((vec![unresolved_tables(error)], ClusterIds::default())),
+    };
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
     let heartbeat = spec.source.heartbeat.target_table();
     let source_facts = async {

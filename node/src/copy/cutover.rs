@@ -10,7 +10,7 @@ use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_node_core::copy::cutover::Finding;
 use tidewire_node_core::copy::offset_map::Count;
-use tidewire_node_core::copy::{Layout, rule_of};
+use tidewire_node_core::copy::{Layout, target_of};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
@@ -46,13 +46,12 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         fault_point::reach("cutover_translate");
     }
     let source = before.and_then(|(before, layout)| Ok((before, ends(&task, &layout)?, layout)));
-    let mut partitions = copied_partitions(&task, &selection, &copied);
+    let mut partitions = copied_partitions(&task, &selection, &copied)?;
     if let Ok((before, after, layout)) = &source {
         for (at, (end, is_open)) in after {
             let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
                 .is_some_and(|(now, known)| topic_ids_differ(known.id, now.source.id));
-            let partition =
-                partitions.entry(at.clone()).or_insert_with(|| partition(&task, &copied, at));
+            let partition = partitions.entry(at.clone()).or_insert(partition(&task, &copied, at)?);
             partition.end_offset = Some(*end).filter(|_| !is_recreated);
             partition.has_producer =
                 *is_open || before.get(at).is_some_and(|before| before.0 != *end);
@@ -135,13 +134,13 @@ fn save_maps(
     copied: &TopicPositions,
     stopped: &BTreeSet<String>,
 ) -> Result<(), Fault> {
-    let topics = stopped.iter().filter_map(|topic| {
-        Some((
-            (topic.clone(), copied.get(topic)?.id),
-            rule_of(&task.spec.topics, topic)?.renamed(topic),
-        ))
-    });
-    let topics = identify(&task.target.topics, topics.collect())?;
+    let mut topics = Vec::new();
+    for topic in stopped {
+        if let Some((known, target)) = copied.get(topic).zip(target_of(&task.spec.topics, topic)?) {
+            topics.push(((topic.clone(), known.id), target));
+        }
+    }
+    let topics = identify(&task.target.topics, topics)?;
     task.store()?.save_cutover(maps, task.source.topics.cluster_id().as_ref(), &topics)
 }
 
@@ -162,27 +161,25 @@ fn copied_partitions(
     task: &InspectedTask,
     selection: &Selection,
     copied: &TopicPositions,
-) -> BTreeMap<(String, u32), Partition> {
+) -> Result<BTreeMap<(String, u32), Partition>, Fault> {
     let selected = copied.iter().filter(|(topic, _)| {
-        selection.includes(topic) && rule_of(&task.spec.topics, topic).is_some()
+        selection.includes(topic) && task.spec.topics.iter().any(|rule| rule.may_select(topic))
     });
     let keys =
         selected.flat_map(|(topic, known)| known.partitions.keys().map(|it| (topic.clone(), *it)));
-    keys.map(|at| (at.clone(), partition(task, copied, &at))).collect()
+    keys.map(|at| Ok((at.clone(), partition(task, copied, &at)?))).collect()
 }
 
 fn partition(
     task: &InspectedTask,
     copied: &TopicPositions,
     (topic, number): &(String, u32),
-) -> Partition {
-    Partition {
+) -> Result<Partition, Fault> {
+    Ok(Partition {
         topic: topic.clone(),
         partition: *number,
-        target_topic: rule_of(&task.spec.topics, topic)
-            .map(|it| it.renamed(topic))
-            .unwrap_or_default(),
+        target_topic: target_of(&task.spec.topics, topic)?.unwrap_or_default(),
         copied_offset: copied_offset(copied, topic, *number),
         ..Partition::default()
-    }
+    })
 }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use tidewire_kafka::Settings;
-use tidewire_node_core::copy::{Layout, SourceTopic, rule_of};
+use tidewire_node_core::copy::{Layout, SourceTopic, target_of};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{
@@ -92,11 +92,12 @@ impl InspectedTask {
         copied: &TopicPositions,
         includes: impl Fn(&str) -> bool,
     ) -> Result<Maps, Fault> {
-        let topics = copied.iter().filter(|(topic, _)| includes(topic));
-        let topics = topics.filter_map(|(topic, known)| {
-            Some((topic, rule_of(&self.spec.topics, topic)?.renamed(topic), known))
-        });
-        let partitions = topics.flat_map(|(topic, target_topic, known)| {
+        let mut topics = Vec::new();
+        for (topic, known) in copied.iter().filter(|(topic, _)| includes(topic)) {
+            topics
+                .extend(target_of(&self.spec.topics, topic)?.map(|target| (topic, target, known)));
+        }
+        let partitions = topics.into_iter().flat_map(|(topic, target_topic, known)| {
             known.partitions.iter().map(move |(number, at)| Resumed {
                 at: (topic.clone(), *number),
                 target_topic: target_topic.clone(),

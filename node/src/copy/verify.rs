@@ -62,11 +62,13 @@ impl Run<'_> {
     fn compare_all(&mut self, selection: &Selection) -> Result<(), Fault> {
         self.verification.progress("listing the source topics".to_owned())?;
         let layout = self.task.layout(selection)?;
-        let deleted =
+        let unlisted =
             self.copied.keys().filter(|it| selection.includes(it) && layout.find(it).is_none());
-        let deleted: Vec<_> = deleted
-            .filter_map(|topic| Some((topic.clone(), rule_of(&self.task.spec.topics, topic)?)))
-            .collect();
+        let mut deleted = Vec::new();
+        for topic in unlisted {
+            deleted
+                .extend(rule_of(&self.task.spec.topics, topic)?.map(|rule| (topic.clone(), rule)));
+        }
         let listed = layout.topics().iter().map(|it| it.source.name.as_str());
         let found = listed.chain(deleted.iter().map(|(topic, _)| topic.as_str()));
         selection.require_found(&found.collect(), &self.copied)?;

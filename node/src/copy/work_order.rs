@@ -3,7 +3,7 @@
 use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_node_core::copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
-use tidewire_node_core::copy::{rule_of, selected_topics};
+use tidewire_node_core::copy::selected_topics;
 use tidewire_node_core::facts::OtherTask;
 use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
@@ -56,9 +56,9 @@ pub(crate) async fn with_unskipped_topics(
     mut other_tasks: Vec<OtherTask>,
     mut cut_over: Vec<Vec<TopicRule>>,
 ) -> Vec<OtherTask> {
-    cut_over
-        .iter_mut()
-        .for_each(|rules| rules.retain(|rule| rule_of(&task.topics, &rule.rename).is_some()));
+    cut_over.iter_mut().for_each(|rules| {
+        rules.retain(|rule| task.topics.iter().any(|it| it.may_select(&rule.rename)))
+    });
     let appends_all =
         task.existing_data == ExistingData::Append && task.start == KafkaStart::Earliest;
     if !appends_all || cut_over.iter().all(Vec::is_empty) {
@@ -69,7 +69,7 @@ pub(crate) async fn with_unskipped_topics(
         let (source, target) =
             (ClusterClient::new(source_settings(&spec)?)?, target_client(&spec)?);
         let topics =
-            selected_topics(&spec.topics, &source.topics.list(CONNECT_TIMEOUT)?).into_iter();
+            selected_topics(&spec.topics, &source.topics.list(CONNECT_TIMEOUT)?)?.into_iter();
         let topics = identify(
             &target.topics,
             topics.map(|it| ((it.source.name, it.source.id), it.target)).collect(),
@@ -149,7 +149,10 @@ async fn check_earlier_position(
     else {
         return None;
     };
-    let task = CopySuccessor::new(input.task, input.facts);
+    let task = match CopySuccessor::new(input.task, input.facts) {
+        Ok(task) => task,
+        Err(error) => return Some(unreadable(&error.into())),
+    };
     let item = search(origin, &task, &input.task.target, input.task.limits.record_bytes).await;
     Some(item.unwrap_or_else(|fault| unreadable(&fault)))
 }

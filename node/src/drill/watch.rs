@@ -19,7 +19,7 @@ use tidewire_node_core::drill::{
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::drill::RecordTally;
-use tidewire_shared::spec::{Delivery, FormatKind};
+use tidewire_shared::spec::{Delivery, FormatKind, target_of};
 use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};
 
 use crate::clock::{ClockReading, mono_ms};
@@ -103,7 +103,7 @@ impl Watch {
                     (read.record.unwrap_or_default(), from)
                 }
             };
-            slots.extend(output_slots(&spec, shards.len(), &record));
+            slots.extend(output_slots(&spec, shards.len(), &record)?);
             shards.push(WatchedShard::new(shard.shard, key, record, positions_from)?);
         }
         // A position also remembers topics that the task no longer uses, which may be deleted.
@@ -325,7 +325,11 @@ impl WatchedShard {
 }
 
 /// Returns the partitions that a shard writes to, according to its position record.
-fn output_slots(spec: &TaskSpec, shard: usize, record: &PositionRecord) -> Vec<Slot> {
+fn output_slots(
+    spec: &TaskSpec,
+    shard: usize,
+    record: &PositionRecord,
+) -> Result<Vec<Slot>, Fault> {
     let mut slots = Vec::new();
     let mut add = |topic: &str, partition, contents| {
         slots.push(Slot { partition: (topic.to_owned(), partition), contents });
@@ -336,18 +340,15 @@ fn output_slots(spec: &TaskSpec, shard: usize, record: &PositionRecord) -> Vec<S
                 .for_each(|number| add(&topic.name, number, Contents::Changes { shard, format }));
         }
     }
-    let TaskSpec::KafkaToKafka(task) = spec else { return slots };
+    let TaskSpec::KafkaToKafka(task) = spec else { return Ok(slots) };
     for topic in record.kafka.iter().flat_map(|position| &position.topics) {
-        let Some(rule) = task.topics.iter().find(|rule| rule.selects(&topic.name)) else {
-            continue;
-        };
-        let target = rule.renamed(&topic.name);
+        let Some(target) = target_of(&task.topics, &topic.name)? else { continue };
         for number in topic.partitions.iter().map(|it| it.partition) {
             let source = (topic.name.clone(), number);
             add(&target, number, Contents::Copies { shard, source, records: Vec::new() });
         }
     }
-    slots
+    Ok(slots)
 }
 
 fn partitions(slots: &[Slot]) -> Vec<(&str, u32)> {

@@ -15,7 +15,7 @@ use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::{self as pb, record::Value};
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{NamePattern, TopicRule};
+use tidewire_shared::spec::{TopicRule, glob_matches, try_any, try_filter};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 
@@ -55,8 +55,8 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
     let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
     let topics = Topics::new(&settings)?;
-    let mut listed = topics.list_basic(METADATA_TIMEOUT)?;
-    listed.retain(|topic| rules.iter().any(|rule| rule.selects(&topic.name)));
+    let listed = topics.list_basic(METADATA_TIMEOUT)?;
+    let mut listed = try_filter(listed, |topic| try_any(&rules, |rule| rule.selects(&topic.name)))?;
 
     // Heartbeats would displace all other records.
     let heartbeats = spec.as_postgres().and_then(|task| task.format.debezium.heartbeats.as_ref());
@@ -94,10 +94,9 @@ fn select_partitions<'t>(
     topics: &'t [SourceTopic],
     filter: &str,
 ) -> Result<Vec<(&'t str, u32)>, Fault> {
-    let pattern = NamePattern::Glob(filter.to_owned());
     let partitions: Vec<_> = topics
         .iter()
-        .filter(|topic| filter.is_empty() || pattern.matches(&topic.name))
+        .filter(|topic| filter.is_empty() || glob_matches(filter, &topic.name))
         .flat_map(|topic| (0..topic.partitions).map(|partition| (topic.name.as_str(), partition)))
         .collect();
     let refuse = |reason: String| Fault::new(FaultKind::Configuration, "target topics", reason);

@@ -52,7 +52,7 @@ map_value!(SecretRef => pb::SecretRef,
 );
 message_conversions!(SecretRef => pb::SecretRef);
 
-map_value!(NameRegex => String, |regex| regex.into(), |text, decoder| decoder.check(text.try_into()));
+map_value!(NameRegex => String, |regex| regex.into(), |text, _decoder| Some(text.into()));
 map_oneof!(NamePattern => pb::name_pattern::Form,
     [Exact as Exact = "exact", Glob as Glob = "glob", Regex as Regex = "regex"]
 );

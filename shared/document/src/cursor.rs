@@ -2,6 +2,8 @@
 
 use std::cell::RefCell;
 
+use tidewire_shared::spec::RegexBudget;
+
 use crate::node::{Data, Node};
 use crate::problem::{MAX_PROBLEMS, Problem, Problems};
 
@@ -11,6 +13,8 @@ pub(crate) struct Report {
     /// Whether the tree was rendered from a spec. That spec is used as it is, so it must not depend
     /// on shorthands being expanded.
     pub(crate) from_spec: bool,
+    /// Shared by all documents of a text.
+    pub(crate) expressions: RefCell<RegexBudget>,
     pub(crate) problems: RefCell<Vec<Problem>>,
     pub(crate) warnings: RefCell<Vec<String>>,
 }

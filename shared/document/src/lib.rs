@@ -27,6 +27,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use tidewire_shared::connection::REDACTED;
+use tidewire_shared::spec::RegexBudget;
 use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 
 use cursor::{Cursor, Report};
@@ -151,13 +152,22 @@ macro_rules! single_document {
             /// # Errors
             /// All problems, each with its line, column and path.
             pub fn parse(text: &str) -> Result<Self, Problems> {
-                let report = Report::default();
+                Self::parse_within(text, &mut RegexBudget::default())
+            }
+
+            /// Like [`Self::parse`], for one of several documents that share a budget.
+            ///
+            /// # Errors
+            /// Same as [`Self::parse`].
+            pub fn parse_within(text: &str, budget: &mut RegexBudget) -> Result<Self, Problems> {
+                let report = Report { expressions: (*budget).into(), ..Report::default() };
                 let document = match parse_one(text, Family::$family, &report)? {
                     Some(Resource::$family($field)) => {
                         Some(Self { $field, warnings: report.warnings.take() })
                     }
                     _ => None,
                 };
+                *budget = report.expressions.take();
                 report.finish(document)
             }
         }

@@ -6,6 +6,7 @@ mod alert;
 mod cdc;
 mod copy;
 mod debezium;
+mod expression;
 mod kafka;
 mod login;
 mod objects;
@@ -61,6 +62,7 @@ pub(crate) fn register(types: &mut Registry) {
     cdc::register(types);
     copy::register(types);
     debezium::register(types);
+    expression::register(types);
     kafka::register(types);
     login::register(types);
     objects::register(types);

@@ -11,6 +11,7 @@ use super::{Document, Explained};
 
 mod channels;
 mod connections;
+mod expressions;
 mod input;
 mod logins;
 mod reference;

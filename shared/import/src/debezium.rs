@@ -204,24 +204,25 @@ fn other_records(
     release: Release,
     rewrites: &[TopicRewrite],
 ) {
-    let routed = |topic: String| TopicRewrite::apply_all(rewrites, topic);
+    let routed = |it: &mut Translation<'_>, topic: String| {
+        it.evaluated("transforms", TopicRewrite::apply_all(rewrites, topic))
+    };
     it.rename("heartbeat.topics.prefix", "topic.heartbeat.prefix");
     let heartbeats =
         it.text("topic.heartbeat.prefix").unwrap_or_else(|| "__debezium-heartbeat".to_owned());
     if let Some(interval) = it.number::<u64>("heartbeat.interval.ms").filter(|it| *it > 0) {
-        let records = json!({"topic": routed(format!("{heartbeats}.{prefix}")), "interval": Period(interval)});
+        let topic = routed(it, format!("{heartbeats}.{prefix}"));
+        let records = json!({"topic": topic, "interval": Period(interval)});
         it.set("format.heartbeats", records, "heartbeat.interval.ms");
     }
     let suffix = it.text("topic.transaction").unwrap_or_else(|| "transaction".to_owned());
     if it.flag("provide.transaction.metadata") == Some(true) {
-        it.set(
-            "format.transactions.topic",
-            routed(format!("{prefix}.{suffix}")),
-            "topic.transaction",
-        );
+        let topic = routed(it, format!("{prefix}.{suffix}"));
+        it.set("format.transactions.topic", topic, "topic.transaction");
     }
     if release >= (1, 8) {
-        it.set("format.messages.topic", routed(format!("{prefix}.message")), "topic.prefix");
+        let topic = routed(it, format!("{prefix}.message"));
+        it.set("format.messages.topic", topic, "topic.prefix");
         for list in ["include", "exclude"] {
             let key = format!("message.prefix.{list}.list");
             let expressions = tables::expressions(it, &key);

@@ -24,10 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use tidewire_document::Problem;
 use tidewire_shared::Secret;
+use tidewire_shared::spec::RegexBudget;
 
 pub use document::TaskDocument;
 use file::Configuration;
 pub use reference::{Reference, Resolver};
+
+/// Further problems are not reported.
+const PROBLEMS_MAX: usize = 200;
 
 /// What to import.
 #[derive(Clone, Copy)]
@@ -61,6 +65,10 @@ pub struct Import {
     /// What the user should know before switching.
     pub warnings: Vec<String>,
     problems: Vec<Problem>,
+    /// For the expressions that the translation compiles.
+    property_expressions: RegexBudget,
+    /// For the expressions of the documents, which are applied as one text.
+    document_expressions: RegexBudget,
 }
 
 /// A task and the connector that it replaces.
@@ -135,7 +143,7 @@ impl Import {
     }
 
     fn refuse(&mut self, problem: Problem) {
-        if !self.problems.contains(&problem) {
+        if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
     }

@@ -200,10 +200,8 @@ impl Module<'_, '_> {
 }
 
 fn options(module: &str) -> BTreeMap<String, String> {
-    let Ok(syntax) = Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#)
-    else {
-        return BTreeMap::new();
-    };
+    let syntax = Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#)
+        .expect("a valid expression");
     let option = |groups: fancy_regex::Captures<'_, str>| {
         let mut parts = groups.iter().skip(1).flatten().map(|it| it.as_str());
         let (name, value) = (parts.next()?, parts.next()?);
@@ -212,5 +210,6 @@ fn options(module: &str) -> BTreeMap<String, String> {
             value.split(r"\\").map(|it| it.replace("\\\"", "\"")).collect::<Vec<_>>().join(r"\"),
         ))
     };
+    // The expression needs no backtracking, so no search fails.
     syntax.captures_iter(module).flatten().filter_map(option).collect()
 }

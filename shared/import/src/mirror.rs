@@ -1,10 +1,15 @@
 //! Translates MirrorMaker 2 into one `kafka_to_kafka` task for each direction.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::json;
 
 use crate::translation::{Inert, Properties, Translation};
 use crate::{Connector, Import, Request, Worker, client, problem, worker};
 
+/// Each pair of clusters may be a flow, and each flow reads all shared properties.
+const CLUSTERS_MAX: usize = 256;
+const FLOWS_MAX: usize = 256;
 const INERT: &[Inert] = &[
     (
         "they tune MirrorMaker or its internal topics",
@@ -37,8 +42,13 @@ pub(crate) fn flows(
     request: Request<'_>,
     import: &mut Import,
 ) {
-    let aliases: Vec<_> =
-        all.get("clusters").map_or("", String::as_str).split(',').map(str::trim).collect();
+    let mut seen = BTreeSet::new();
+    let listed = all.get("clusters").map_or("", String::as_str).split(',').map(str::trim);
+    let aliases: Vec<_> = listed.filter(|alias| seen.insert(*alias)).collect();
+    if aliases.len() > CLUSTERS_MAX {
+        let what = format!("has more than {CLUSTERS_MAX} aliases");
+        return import.refuse(problem("clusters", what, "import the flows in several parts"));
+    }
     let pairs =
         aliases.iter().flat_map(|source| aliases.iter().map(move |target| (*source, *target)));
     let is_enabled = |(source, target): &(&str, &str)| {
@@ -53,21 +63,13 @@ pub(crate) fn flows(
             "set SOURCE->TARGET.enabled=true for two of its aliases, without quotes",
         ));
     }
-    let owner = |name: &str| {
-        let cluster = aliases
-            .iter()
-            .map(|it| format!("{it}."))
-            .filter(|it| name.starts_with(it))
-            .max_by_key(String::len);
-        let is_shared = name.starts_with("source.cluster.") || name.starts_with("target.cluster.");
-        let flows = aliases
-            .iter()
-            .flat_map(|source| aliases.iter().map(move |target| format!("{source}->{target}.")));
-        flows
-            .filter(|it| name.starts_with(it))
-            .max_by_key(String::len)
-            .or_else(|| cluster.filter(|_| !is_shared))
-    };
+    if enabled.len() > FLOWS_MAX {
+        let what = format!("has more than {FLOWS_MAX} enabled flows");
+        return import.refuse(problem("clusters", what, "import the flows in several parts"));
+    }
+    let owners: BTreeMap<_, _> =
+        all.keys().filter_map(|name| Some((name.as_str(), scope_of(name, &aliases)?))).collect();
+    let owner = |name: &str| owners.get(name);
     let mut unused: Vec<_> = all.keys().filter(|name| owner(name).is_some()).collect();
     for (source, target) in enabled {
         let mut it = Translation::new(Properties::new(), request, import);
@@ -88,9 +90,8 @@ pub(crate) fn flows(
             (format!("{source}->{target}."), ""),
         ];
         for (from, to) in scopes {
-            unused.retain(|name| owner(name).as_ref() != Some(&from));
-            for (name, value) in all.iter().filter(|(name, _)| owner(name).as_ref() == Some(&from))
-            {
+            unused.retain(|name| owner(name) != Some(&from));
+            for (name, value) in all.iter().filter(|(name, _)| owner(name) == Some(&from)) {
                 it.add(&name.replacen(&from, to, 1), name, value);
             }
         }
@@ -101,6 +102,21 @@ pub(crate) fn flows(
     for name in unused {
         import.unused.entry("no enabled flow uses them").or_default().insert(name.clone());
     }
+}
+
+/// Returns the prefix of the flow or cluster that a property belongs to, or `None` if it is shared.
+fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
+    let cluster_of = |text: &str| {
+        let starts = |alias: &&str| text.strip_prefix(*alias).is_some_and(|it| it.starts_with('.'));
+        aliases.iter().copied().filter(starts).max_by_key(|alias| alias.len())
+    };
+    let flows = aliases.iter().filter_map(|source| {
+        let target = cluster_of(name.strip_prefix(source)?.strip_prefix("->")?)?;
+        Some(format!("{source}->{target}."))
+    });
+    let is_shared = name.starts_with("source.cluster.") || name.starts_with("target.cluster.");
+    let cluster = cluster_of(name).filter(|_| !is_shared).map(|alias| format!("{alias}."));
+    flows.max_by_key(String::len).or(cluster)
 }
 
 /// Returns the name of a flow's connector, and where its worker keeps its state.

@@ -147,7 +147,7 @@ fn lists_select_the_tables_that_debezium_does() {
     let selects = |name: &&str| {
         let (schema, table) = name.split_once('.').unwrap();
         let name = TableName { schema: schema.into(), table: table.into() };
-        ObjectRule::index_of(&spec.as_postgres().unwrap().objects, &name).is_some()
+        ObjectRule::index_of(&spec.as_postgres().unwrap().objects, &name).unwrap().is_some()
     };
     assert!(["public.orders", "sales.Items", "public.log"].iter().all(selects));
     assert!(!["other.orders", "sales.tmp1", "other.log", "public.items"].iter().any(selects));
@@ -169,6 +169,7 @@ fn predicate_selects_the_outbox_among_patterns() {
                 rules,
                 &TableName { schema: "public".into(), table: table.into() },
             )
+            .unwrap()
             .unwrap()]
             .topic
         };
@@ -380,4 +381,34 @@ fn logins_and_key_stores_are_translated() {
         kerberos["kerberos"],
         json!({"principal": "a@B", "keytab": "/a.keytab", "serviceName": "broker"})
     );
+}
+
+#[test]
+fn expressions_that_cannot_be_evaluated_are_refused() {
+    let router = "transforms=r\ntransforms.r.type=org.apache.kafka.connect.transforms.RegexRouter";
+    let table = "table.include.list=public.customer_payment_methods_card";
+    for (properties, path) in [
+        (
+            format!(
+                "{router}\ntransforms.r.regex=(.*)\ntransforms.r.replacement={}",
+                "$1".repeat(100)
+            ),
+            "transforms",
+        ),
+        (
+            format!("{table}\ntable.exclude.list=(?:[a-z._]+_?)*ssn(?!_hash)|.*card"),
+            "table.exclude.list",
+        ),
+        (r"column.exclude.list=(a\\g<1>?\\g<1>?\\g<1>?\\g<1>?)".to_owned(), "column.exclude.list"),
+    ] {
+        assert_eq!(run(&format!("{CONNECTOR}{properties}"), "3.7").unwrap_err()[0].path, path);
+    }
+}
+
+#[test]
+fn number_of_flows_is_limited() {
+    for count in [20, 2_000] {
+        let aliases = Vec::from_iter((0..count).map(|it| format!("c{it}"))).join(",");
+        assert!(refused(&format!("clusters={aliases}\nenabled=true")).contains("more than 256"));
+    }
 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidewire_document::{API_VERSION, Document};
-use tidewire_shared::spec::NamePattern;
+use tidewire_shared::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
 use tidewire_shared::{Secret, spelling};
 
 use crate::reference::{self, Reference};
@@ -152,6 +152,29 @@ impl<'a> Translation<'a> {
         text.split(',').map(|it| it.trim().replace('\0', ",")).filter(|it| !it.is_empty()).collect()
     }
 
+    /// Compiles an expression of the property `key`, or refuses the property.
+    pub(crate) fn regex(&mut self, key: &str, text: String) -> Option<NameRegex> {
+        let regex = NameRegex::from(text);
+        let is_reported = self.is_refused && self.import.property_expressions.is_exceeded();
+        let Err(error) = self.import.property_expressions.compile(&regex) else {
+            return Some(regex);
+        };
+        let remedy = match error {
+            InvalidRegex::OverBudget if is_reported => return None,
+            InvalidRegex::Syntax(_) => {
+                "correct it, without the features that only Java has; `.*` matches any text"
+            }
+            _ => error.remedy(),
+        };
+        self.refuse(key, format!("`{}` {error}", regex.as_str()), remedy);
+        None
+    }
+
+    /// Returns the result of applying the expressions of the property `key`, or refuses the property.
+    pub(crate) fn evaluated<T>(&mut self, key: &str, result: Result<T, MatchError>) -> Option<T> {
+        result.map_err(|error| self.refuse(key, error.to_string(), error.remedy())).ok()
+    }
+
     /// Accepts a property only with the value `default`, which may be a class without its package.
     pub(crate) fn only_default(&mut self, key: &str, default: &str, alternative: &str) {
         let is_default = |text: &str| {
@@ -253,7 +276,7 @@ impl<'a> Translation<'a> {
     /// Accounts for the unread properties, validates the document and adds it to the import.
     pub(crate) fn finish(mut self, inert: &[Inert], connector: Connector, worker: Worker) {
         for (key, value) in std::mem::take(&mut self.unread) {
-            let matches = |glob: &str| NamePattern::name_or_glob(glob).matches(&key);
+            let matches = |glob: &str| glob_matches(glob, &key);
             if let Some((reason, _)) =
                 inert.iter().find(|(_, globs)| globs.split_whitespace().any(matches))
             {
@@ -292,7 +315,7 @@ impl<'a> Translation<'a> {
     }
 
     fn validate(&mut self) {
-        match Document::parse(&self.document.yaml()) {
+        match Document::parse_within(&self.document.yaml(), &mut self.import.document_expressions) {
             Ok(document) => document.warnings.into_iter().for_each(|it| self.warn(it)),
             Err(problems) => {
                 for it in problems.iter() {

@@ -34,14 +34,18 @@ pub use format::{
 };
 pub use kafka_task::{
     BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
-    StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of,
+    StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of, target_of,
 };
 pub use login::{
     AwsIam, Kerberos, OAuth, Sasl, SaslKeys, SaslMechanism, SaslPassword, TokenSource,
 };
-pub use name_regex::{InvalidRegex, NameRegex, fill};
+pub use name_regex::{
+    InvalidRegex, MatchError, MatchFailure, NameRegex, RegexBudget, fill, try_any, try_filter,
+    try_find,
+};
 pub use objects::{
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
+    glob_matches,
 };
 pub use postgres_task::{
     BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidewire_document::{Resource, parse_table_reference};
 use tidewire_shared::TaskSpec;
-use tidewire_shared::spec::{TableName, TopicRule};
+use tidewire_shared::spec::{MatchError, TableName, TablePattern, TopicRule, try_any};
 
 use crate::document::Document;
 
@@ -15,6 +15,8 @@ pub(super) enum Coverage {
     Selected(usize),
     /// This rule matches but excludes it, and no other selects it.
     Excluded(usize),
+    /// An expression cannot be evaluated for it.
+    Undecided,
 }
 
 impl Coverage {
@@ -45,8 +47,9 @@ impl Patterns {
         let mut coverage = Coverage::Unmatched;
         for (index, task) in &self.0 {
             match (selects(task, name), coverage) {
-                (Some(true), _) => return Coverage::Selected(*index),
-                (Some(false), Coverage::Unmatched) => coverage = Coverage::Excluded(*index),
+                (Err(_), _) => return Coverage::Undecided,
+                (Ok(Some(true)), _) => return Coverage::Selected(*index),
+                (Ok(Some(false)), Coverage::Unmatched) => coverage = Coverage::Excluded(*index),
                 _ => {}
             }
         }
@@ -55,19 +58,19 @@ impl Patterns {
 }
 
 /// Returns whether the task's only rule selects a name, or `None` if no pattern matches it.
-fn selects(task: &TaskSpec, name: &str) -> Option<bool> {
+fn selects(task: &TaskSpec, name: &str) -> Result<Option<bool>, MatchError> {
     match task {
         TaskSpec::PostgresToKafka(task) => {
-            let (rule, (schema, table)) =
-                (task.objects.first()?, parse_table_reference(name).ok()?);
-            let table = TableName { schema: schema?, table };
-            let matches = rule.patterns.iter().any(|pattern| pattern.matches(&table));
-            matches.then(|| !rule.exclude.iter().any(|pattern| pattern.matches(&table)))
+            let Some(rule) = task.objects.first() else { return Ok(None) };
+            let Ok((Some(schema), table)) = parse_table_reference(name) else { return Ok(None) };
+            let table = TableName { schema, table };
+            let matches = |patterns: &[TablePattern]| try_any(patterns, |it| it.matches(&table));
+            Ok(if matches(&rule.patterns)? { Some(!matches(&rule.exclude)?) } else { None })
         }
         TaskSpec::KafkaToKafka(task) => {
-            let rule = task.topics.first()?;
+            let Some(rule) = task.topics.first() else { return Ok(None) };
             let without_exclusions = TopicRule { exclude: Vec::new(), ..rule.clone() };
-            without_exclusions.selects(name).then(|| rule.selects(name))
+            without_exclusions.selects(name)?.then(|| rule.selects(name)).transpose()
         }
     }
 }

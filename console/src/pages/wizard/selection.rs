@@ -77,7 +77,7 @@ impl Selection {
         for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
-                Coverage::Unmatched => unmatched.push(entry),
+                Coverage::Unmatched | Coverage::Undecided => unmatched.push(entry),
                 Coverage::Selected(_) => {}
                 Coverage::Excluded(rule) => self.include_again(document, rule, &entry),
             }

@@ -48,7 +48,9 @@ fn cutover_completes_only_for_topics_that_stayed_stopped() {
     hold(&mut cluster, &["clicks"], Some(Paused)).expect_err("it must be resumed first");
 
     let (held, paused) = cluster.state.apply_topic_holds(&spec);
-    let selects = |topic| held.as_copy().expect("a copy").topics.iter().any(|it| it.selects(topic));
+    let selects = |topic| {
+        held.as_copy().expect("a copy").topics.iter().any(|it| it.selects(topic) == Ok(true))
+    };
     assert_eq!(
         (selects("clicks"), selects("orders"), paused),
         (false, true, vec!["orders".to_owned()])

@@ -3,7 +3,7 @@
 
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_shared::Desired;
-use tidewire_shared::spec::{TopicRule, rule_of};
+use tidewire_shared::spec::{TopicRule, target_of};
 use tonic::Status;
 
 use crate::error;
@@ -17,7 +17,8 @@ pub(super) fn check_resume(
 ) -> Result<(), Status> {
     let cut_over = state.cut_over_topics(task.spec());
     let Some(ours) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return Ok(()) };
-    let copy_of = |rules: &[TopicRule], topic: &str| Some(rule_of(rules, topic)?.renamed(topic));
+    // A task stops at a topic for which one of its expressions fails, so no loop passes through that.
+    let copy_of = |rules: &[TopicRule], topic: &str| target_of(rules, topic).ok()?;
     let is_live =
         |other: &&Task| !matches!(other.desired(), Desired::Terminated | Desired::Deleted);
     for other in

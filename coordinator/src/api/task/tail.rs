@@ -22,9 +22,11 @@ pub(crate) async fn read(
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
+    let rules = target_topic_rules(&resolved)
+        .map_err(|failure| error::invalid(&object, &failure.to_string(), failure.remedy()))?;
     let order = Tail {
         spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),
-        topics: target_topic_rules(&resolved).into_iter().map(Into::into).collect(),
+        topics: rules.into_iter().map(Into::into).collect(),
         request: Some(request),
     };
     leader.run_order(order).await.map_err(|error| work_failed(&object, error))

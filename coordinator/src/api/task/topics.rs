@@ -62,7 +62,7 @@ fn check_known(
 ) -> Result<(), Status> {
     let is_name = topic_name::check(topic).is_ok();
     let is_selected =
-        task.spec().as_copy().is_some_and(|it| it.topics.iter().any(|rule| rule.selects(topic)));
+        task.spec().as_copy().is_some_and(|it| it.topics.iter().any(|rule| rule.may_select(topic)));
     if holds.contains_key(topic) || reported.map_or(is_name && is_selected, |it| it.contains(topic))
     {
         return Ok(());

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{ObjectRule, Outbox, TableName};
+use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, try_filter};
 use tidewire_shared::{Fault, FaultKind, topic_name};
 
 /// A catalog table that patterns can match.
@@ -46,12 +46,18 @@ pub fn has_patterns(rules: &[ObjectRule]) -> bool {
 /// Returns the task's tables, sorted by name: all explicitly named tables, even if they do not
 /// exist, and those in `listed` that match a pattern. A partition, even a named one, is omitted if
 /// an ancestor is selected, because its changes are published under the ancestor's name.
-#[must_use]
-pub fn resolve(rules: &[ObjectRule], database: &str, listed: &[ListedTable]) -> Vec<ResolvedTable> {
+///
+/// # Errors
+/// If an expression cannot be evaluated.
+pub fn resolve(
+    rules: &[ObjectRule],
+    database: &str,
+    listed: &[ListedTable],
+) -> Result<Vec<ResolvedTable>, MatchError> {
     let named = rules.iter().flat_map(|rule| &rule.tables);
     let mut names: BTreeSet<&TableName> = named.collect();
-    let matched: Vec<_> =
-        listed.iter().filter(|table| ObjectRule::index_of(rules, &table.name).is_some()).collect();
+    let matched =
+        try_filter(listed, |table| Ok(ObjectRule::index_of(rules, &table.name)?.is_some()))?;
     let roots: BTreeSet<u32> = matched.iter().map(|table| table.oid).collect();
     for table in matched {
         if table.ancestors.iter().any(|ancestor| roots.contains(ancestor)) {
@@ -60,12 +66,13 @@ pub fn resolve(rules: &[ObjectRule], database: &str, listed: &[ListedTable]) -> 
             names.insert(&table.name);
         }
     }
-    let resolved = names.into_iter().filter_map(|name| {
-        let rule = ObjectRule::index_of(rules, name)?;
-        let topic = rules.get(rule)?.topic_of(database, name);
-        Some(ResolvedTable { name: name.clone(), rule, topic })
-    });
-    resolved.collect()
+    let mut resolved = Vec::new();
+    for name in names {
+        let Some(rule) = ObjectRule::index_of(rules, name)? else { continue };
+        let topic = rules[rule].topic_of(database, name)?;
+        resolved.push(ResolvedTable { name: name.clone(), rule, topic });
+    }
+    Ok(resolved)
 }
 
 /// Returns topics that several tables share by accident. Sharing is intentional, and not reported,
@@ -155,7 +162,7 @@ mod tests {
 
     fn describe(rules: &[ObjectRule], listed: &[ListedTable]) -> Vec<String> {
         let table = |t: ResolvedTable| format!("{} {} {}", t.name.table, t.rule, t.topic);
-        resolve(rules, "shop", listed).into_iter().map(table).collect()
+        resolve(rules, "shop", listed).unwrap().into_iter().map(table).collect()
     }
 
     #[test]
@@ -191,7 +198,9 @@ mod tests {
     #[test]
     fn templates_give_each_table_its_topic() {
         let topic_of = |topic: &str, database, table: &TableName| {
-            ObjectRule { topic: topic.into(), ..ObjectRule::default() }.topic_of(database, table)
+            ObjectRule { topic: topic.into(), ..ObjectRule::default() }
+                .topic_of(database, table)
+                .unwrap()
         };
         let odd = name("a b", "{schema}");
         assert_eq!(
@@ -206,14 +215,14 @@ mod tests {
     fn accidental_topic_collisions_are_reported() {
         let both = |template: &str, tables: &[&str]| {
             let rules = [rule(template, tables, &[], &[])];
-            collisions(&rules, &resolve(&rules, "shop", &[]))
+            collisions(&rules, &resolve(&rules, "shop", &[]).unwrap())
         };
         assert_eq!(both("{schema}.{table}", &["a b", "a_b", "c"]).len(), 1);
         assert!(both("{schema}", &["a", "b"]).is_empty());
         assert!(both("all", &["a", "b"]).is_empty());
         let rules = [rule("{table}", &["a"], &[], &[]), rule("a", &["b"], &[], &[])];
-        assert_eq!(collisions(&rules, &resolve(&rules, "shop", &[])).len(), 1);
+        assert_eq!(collisions(&rules, &resolve(&rules, "shop", &[]).unwrap()).len(), 1);
         let rules = [rule("a", &["c"], &[], &[]), rule("a", &["b"], &[], &[])];
-        assert!(collisions(&rules, &resolve(&rules, "shop", &[])).is_empty());
+        assert!(collisions(&rules, &resolve(&rules, "shop", &[]).unwrap()).is_empty());
     }
 }

@@ -24,6 +24,7 @@ pub use source::{SourceInput, check_source, enable_logical_wal, grant_replicatio
 pub use synchronous_standby::synchronous_standby_warning;
 pub use tables::{
     match_root_identity_sql, missing_privileges, replica_identity_remedy, select_grant,
+    unresolved_tables,
 };
 pub use target::{TargetInput, check_schema_registry, check_target};
 

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::spec::{ColumnChoice, Mask, ObjectRule, Operations, Rename, TableName};
+use tidewire_shared::spec::{
+    ColumnChoice, Mask, MatchError, ObjectRule, Operations, Rename, TableName, try_find,
+};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::filter::Condition;
@@ -52,9 +54,10 @@ impl TableRule {
             )
             .remedy("rewrite the condition in the supported syntax, or remove `where`")
         })?;
+        let template = rule.routes_rows().then(|| rule.topic_of(database, table)).transpose()?;
         let outbox = rule.outbox.as_deref().map(|columns| OutboxRoute {
             columns: columns.clone(),
-            template: rule.routes_rows().then(|| rule.topic_of(database, table)),
+            template,
             rewrites: rule.topic_rewrites.clone(),
         });
         Ok(Self {
@@ -76,21 +79,27 @@ impl TableRule {
     }
 
     /// Whether `column` is replicated.
-    #[must_use]
-    pub fn includes_column(&self, column: &str) -> bool {
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn includes_column(&self, column: &str) -> Result<bool, MatchError> {
         self.columns.selects(&self.table, column)
     }
 
     /// Returns the mask that selects `column`.
-    #[must_use]
-    pub fn mask(&self, column: &str) -> Option<&Mask> {
-        self.masks.iter().find(|mask| mask.selects(&self.table, column))
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn mask(&self, column: &str) -> Result<Option<&Mask>, MatchError> {
+        try_find(&self.masks, |mask| mask.selects(&self.table, column))
     }
 
-    /// Whether `column` is replicated or decides which rows are.
+    /// Whether `column` is replicated or decides which rows are. A column for which an expression fails
+    /// counts as needed; the decoder reports the failure.
     #[must_use]
     pub fn needs_column(&self, column: &str) -> bool {
-        self.includes_column(column) || self.filter.iter().any(|it| it.columns().contains(&column))
+        self.includes_column(column) != Ok(false)
+            || self.filter.iter().any(|it| it.columns().contains(&column))
     }
 }
 
@@ -150,7 +159,7 @@ impl TaskTables {
         }
         let mut result =
             Self { rules: rules.to_vec(), database: database.to_owned(), ..Self::default() };
-        for table in objects::resolve(rules, database, listed) {
+        for table in objects::resolve(rules, database, listed)? {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
             let topic = match table.has_topic() {
@@ -249,7 +258,8 @@ impl TaskTables {
     pub fn collisions(&self) -> Vec<(String, Vec<TableName>)> {
         let resolved = self.tables.iter().filter_map(|(name, rule)| {
             let topic = self.topics.get(usize::from(rule.topic))?.clone();
-            let rule = ObjectRule::index_of(&self.rules, name)?;
+            // This has already succeeded for every resolved table.
+            let rule = ObjectRule::index_of(&self.rules, name).ok()??;
             Some(ResolvedTable { name: name.clone(), rule, topic })
         });
         objects::collisions(&self.rules, &resolved.collect::<Vec<_>>())
@@ -265,15 +275,15 @@ impl TaskTables {
     /// resolved.
     ///
     /// # Errors
-    /// Fails if the matching rule has an invalid condition.
+    /// Fails if an expression cannot be evaluated, or the matching rule has an invalid condition.
     pub fn match_table(&self, table: &TableName) -> Result<TableMatch, Fault> {
         if let Some(rule) = self.tables.get(table) {
             return Ok(TableMatch::Included(Arc::clone(rule)));
         }
-        let found =
-            ObjectRule::index_of(&self.rules, table).and_then(|index| self.rules.get(index));
-        let Some(rule) = found else { return Ok(TableMatch::Excluded) };
-        let topic = rule.topic_of(&self.database, table);
+        let Some(rule) = ObjectRule::find(&self.rules, table)? else {
+            return Ok(TableMatch::Excluded);
+        };
+        let topic = rule.topic_of(&self.database, table)?;
         let existing = self
             .topics
             .iter()

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{TopicRule, rule_of};
+use tidewire_shared::spec::{MatchError, TopicRule, target_of};
 use tidewire_shared::{Clearing, Fault, FaultKind, Remedy};
 
 /// Metadata of a source topic.
@@ -59,13 +59,13 @@ impl Layout {
     ///
     /// # Errors
     /// [`FaultKind::Configuration`] if two source topics map to the same target topic, which would
-    /// mix their records.
+    /// mix their records, or if an expression cannot be evaluated.
     pub fn new(
         rules: &[TopicRule],
         listed: &[SourceTopic],
         (shard, shards): (u32, u32),
     ) -> Result<Self, Fault> {
-        let mut topics = selected_topics(rules, listed);
+        let mut topics = selected_topics(rules, listed)?;
         topics.sort_by(|a, b| a.source.name.cmp(&b.source.name));
         let mut by_target = BTreeMap::new();
         for (index, topic) in topics.iter().enumerate() {
@@ -131,10 +131,11 @@ impl Layout {
         Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })
     }
 
-    /// Whether the rules select this topic name, whether or not the topic exists.
+    /// Whether the rules select this topic name, whether or not the topic exists. The rules can fail
+    /// only for a topic that was not listed, which counts as selected so that its offsets are kept.
     #[must_use]
     pub fn selects(&self, topic: &str) -> bool {
-        rule_of(&self.rules, topic).is_some()
+        self.rules.iter().any(|rule| rule.may_select(topic))
     }
 
     /// Returns the number of shards that have a partition to copy, or 1 if none has.
@@ -271,13 +272,20 @@ impl Layout {
 }
 
 /// Returns the topics that the rules select, with their target names, in listing order.
-#[must_use]
-pub fn selected_topics(rules: &[TopicRule], listed: &[SourceTopic]) -> Vec<CopiedTopic> {
-    let copied = |topic: &SourceTopic| {
-        let target = rule_of(rules, &topic.name)?.renamed(&topic.name);
-        Some(CopiedTopic { source: topic.clone(), target })
-    };
-    listed.iter().filter_map(copied).collect()
+///
+/// # Errors
+/// If an expression cannot be evaluated.
+pub fn selected_topics(
+    rules: &[TopicRule],
+    listed: &[SourceTopic],
+) -> Result<Vec<CopiedTopic>, MatchError> {
+    let mut selected = Vec::new();
+    for topic in listed {
+        if let Some(target) = target_of(rules, &topic.name)? {
+            selected.push(CopiedTopic { source: topic.clone(), target });
+        }
+    }
+    Ok(selected)
 }
 
 /// Returns the shard that copies a partition. A topic's partitions are assigned round-robin, and

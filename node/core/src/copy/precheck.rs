@@ -63,7 +63,10 @@ struct CopyContext<'a> {
 pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
     let CopyInput { task, positions_in, previous_targets, other_tasks, facts } = *input;
     let listed = facts.listed.as_deref().unwrap_or_default();
-    let copies = selected_topics(&task.topics, listed);
+    let copies = match selected_topics(&task.topics, listed) {
+        Ok(copies) => copies,
+        Err(error) => return vec![Finding::from_fault(&error.into()).item("topics_match")],
+    };
     let context = CopyContext { task, positions_in, previous_targets, other_tasks, facts, copies };
     let mut items = context.source();
     items.extend(context.target());

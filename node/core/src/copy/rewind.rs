@@ -79,6 +79,11 @@ fn partitions(position: &KafkaPosition) -> impl Iterator<Item = (&str, u32)> {
     topics.flat_map(|(topic, known)| known.partitions.keys().map(move |it| (topic.as_str(), *it)))
 }
 
+/// A topic for which an expression fails keeps its offsets, and [`rewound`] refuses to reset it.
+fn may_select(rules: &[TopicRule], topic: &str) -> bool {
+    rules.iter().any(|rule| rule.may_select(topic))
+}
+
 fn target_matches(
     target: &CopyRewindTarget,
     topic: &str,
@@ -87,7 +92,7 @@ fn target_matches(
 ) -> bool {
     let topic_matches = match &target.topic {
         Some(named) => named == topic,
-        None => rule_of(rules, topic).is_some(),
+        None => may_select(rules, topic),
     };
     topic_matches && target.partition.is_none_or(|named| named == partition)
 }
@@ -148,7 +153,7 @@ pub fn rewound(
         .remedy("restore the positions topic")
     })?;
     let is_moved = |(topic, partition): (&str, u32)| {
-        rule_of(rules, topic).is_none()
+        !may_select(rules, topic)
             || moves.iter().any(|it| it.topic == topic && it.partition == partition)
     };
     if !partitions(&newest.position).all(is_moved) {
@@ -164,7 +169,7 @@ pub fn rewound(
     }
     let mut reset_targets = BTreeSet::new();
     for requested in moves.iter().filter(|requested| requested.whole_topic) {
-        let Some(rule) = rule_of(rules, &requested.topic) else { continue };
+        let Some(rule) = rule_of(rules, &requested.topic)? else { continue };
         let copy = rule.renamed(&requested.topic);
         if let Some(topic) = position.topics.get_mut(&requested.topic) {
             if topic.target.replace(copy.clone()).is_some_and(|before| before != copy) {
@@ -184,7 +189,7 @@ pub fn rewound(
     position.clearing.retain(|clearing| !reset_targets.contains(&clearing.topic));
     if clusters_differ(position.cluster.as_ref(), cluster) {
         // Offsets of excluded topics refer to the old cluster, so drop them.
-        position.topics.retain(|topic, _| rule_of(rules, topic).is_some());
+        position.topics.retain(|topic, _| may_select(rules, topic));
     }
     position.cluster = cluster.cloned().or(position.cluster);
     Ok((PositionEntry { serial, epoch, claim: true, position, topics }, summary))

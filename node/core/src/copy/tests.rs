@@ -403,3 +403,13 @@ fn accepted_record_is_not_admitted_again() {
     progress.admit(0, 25).expect("the next one");
     progress.admit(0, 30).expect("after a gap");
 }
+
+#[test]
+fn exclusion_that_cannot_be_evaluated_copies_nothing() {
+    let name = "customer_payment_methods.card_number";
+    let exclude = vec![NamePattern::parse_topic(r"/(?:[\w.]+_?)*ssn(?!_hash)|.*card_number/")];
+    let layout =
+        Layout::new(&[TopicRule { exclude, ..rule(&[], "{topic}") }], &[], (0, 1)).unwrap();
+    assert_eq!(layout.refreshed(&[topic(name, 1)]).unwrap_err().kind, FaultKind::Configuration);
+    assert!(layout.selects(name), "its offsets are kept");
+}

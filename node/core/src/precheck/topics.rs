@@ -50,10 +50,11 @@ fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
     let (globs, exact): (Vec<&String>, Vec<&String>) =
         other_task.topics.iter().partition(|topic| NamePattern::is_topic_pattern(topic));
     let exact: BTreeSet<&str> = exact.into_iter().map(String::as_str).collect();
-    let globs: Vec<_> = globs.into_iter().flat_map(|it| NamePattern::parse_topic(it)).collect();
-    let shared = ours
-        .iter()
-        .filter(|topic| exact.contains(*topic) || globs.iter().any(|it| it.matches(topic)));
+    let globs: Vec<_> = globs.into_iter().map(|it| NamePattern::parse_topic(it)).collect();
+    // The other task stops at a name for which its expression fails, and must not stop this one.
+    let shared = ours.iter().filter(|topic| {
+        exact.contains(*topic) || globs.iter().any(|it| it.matches(topic) == Ok(true))
+    });
     shared.map(|topic| (*topic).to_owned()).collect()
 }
 

@@ -41,7 +41,9 @@ pub fn inspect(
         let target = Target::connect(target, task, deadline);
         (source.join().unwrap_or_else(|_| Source::unavailable(&panicked())), target)
     });
-    let copies = selected_topics(&task.topics, source.listed.as_deref().unwrap_or_default());
+    // `check_copy` reports an expression that fails.
+    let copies = selected_topics(&task.topics, source.listed.as_deref().unwrap_or_default())
+        .unwrap_or_default();
     let topics = target.topics(&copies, deadline);
     let creates_topics = copies.iter().any(|copied| topics.is_missing(&copied.target));
     let defaults =
@@ -120,12 +122,12 @@ impl Source {
 
 /// Returns the selected topics, plus explicitly named topics that the source does not list.
 fn topics_to_inspect(task: &KafkaTask, listed: &[SourceTopic]) -> BTreeSet<String> {
-    let mut names: BTreeSet<String> = selected_topics(&task.topics, listed)
-        .into_iter()
-        .map(|copied| copied.source.name)
-        .collect();
+    // `check_copy` reports an expression that fails.
+    let selected = selected_topics(&task.topics, listed).unwrap_or_default();
+    let mut names: BTreeSet<String> =
+        selected.into_iter().map(|copied| copied.source.name).collect();
     let named = task.topics.iter().flat_map(|rule| {
-        let excluded = |name: &str| rule.exclude.iter().any(|it| it.matches(name));
+        let excluded = |name: &str| rule.exclude.iter().any(|it| it.matches(name) == Ok(true));
         rule.topics.iter().filter_map(move |pattern| match pattern {
             NamePattern::Exact(name) => (!excluded(name)).then_some(name),
             NamePattern::Glob(_) | NamePattern::Regex(_) => None,

@@ -36,7 +36,7 @@ pub(crate) fn task_at(target: KafkaTarget, topic: &str) -> PostgresTask {
 
 fn run_precheck(spec: &PostgresTask) -> Vec<CheckItem> {
     let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
-    let tables = resolve(&spec.objects, "shop", &[]);
+    let tables = resolve(&spec.objects, "shop", &[]).expect("tables");
     let topics: Vec<&str> = tables.iter().map(|table| table.topic.as_str()).collect();
     let facts = match spec.delivery {
         Delivery::ExactlyOnce => precheck::inspect(&settings, &topics),

@@ -29,7 +29,7 @@ fn task(server: &Postgres, tables: &[&str]) -> PostgresTask {
 
 async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {
     let source = Source::new(&spec.source, "precheck").expect("source");
-    let tables = resolve(&spec.objects, &spec.source.database, &[]);
+    let tables = resolve(&spec.objects, &spec.source.database, &[]).expect("tables");
     let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
     let (slot, publication) = (spec.source.slot.name(SLOT), spec.source.publication.name(SLOT));
     let heartbeat = spec.source.heartbeat.target_table();

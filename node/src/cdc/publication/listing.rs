@@ -38,7 +38,7 @@ impl SourceObjects {
     /// Returns the OIDs of the tables that the task selects by a pattern right now.
     pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<u32>, Fault> {
         let listed = self.list(sql).await?;
-        let selected = objects::resolve(&self.rules, &self.database, &listed);
+        let selected = objects::resolve(&self.rules, &self.database, &listed)?;
         let mut names: BTreeSet<_> = selected.iter().map(|table| &table.name).collect();
         for named in self.rules.iter().flat_map(|rule| &rule.tables) {
             names.remove(named);
@@ -55,7 +55,7 @@ impl SourceObjects {
             return Ok(Vec::new());
         }
         let listed = self.list(sql).await?;
-        let now = objects::resolve(&self.rules, &self.database, &listed);
+        let now = objects::resolve(&self.rules, &self.database, &listed)?;
         let is_new = |name| self.tables.rule(name).is_none() && !self.deferred.has_name(name);
         let new = now.iter().filter(|table| is_new(&table.name));
         let returned = absent.into_iter().filter(|it| listed.iter().any(|now| now.name == it.name));

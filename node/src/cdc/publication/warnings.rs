@@ -57,8 +57,9 @@ impl SourceObjects {
         let names: Vec<_> = self.tables.names().cloned().collect();
         let mut children = inheritance::uncaptured_children(sql, &names).await?;
         // A new child that matches a pattern is about to be published.
-        let joins =
-            |name: &TableName| self.managed && ObjectRule::index_of(&self.rules, name).is_some();
+        let joins = |name: &TableName| {
+            self.managed && matches!(ObjectRule::index_of(&self.rules, name), Ok(Some(_)))
+        };
         children.retain(|child| !(child.logged && joins(&child.name)));
         Ok(children)
     }

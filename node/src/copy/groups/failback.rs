@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tidewire_node_core::copy::offset_map::{Precision, Translation, invert};
 use tidewire_node_core::copy::{
-    Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, rule_of,
+    Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, target_of,
 };
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
@@ -58,13 +58,17 @@ fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fa
         return Ok(Vec::new());
     }
     // The reverse task translates the offsets of a topic that it copies back.
-    let is_copied_back = |topic: &str| {
-        let copy = rule_of(&forward.spec.topics, topic)
-            .map(|rule| rule.renamed(topic))
-            .unwrap_or_default();
-        rule_of(&reverse.topics, &copy).is_some_and(|rule| rule.renamed(&copy) == topic)
-    };
-    let maps = forward.position_maps(&forward.copied()?, |topic| !is_copied_back(topic))?;
+    let copied = forward.copied()?;
+    let mut copied_back = Vec::new();
+    for topic in copied.keys() {
+        if let Some(copy) = target_of(&forward.spec.topics, topic)?
+            && target_of(&reverse.topics, &copy)?.as_ref() == Some(topic)
+        {
+            copied_back.push(topic.as_str());
+        }
+    }
+    let is_copied_back = |topic: &str| copied_back.contains(&topic);
+    let maps = forward.position_maps(&copied, |topic| !is_copied_back(topic))?;
     if maps.is_empty() {
         return Ok(Vec::new());
     }

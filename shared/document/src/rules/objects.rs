@@ -63,6 +63,7 @@ pub(super) fn register(types: &mut Registry) {
 pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
     let mut seen = BTreeSet::new();
     for (at, rule) in at.items().zip(&task.objects) {
+        super::expression::check_rewrites(&at, rule, &task.source.database);
         for entry in at.key("tables").items() {
             if let Some(name) = table(entry.text()).ok().and_then(|name| seen.replace(name)) {
                 entry.error(format!("{name} is listed twice"), "list each table once");

@@ -6,6 +6,7 @@
 use tidewire_shared::schema::{Column, Tables};
 use tidewire_shared::spec::{NamePattern, TableName, TablePattern};
 
+use super::expression;
 use crate::Problem;
 use crate::registry::Registry;
 
@@ -17,12 +18,14 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<TableName>().parse(table).write(|it: TableName| {
         format!("{}.{}", quote_identifier(&it.schema), quote_identifier(&it.table))
     });
-    types.of::<TablePattern>().parse(table_pattern).write(|it: TablePattern| {
-        match it.table.is_regex() {
+    types
+        .of::<TablePattern>()
+        .parse(table_pattern)
+        .read(|at, it: TablePattern| expression::check_pattern(at, &it.table).map(|()| it))
+        .write(|it: TablePattern| match it.table.is_regex() {
             true => it.to_string(),
             false => format!("{}.{}", pattern(&it.schema), pattern(&it.table)),
-        }
-    });
+        });
     types
         .of::<Tables>()
         .form(|_, mut patterns: Vec<TablePattern>| {
@@ -46,7 +49,7 @@ fn invalid<T>(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Result<T, Pr
 /// Parses `/REGEX/` or `schema.table`. In unquoted parts, `*` and `?` are wildcards.
 fn table_pattern(text: &str) -> Result<TablePattern, Problem> {
     if text.len() > 2 && text.starts_with('/') && text.ends_with('/') {
-        return super::topic::regex(text).map(TablePattern::regex);
+        return Ok(TablePattern::regex(expression::parse(text)));
     }
     let mut parts = identifiers(text, Wildcards::Allowed)?.into_iter();
     match (parts.next(), parts.next(), parts.next()) {

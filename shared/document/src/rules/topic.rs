@@ -1,10 +1,11 @@
 //! Topic names, patterns and templates.
 
 use tidewire_shared::schema::{TableTopic, Topic, TopicPattern, TopicRename};
-use tidewire_shared::spec::{InvalidRegex, NamePattern, NameRegex, TopicRewrite, fill};
+use tidewire_shared::spec::{NamePattern, TopicRewrite, fill};
 use tidewire_shared::spelling::nearest;
 use tidewire_shared::topic_name::{self, InvalidName, MAX_LENGTH};
 
+use super::expression::check_pattern;
 use crate::cursor::Cursor;
 use crate::node::Node;
 use crate::problem::Problem;
@@ -18,28 +19,22 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
     types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
     types.of::<NamePattern>().parse(|text| Ok(NamePattern::name_or_glob(text))).write(write);
-    types.of::<TopicPattern>().parse(topic_pattern).write(write);
-    types.of::<NameRegex>().parse(regex);
+    types
+        .of::<TopicPattern>()
+        .parse(topic_pattern)
+        .read(|at, pattern: NamePattern| check_pattern(at, &pattern).map(|()| pattern))
+        .write(write);
     types.of::<TopicRewrite>().check(rewrite);
 }
 
-/// Parses a regular expression, with or without slashes around it.
-pub(super) fn regex(text: &str) -> Result<NameRegex, Problem> {
-    let inner = text.strip_prefix('/').and_then(|it| it.strip_suffix('/')).unwrap_or(text);
-    inner.to_owned().try_into().map_err(|error| invalid_regex(text, &error))
-}
-
-fn invalid_regex(text: &str, error: &InvalidRegex) -> Problem {
-    Problem::new(
-        format!("`{text}` {error}"),
-        "in a regular expression, `.*` matches any text; a glob has no slashes",
-    )
-}
-
 fn rewrite(at: &Cursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
+    let has_group = match from.group_test() {
+        Ok(test) => test,
+        Err(error) => return at.key("from").error(error.to_string(), error.remedy()),
+    };
     let at = at.key("to");
     let plain = fill(to, |group| {
-        if !from.has_group(group) {
+        if !has_group(group) {
             at.error(format!("`from` has no group {group}"), "put a part of `from` in parentheses");
         }
         "x"
@@ -52,7 +47,7 @@ fn rewrite(at: &Cursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
 }
 
 fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
-    let pattern = NamePattern::parse_topic(text).map_err(|error| invalid_regex(text, &error))?;
+    let pattern = NamePattern::parse_topic(text);
     if pattern.is_regex() {
         return Ok(pattern);
     }

@@ -2,8 +2,10 @@
 //!
 //! Each entry of a list is a regular expression that ignores case and must match the whole name.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
-use tidewire_shared::spec::{NameRegex, ObjectRule, TableName, TopicRewrite};
+use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_any, try_filter};
 
 use super::transforms::{Chain, Router};
 use crate::translation::Translation;
@@ -33,10 +35,9 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
             "remove `c`",
         );
     }
-    let is_outbox = |table: &TableName| {
-        chain.router.as_ref().is_some_and(|router| routes(router, chain, &topic, table))
+    let Some((outboxes, others)) = it.evaluated("transforms", split(named, chain, &topic)) else {
+        return;
     };
-    let (outboxes, others): (Vec<_>, Vec<_>) = named.into_iter().partition(is_outbox);
     let conditional =
         chain.router.as_ref().filter(|it| it.condition.is_some() && !patterns.is_empty());
     let unrouted = conditional.and_then(|router| unrouted_tables(router, prefix));
@@ -84,12 +85,25 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
     it.document.set("objects", rules);
 }
 
-fn routes(router: &Router, chain: &Chain, template: &str, table: &TableName) -> bool {
-    let topic =
-        ObjectRule { topic: template.to_owned(), ..ObjectRule::default() }.topic_of("", table);
-    let topic =
-        TopicRewrite::apply_all(chain.rewrites.get(..router.position).unwrap_or_default(), topic);
-    router.condition.as_ref().is_none_or(|(regex, wanted)| regex.matches(&topic) == *wanted)
+/// Returns the tables to which the outbox router applies, and the others.
+fn split(
+    tables: Vec<TableName>,
+    chain: &Chain,
+    template: &str,
+) -> Result<(Vec<TableName>, Vec<TableName>), MatchError> {
+    let Some(router) = &chain.router else { return Ok((Vec::new(), tables)) };
+    let Some((regex, wanted)) = &router.condition else { return Ok((tables, Vec::new())) };
+    let topic_rewrites = chain.rewrites.iter().take(router.position).cloned().collect();
+    let rule = ObjectRule { topic: template.to_owned(), topic_rewrites, ..ObjectRule::default() };
+    let (mut outboxes, mut others) = (Vec::new(), Vec::new());
+    for table in tables {
+        if regex.matches(&rule.topic_of("", &table)?)? == *wanted {
+            outboxes.push(table);
+        } else {
+            others.push(table);
+        }
+    }
+    Ok((outboxes, others))
 }
 
 /// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if its
@@ -130,16 +144,10 @@ fn select(it: &mut Translation<'_>) -> Selection {
     } else if !schemas.is_empty() {
         excluded.push(format!(r"(?!(?:{})\.).*", schemas.join("|")));
     }
+    let mut seen = BTreeSet::new();
     for entry in tables {
-        let is_excluded = |name: &TableName| {
-            let matches = |it: &String| {
-                NameRegex::try_from(format!("(?i){it}"))
-                    .is_ok_and(|it| it.matches(&name.to_string()))
-            };
-            excluded.iter().any(matches)
-        };
         match table_name(&entry) {
-            Some(name) if is_excluded(&name) || selection.named.contains(&name) => {}
+            Some(name) if !seen.insert(name.clone()) => {}
             Some(name) => selection.named.push(name),
             None => selection.patterns.push(format!("/(?i){entry}/")),
         }
@@ -147,6 +155,7 @@ fn select(it: &mut Translation<'_>) -> Selection {
             it.warn(format!("table.include.list: `{entry}` selects no table, in Debezium too, because it lacks the schema"));
         }
     }
+    remove_excluded(it, &mut selection.named, &excluded);
     if selection.named.is_empty() && selection.patterns.is_empty() {
         it.refuse(
             "table.include.list",
@@ -156,6 +165,22 @@ fn select(it: &mut Translation<'_>) -> Selection {
     }
     selection.exclude = excluded.iter().map(|entry| format!("/(?i){entry}/")).collect();
     selection
+}
+
+fn remove_excluded(it: &mut Translation<'_>, tables: &mut Vec<TableName>, excluded: &[String]) {
+    const KEY: &str = "table.exclude.list";
+    if tables.is_empty() {
+        return;
+    }
+    let expressions: Vec<_> =
+        excluded.iter().filter_map(|entry| it.regex(KEY, format!("(?i){entry}"))).collect();
+    let kept = try_filter(tables.iter().cloned(), |table| {
+        let name = table.to_string();
+        Ok(!try_any(&expressions, |regex| regex.matches(&name))?)
+    });
+    if let Some(kept) = it.evaluated(KEY, kept) {
+        *tables = kept;
+    }
 }
 
 /// Returns the table of an entry that is only a name in lower case.
@@ -173,10 +198,9 @@ fn is_plain(name: &str) -> bool {
 /// Reads a list of regular expressions.
 fn checked(it: &mut Translation<'_>, key: &str) -> Vec<String> {
     let entries = it.list(key);
-    for entry in &entries {
-        if let Err(error) = NameRegex::try_from(entry.clone()) {
-            it.refuse(key, format!("`{entry}` {error}"), "correct it; `.*` matches any text");
-        }
+    // Plain names are valid, and a connector may list more of them than the budget allows.
+    for entry in entries.iter().filter(|entry| table_name(entry).is_none()) {
+        it.regex(key, entry.clone());
     }
     entries
 }

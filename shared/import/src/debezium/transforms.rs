@@ -225,7 +225,7 @@ fn rewrite(it: &mut Translation<'_>, prefix: &str) -> Option<TopicRewrite> {
     // `${name}` refers to a group here.
     let replacement = it.raw(&format!("{prefix}replacement")).unwrap_or_default();
     let from = regex(it, &format!("{prefix}regex"))?;
-    let reference = Regex::new(r"\$(\d)|\$\{(\w+)\}|\\(.)").ok()?;
+    let reference = Regex::new(r"\$(\d)|\$\{(\w+)\}|\\(.)").expect("a valid expression");
     let to = reference.replace_all(replacement.trim(), |groups: &Captures<'_, str>| {
         match groups.get(1).or_else(|| groups.get(2)) {
             Some(group) => format!("{{{}}}", group.as_str()),
@@ -236,10 +236,6 @@ fn rewrite(it: &mut Translation<'_>, prefix: &str) -> Option<TopicRewrite> {
 }
 
 fn regex(it: &mut Translation<'_>, key: &str) -> Option<NameRegex> {
-    let regex = NameRegex::try_from(it.required(key));
-    regex
-        .map_err(|error| {
-            it.refuse(key, error.to_string(), "rewrite it without the features that only Java has")
-        })
-        .ok()
+    let text = it.required(key);
+    it.regex(key, text)
 }

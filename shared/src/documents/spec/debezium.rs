@@ -7,8 +7,8 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::NameRegex;
 use super::OAuth;
+use super::{MatchError, NameRegex, try_any};
 use crate::schema::{Pem, RegistryUrl, Topic, between, needs};
 use crate::secret::SecretRef;
 use crate::unit::Period;
@@ -260,11 +260,16 @@ impl MessageRecords {
     pub const HEARTBEAT_PREFIX: &str = "tidewire";
 
     /// Whether messages with this prefix are delivered.
-    #[must_use]
-    pub fn selects(&self, prefix: &str) -> bool {
-        let matches = |list: &[NameRegex]| list.iter().any(|it| it.matches(prefix));
-        prefix != Self::HEARTBEAT_PREFIX
-            && (self.include.is_empty() || matches(&self.include))
-            && !matches(&self.exclude)
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn selects(&self, prefix: &str) -> Result<bool, MatchError> {
+        let matches = |list: &[NameRegex]| {
+            try_any(list, |it| it.matches(prefix))
+                .map_err(|error| error.describing_name_as("the prefix of a message"))
+        };
+        Ok(prefix != Self::HEARTBEAT_PREFIX
+            && (self.include.is_empty() || matches(&self.include)?)
+            && !matches(&self.exclude)?)
     }
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, NamePattern, Retry};
+use super::{
+    DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, MatchError, NamePattern, Retry,
+    try_any, try_find,
+};
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
 use crate::schema::{
@@ -87,7 +90,7 @@ impl KafkaTask {
 
     /// Removes a topic from the selection of every rule.
     pub fn exclude(&mut self, topic: &str) {
-        for rule in self.topics.iter_mut().filter(|rule| rule.selects(topic)) {
+        for rule in self.topics.iter_mut().filter(|rule| rule.may_select(topic)) {
             rule.exclude.push(NamePattern::Exact(topic.to_owned()));
         }
     }
@@ -265,13 +268,24 @@ impl TopicRule {
     }
 
     /// Whether the rule selects `topic`.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn selects(&self, topic: &str) -> Result<bool, MatchError> {
+        if is_named(&self.exclude, topic) {
+            return Ok(false);
+        }
+        let matches = |patterns: &[NamePattern]| try_any(patterns, |it| it.matches(topic));
+        let selected = is_named(&self.topics, topic)
+            || (!is_internal(topic) && (self.topics.is_empty() || matches(&self.topics)?));
+        Ok(selected && !matches(&self.exclude)?)
+    }
+
+    /// Whether the rule selects the topic or cannot be evaluated for it. This decides what to keep, such as
+    /// the topic's offsets or its hold, and never what to copy.
     #[must_use]
-    pub fn selects(&self, topic: &str) -> bool {
-        let named =
-            || self.topics.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic));
-        let matches = || self.topics.is_empty() || self.topics.iter().any(|it| it.matches(topic));
-        let selected = if is_internal(topic) { named() } else { matches() };
-        selected && !self.exclude.iter().any(|it| it.matches(topic))
+    pub fn may_select(&self, topic: &str) -> bool {
+        self.selects(topic) != Ok(false)
     }
 
     /// Returns one matching name for each pattern, without regard to the exclusions.
@@ -292,13 +306,27 @@ impl TopicRule {
 
 /// Returns the rule for a topic: one that names it exactly, otherwise the first with a matching
 /// pattern.
-#[must_use]
-pub fn rule_of<'r>(rules: &'r [TopicRule], topic: &str) -> Option<&'r TopicRule> {
-    let names = |rule: &&TopicRule| {
-        rule.topics.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic))
-    };
-    let selects = |rule: &&TopicRule| rule.selects(topic);
-    rules.iter().filter(names).find(selects).or_else(|| rules.iter().find(selects))
+///
+/// # Errors
+/// If an expression cannot be evaluated.
+pub fn rule_of<'r>(
+    rules: &'r [TopicRule],
+    topic: &str,
+) -> Result<Option<&'r TopicRule>, MatchError> {
+    let naming = rules.iter().filter(|rule| is_named(&rule.topics, topic));
+    try_find(naming.chain(rules), |rule| rule.selects(topic))
+}
+
+/// Returns the name of a topic's copy, or `None` if no rule selects the topic.
+///
+/// # Errors
+/// If an expression cannot be evaluated.
+pub fn target_of(rules: &[TopicRule], topic: &str) -> Result<Option<String>, MatchError> {
+    Ok(rule_of(rules, topic)?.map(|rule| rule.renamed(topic)))
+}
+
+fn is_named(patterns: &[NamePattern], topic: &str) -> bool {
+    patterns.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic))
 }
 
 /// Whether a topic is internal to Kafka or a tool, such as `__consumer_offsets` or the positions
@@ -348,8 +376,9 @@ impl SyncGroups {
     /// Whether `group` is synchronized.
     #[must_use]
     pub fn selects(&self, group: &str) -> bool {
-        let matches = |patterns: &[NamePattern]| patterns.iter().any(|it| it.matches(group));
-        matches(&self.groups) && !matches(&self.exclude)
+        // Groups are selected only by names and globs, which cannot fail.
+        let matches = |patterns: &[NamePattern]| try_any(patterns, |it| it.matches(group));
+        matches(&self.groups) == Ok(true) && matches(&self.exclude) == Ok(false)
     }
 }
 
@@ -402,7 +431,7 @@ mod tests {
         for (topic, selected) in
             [("orders", true), ("clicks_a", true), ("clicks_tmp", false), ("other", false)]
         {
-            assert_eq!(clicks.selects(topic), selected, "{topic}");
+            assert_eq!(clicks.selects(topic), Ok(selected), "{topic}");
         }
         assert_eq!(clicks.renamed("orders"), "dr.orders");
     }
@@ -410,9 +439,9 @@ mod tests {
     #[test]
     fn internal_topics_require_exact_name() {
         for topic in ["__consumer_offsets", "__debezium-heartbeat.shop"] {
-            assert!(!rule(&[], &[]).selects(topic));
-            assert!(!rule(&["__*"], &[]).selects(topic));
-            assert!(rule(&[topic], &[]).selects(topic));
+            assert!(!rule(&[], &[]).selects(topic).unwrap());
+            assert!(!rule(&["__*"], &[]).selects(topic).unwrap());
+            assert!(rule(&[topic], &[]).selects(topic).unwrap());
         }
     }
 }

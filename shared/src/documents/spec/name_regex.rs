@@ -1,60 +1,104 @@
 //! Regular expressions that select topics, tables and columns.
 
+mod error;
+mod size;
+
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use fancy_regex::{Regex, RegexBuilder};
+use fancy_regex::{Expr, Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde::{Deserialize, Serialize};
 
+pub use self::error::{InvalidRegex, MatchError, MatchFailure};
+pub use self::size::RegexBudget;
 use super::TopicRule;
+use crate::topic_name::MAX_LENGTH;
 
-/// Limits the memory of a compiled expression.
+/// Limits the memory of each automaton of a compiled expression.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
+/// Limits the time of one match.
+const BACKTRACKS_MAX: usize = 100_000;
+/// Errors quote this many characters of an expression.
+const QUOTED_MAX: usize = 200;
 const NAME_CHARACTERS: &str = "xabcdefghijklmnopqrstuvwyz0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ._-";
 
 /// A regular expression that must match a whole name. Without look-around and back-references, it
 /// matches in linear time.
+///
+/// It is compiled at its first use, so a stored task loads whatever its expressions are. Validate new
+/// input with a [`RegexBudget`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(from = "String", into = "String")]
 pub struct NameRegex {
     text: String,
-    anchored: Arc<Regex>,
+    anchored: Arc<OnceLock<Result<Regex, InvalidRegex>>>,
 }
 
-/// A string is not a supported regular expression.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("is not a valid regular expression: {0}")]
-pub struct InvalidRegex(String);
-
 impl NameRegex {
+    fn compiled(&self) -> Result<&Regex, InvalidRegex> {
+        let compiled = self.anchored.get_or_init(|| {
+            // This also rejects text such as `a)|(b`, which is valid between the anchors' parentheses.
+            size::measure(&self.text)?;
+            Ok(RegexBuilder::new(&format!("^(?:{})$", self.text))
+                .delegate_size_limit(COMPILED_BYTES_MAX)
+                .backtrack_limit(BACKTRACKS_MAX)
+                .build()?)
+        });
+        compiled.as_ref().map_err(Clone::clone)
+    }
+
+    fn error(&self, name: &str, cause: MatchFailure) -> MatchError {
+        let expression = self.text.chars().take(QUOTED_MAX).collect();
+        MatchError { expression, name: name.to_owned(), cause }
+    }
+
     /// Whether the expression matches all of `name`.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        self.anchored.is_match(name).unwrap_or(false)
+    ///
+    /// # Errors
+    /// If the expression is invalid, or backtracks too much.
+    pub fn matches(&self, name: &str) -> Result<bool, MatchError> {
+        let regex = self.compiled().map_err(|it| self.error(name, MatchFailure::Invalid(it)))?;
+        regex.is_match(name).map_err(|_| self.error(name, MatchFailure::TooComplex))
     }
 
     /// If the expression matches `name`, returns `template` with each `{GROUP}` replaced by the text of
     /// the group with that number or name.
-    #[must_use]
-    pub fn rewrite(&self, name: &str, template: &str) -> Option<String> {
-        let groups = self.anchored.captures(name).ok()??;
-        Some(fill(template, |group| {
-            let text =
+    ///
+    /// # Errors
+    /// As for [`Self::matches`], or if the result is too long for a topic name.
+    pub fn rewrite(&self, name: &str, template: &str) -> Result<Option<String>, MatchError> {
+        let regex = self.compiled().map_err(|it| self.error(name, MatchFailure::Invalid(it)))?;
+        let groups =
+            regex.captures(name).map_err(|_| self.error(name, MatchFailure::TooComplex))?;
+        let Some(groups) = groups else { return Ok(None) };
+        let mut inserted = 0;
+        let rewritten = fill(template, |group| {
+            let found =
                 group.parse().map_or_else(|_| groups.name(group), |number| groups.get(number));
-            text.map_or("", |it| it.as_str())
-        }))
+            let text = found.map_or("", |it| it.as_str());
+            inserted += text.len();
+            if inserted > MAX_LENGTH { "" } else { text }
+        });
+        if inserted.max(rewritten.len()) > MAX_LENGTH {
+            return Err(self.error(name, MatchFailure::TooLong));
+        }
+        Ok(Some(rewritten))
     }
 
-    /// Whether the expression has a group with this number or name.
-    #[must_use]
-    pub fn has_group(&self, group: &str) -> bool {
-        match group.parse::<usize>() {
-            Ok(number) => number < self.anchored.captures_len(),
-            Err(_) => self.anchored.capture_names().any(|name| name == Some(group)),
-        }
+    /// Returns a test for whether the expression has a group with a number or name.
+    ///
+    /// # Errors
+    /// If the expression does not parse.
+    pub fn group_test(&self) -> Result<impl Fn(&str) -> bool, InvalidRegex> {
+        let syntax = Expr::parse_tree(&self.text)?;
+        let count = size::group_count(&syntax.expr);
+        Ok(move |group: &str| match group.parse::<usize>() {
+            Ok(number) => number <= count,
+            Err(_) => syntax.named_groups.contains_key(group),
+        })
     }
 
     /// Whether the expression needs more than RE2 syntax, which is all that release 0.2.0 reads.
@@ -75,15 +119,68 @@ impl NameRegex {
         let text = self.text.trim_start_matches('^').trim_end_matches('$');
         let literals: Vec<_> =
             template.split(TopicRule::SAME_NAME).map(regex_syntax::escape).collect();
-        literals.join(&format!("(?:{text})"))
+        match literals.as_slice() {
+            // Repeating the expression would multiply its size, and duplicate the names of its groups.
+            [first, rest @ ..] if !rest.is_empty() => {
+                format!("{first}(?:{text}){}", rest.join(".+"))
+            }
+            _ => literals.concat(),
+        }
     }
 
     /// Returns a short topic name that matches, if one is easy to find.
     #[must_use]
     pub fn example(&self) -> Option<String> {
+        // The size limit also bounds the length of the example.
+        self.compiled().ok()?;
         let syntax = ParserBuilder::new().unicode(false).utf8(false).build().parse(&self.text);
-        example(&syntax.ok()?).filter(|name| self.matches(name))
+        example(&syntax.ok()?)
+            .filter(|name| name.len() <= MAX_LENGTH && self.matches(name) == Ok(true))
     }
+}
+
+/// Returns the first item that passes a test which can fail.
+///
+/// # Errors
+/// The error of an item before that one.
+pub fn try_find<T: Copy>(
+    items: impl IntoIterator<Item = T>,
+    test: impl Fn(T) -> Result<bool, MatchError>,
+) -> Result<Option<T>, MatchError> {
+    for item in items {
+        if test(item)? {
+            return Ok(Some(item));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether an item passes a test which can fail.
+///
+/// # Errors
+/// As for [`try_find`].
+pub fn try_any<T: Copy>(
+    items: impl IntoIterator<Item = T>,
+    test: impl Fn(T) -> Result<bool, MatchError>,
+) -> Result<bool, MatchError> {
+    Ok(try_find(items, test)?.is_some())
+}
+
+/// Returns the items that pass a test which can fail.
+///
+/// # Errors
+/// The first error of the test.
+pub fn try_filter<T>(
+    items: impl IntoIterator<Item = T>,
+    test: impl Fn(&T) -> Result<bool, MatchError>,
+) -> Result<Vec<T>, MatchError> {
+    let mut passed = Vec::new();
+    for item in items {
+        if test(&item)? {
+            passed.push(item);
+        }
+    }
+    Ok(passed)
 }
 
 /// Replaces each `{NAME}` in `template`. The replacements are not searched again.
@@ -121,17 +218,9 @@ fn example(syntax: &Hir) -> Option<String> {
     }
 }
 
-impl TryFrom<String> for NameRegex {
-    type Error = InvalidRegex;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        let compile = |text: &str| {
-            let compiled = RegexBuilder::new(text).delegate_size_limit(COMPILED_BYTES_MAX).build();
-            compiled.map_err(|error| InvalidRegex(error.to_string()))
-        };
-        // Text such as `a)|(b` is valid only between the anchors' parentheses.
-        compile(&text)?;
-        Ok(Self { anchored: Arc::new(compile(&format!("^(?:{text})$"))?), text })
+impl From<String> for NameRegex {
+    fn from(text: String) -> Self {
+        Self { text, anchored: Arc::default() }
     }
 }
 
@@ -172,28 +261,65 @@ mod tests {
     use super::*;
 
     fn regex(text: &str) -> NameRegex {
-        text.to_owned().try_into().unwrap()
+        text.to_owned().into()
     }
 
     #[test]
     fn matches_whole_names_only() {
         let orders = regex(r"orders-\d+|refunds");
-        assert!(orders.matches("orders-17") && orders.matches("refunds"));
-        assert!(!orders.matches("orders-17-tmp") && !orders.matches("old.refunds"));
+        assert!(orders.matches("orders-17").unwrap() && orders.matches("refunds").unwrap());
+        assert!(
+            !orders.matches("orders-17-tmp").unwrap() && !orders.matches("old.refunds").unwrap()
+        );
     }
 
     #[test]
     fn rejects_invalid_and_oversized_expressions() {
         for text in ["a)|(b", "[a", "((a{99}){99}){99}"] {
-            assert!(NameRegex::try_from(text.to_owned()).is_err(), "{text}");
+            assert!(RegexBudget::default().compile(&regex(text)).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn stored_expression_loads_and_fails_when_it_is_used() {
+        for (text, reason) in [
+            (r"(a\g<1>?\g<1>?\g<1>?\g<1>?)".to_owned(), InvalidRegex::SubroutineCall),
+            (r"(?=\w{50})".repeat(100), InvalidRegex::TooLarge),
+            ("(a?)".repeat(5_000), InvalidRegex::TooLarge),
+            (r"(?i)[\s\S]".repeat(100), InvalidRegex::TooLarge),
+            ("(?:a{4000000000}){0}".to_owned(), InvalidRegex::TooLarge),
+        ] {
+            let stored: NameRegex = serde_json::from_value(text.into()).unwrap();
+            assert_eq!(stored.matches("a").unwrap_err().cause, MatchFailure::Invalid(reason));
+            assert_eq!(stored.example(), None);
+        }
+    }
+
+    #[test]
+    fn backtrack_limit_is_an_error() {
+        let mask = regex(r"(?:[\w.]+_?)*ssn(?!_hash)|.*card_number");
+        let name = "public.customer_payment_methods.card_number";
+        assert_eq!(mask.matches(name).unwrap_err().cause, MatchFailure::TooComplex);
+        assert_eq!(mask.rewrite(name, "a").unwrap_err().cause, MatchFailure::TooComplex);
+    }
+
+    #[test]
+    fn rewrite_stops_at_the_longest_topic_name() {
+        let name = "a".repeat(MAX_LENGTH);
+        assert_eq!(regex("(.*)").rewrite(&name, "{1}"), Ok(Some(name.clone())));
+        for template in ["{1}b", "{1}{1}"] {
+            assert_eq!(
+                regex("(.*)").rewrite(&name, template).unwrap_err().cause,
+                MatchFailure::TooLong
+            );
         }
     }
 
     #[test]
     fn renamed_expression_matches_target_names() {
         let renamed = regex(&regex("^a+|b$").renamed("dr.{topic}"));
-        assert!(renamed.matches("dr.aa") && renamed.matches("dr.b"));
-        assert!(!renamed.matches("drxb") && !renamed.matches("b"));
+        assert!(renamed.matches("dr.aa").unwrap() && renamed.matches("dr.b").unwrap());
+        assert!(!renamed.matches("drxb").unwrap() && !renamed.matches("b").unwrap());
     }
 
     #[test]

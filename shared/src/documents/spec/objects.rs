@@ -6,7 +6,9 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{InvalidRegex, Mask, NameRegex, Outbox, TopicRewrite, TopicRule, fill};
+use super::{
+    Mask, MatchError, NameRegex, Outbox, TopicRewrite, TopicRule, fill, try_any, try_find,
+};
 use crate::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
 use crate::topic_name;
 
@@ -75,8 +77,10 @@ impl ObjectRule {
 
     /// Returns the topic of a table. Substituted characters that Kafka does not allow become `_`. If the
     /// rule [routes rows](Self::routes_rows), the result still has `{route}` and is not rewritten.
-    #[must_use]
-    pub fn topic_of(&self, database: &str, table: &TableName) -> String {
+    ///
+    /// # Errors
+    /// If a rewrite fails.
+    pub fn topic_of(&self, database: &str, table: &TableName) -> Result<String, MatchError> {
         let topic = fill(&self.topic, |variable| match variable {
             "database" => topic_name::sanitize(database),
             "schema" => topic_name::sanitize(&table.schema),
@@ -84,21 +88,33 @@ impl ObjectRule {
             other => format!("{{{other}}}"),
         });
         if self.routes_rows() {
-            topic
+            Ok(topic)
         } else {
             TopicRewrite::apply_all(&self.topic_rewrites, topic)
         }
     }
 
     /// Returns the index of a table's rule: one that names it, otherwise the first with a matching pattern.
-    #[must_use]
-    pub fn index_of(rules: &[Self], name: &TableName) -> Option<usize> {
-        let selects = |rule: &Self| {
-            rule.patterns.iter().any(|pattern| pattern.matches(name))
-                && !rule.exclude.iter().any(|pattern| pattern.matches(name))
-        };
-        let named = rules.iter().position(|rule| rule.tables.contains(name));
-        named.or_else(|| rules.iter().position(selects))
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn index_of(rules: &[Self], name: &TableName) -> Result<Option<usize>, MatchError> {
+        if let Some(named) = rules.iter().position(|rule| rule.tables.contains(name)) {
+            return Ok(Some(named));
+        }
+        let matches = |patterns: &[TablePattern]| try_any(patterns, |it| it.matches(name));
+        let found = try_find(rules.iter().enumerate(), |(_, rule)| {
+            Ok(matches(&rule.patterns)? && !matches(&rule.exclude)?)
+        })?;
+        Ok(found.map(|(index, _)| index))
+    }
+
+    /// Returns the rule at [`Self::index_of`].
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn find<'r>(rules: &'r [Self], name: &TableName) -> Result<Option<&'r Self>, MatchError> {
+        Ok(Self::index_of(rules, name)?.and_then(|index| rules.get(index)))
     }
 }
 
@@ -117,8 +133,12 @@ impl TableName {
     pub const DEFAULT_SCHEMA: &str = "public";
 
     /// Whether one of `expressions` matches `SCHEMA.TABLE.COLUMN`.
-    pub(super) fn has_match(&self, column: &str, expressions: &[NameRegex]) -> bool {
-        expressions.iter().any(|it| it.matches(&format!("{self}.{column}")))
+    pub(super) fn has_match(
+        &self,
+        column: &str,
+        expressions: &[NameRegex],
+    ) -> Result<bool, MatchError> {
+        try_any(expressions, |it| it.matches(&format!("{self}.{column}")))
     }
 }
 
@@ -146,11 +166,13 @@ impl TablePattern {
     }
 
     /// Whether `name` matches.
-    #[must_use]
-    pub fn matches(&self, name: &TableName) -> bool {
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn matches(&self, name: &TableName) -> Result<bool, MatchError> {
         match &self.table {
             NamePattern::Regex(regex) => regex.matches(&name.to_string()),
-            table => self.schema.matches(&name.schema) && table.matches(&name.table),
+            table => Ok(self.schema.matches(&name.schema)? && table.matches(&name.table)?),
         }
     }
 }
@@ -194,14 +216,12 @@ impl NamePattern {
         form(text.to_owned())
     }
 
-    /// Parses a topic name, a glob or `/REGEX/`.
-    ///
-    /// # Errors
-    /// If the regular expression is invalid.
-    pub fn parse_topic(text: &str) -> Result<Self, InvalidRegex> {
+    /// Parses a topic name, a glob or `/REGEX/`. It does not validate the expression.
+    #[must_use]
+    pub fn parse_topic(text: &str) -> Self {
         match text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')) {
-            Some(regex) => regex.to_owned().try_into().map(Self::Regex),
-            None => Ok(Self::name_or_glob(text)),
+            Some(regex) => Self::Regex(regex.to_owned().into()),
+            None => Self::name_or_glob(text),
         }
     }
 
@@ -237,22 +257,23 @@ impl NamePattern {
     }
 
     /// Whether `name` matches.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn matches(&self, name: &str) -> Result<bool, MatchError> {
         match self {
-            Self::Exact(exact) => exact == name,
+            Self::Exact(exact) => Ok(exact == name),
+            Self::Glob(glob) => Ok(glob_matches(glob, name)),
             Self::Regex(regex) => regex.matches(name),
-            Self::Glob(glob) => {
-                let glob: Vec<char> = glob.chars().collect();
-                let name: Vec<char> = name.chars().collect();
-                glob_matches(&glob, &name)
-            }
         }
     }
 }
 
 /// Matches a glob, backtracking only to the last `*`. Runs in linear time for typical names.
-fn glob_matches(glob: &[char], name: &[char]) -> bool {
+#[must_use]
+pub fn glob_matches(glob: &str, name: &str) -> bool {
+    let glob: Vec<char> = glob.chars().collect();
+    let name: Vec<char> = name.chars().collect();
     let (mut at, mut from) = (0, 0);
     let mut star: Option<(usize, usize)> = None;
     while from < name.len() {
@@ -310,14 +331,16 @@ pub struct ColumnChoice {
 
 impl ColumnChoice {
     /// Whether a column of `table` is replicated.
-    #[must_use]
-    pub fn selects(&self, table: &TableName, column: &str) -> bool {
-        let is_listed = |names: &[String], expressions| {
-            names.iter().any(|name| name == column) || table.has_match(column, expressions)
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn selects(&self, table: &TableName, column: &str) -> Result<bool, MatchError> {
+        let is_listed = |names: &[String], expressions| -> Result<bool, MatchError> {
+            Ok(names.iter().any(|name| name == column) || table.has_match(column, expressions)?)
         };
         let includes_all = self.include.is_empty() && self.include_matching.is_empty();
-        (includes_all || is_listed(&self.include, &self.include_matching))
-            && !is_listed(&self.exclude, &self.exclude_matching)
+        Ok((includes_all || is_listed(&self.include, &self.include_matching)?)
+            && !is_listed(&self.exclude, &self.exclude_matching)?)
     }
 }
 
@@ -347,10 +370,10 @@ mod tests {
 
     #[test]
     fn globs_match_wildcards() {
-        let matches = |glob: &str, name| NamePattern::Glob(glob.to_owned()).matches(name);
+        let matches = |glob: &str, name| NamePattern::Glob(glob.to_owned()).matches(name).unwrap();
         assert!(matches("order_*", "order_") && matches("order_*", "order_7") && matches("*", ""));
         assert!(matches("*a*b", "xaab") && matches("a?c", "abc") && matches("**", "é"));
         assert!(!matches("order_*", "orders") && !matches("a?c", "ac") && !matches("*a*b", "ba"));
-        assert!(!NamePattern::Exact("order_*".to_owned()).matches("order_7"));
+        assert!(!NamePattern::Exact("order_*".to_owned()).matches("order_7").unwrap());
     }
 }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{NameRegex, TableName};
+use super::{MatchError, NameRegex, TableName};
 use crate::schema::{Column, distinct};
 use crate::secret::SecretRef;
 
@@ -27,9 +27,12 @@ pub struct Mask {
 
 impl Mask {
     /// Whether the mask applies to a column of `table`.
-    #[must_use]
-    pub fn selects(&self, table: &TableName, column: &str) -> bool {
-        self.columns.iter().any(|name| name == column) || table.has_match(column, &self.matching)
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn selects(&self, table: &TableName, column: &str) -> Result<bool, MatchError> {
+        Ok(self.columns.iter().any(|name| name == column)
+            || table.has_match(column, &self.matching)?)
     }
 }
 
@@ -141,8 +144,12 @@ pub struct TopicRewrite {
 
 impl TopicRewrite {
     /// Applies each of `rewrites` to the result of the previous one.
-    #[must_use]
-    pub fn apply_all(rewrites: &[Self], topic: String) -> String {
-        rewrites.iter().fold(topic, |topic, it| it.from.rewrite(&topic, &it.to).unwrap_or(topic))
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated, or any result is too long for a topic name.
+    pub fn apply_all(rewrites: &[Self], topic: String) -> Result<String, MatchError> {
+        rewrites
+            .iter()
+            .try_fold(topic, |topic, it| Ok(it.from.rewrite(&topic, &it.to)?.unwrap_or(topic)))
     }
 }

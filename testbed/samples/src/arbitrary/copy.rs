@@ -29,8 +29,8 @@ prop_compose! {
 }
 
 fn topic_rule() -> impl Strategy<Value = TopicRule> {
-    let regex = r"/\^?[a-z]{1,3}(\\d\+|\(a\|b\)|\.\*)/"
-        .prop_map(|it| NamePattern::parse_topic(&it).expect("a regular expression"));
+    let regex =
+        r"/\^?[a-z]{1,3}(\\d\+|\(a\|b\)|\.\*)/".prop_map(|it| NamePattern::parse_topic(&it));
     let patterns = || vec(prop_oneof![3 => name_pattern(), 1 => regex.clone()], 0..3);
     let patterns = (patterns(), patterns(), template());
     let many = patterns.prop_map(|(topics, exclude, rename)| TopicRule { topics, exclude, rename });

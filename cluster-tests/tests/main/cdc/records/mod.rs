@@ -3,6 +3,7 @@
 mod avro;
 mod dead_letters;
 mod dts_sdk;
+mod expressions;
 mod json_formats;
 mod partitioning;
 mod transforms;

@@ -39,7 +39,7 @@ impl ClusterState {
         let rules = spec.as_copy().map(|task| task.topics.as_slice()).unwrap_or_default();
         let holds = self.topic_holds(spec.name()).iter();
         let cut_over = holds.filter(|(topic, hold)| {
-            **hold == TopicHold::CutOver && rules.iter().any(|rule| rule.selects(topic))
+            **hold == TopicHold::CutOver && rules.iter().any(|rule| rule.may_select(topic))
         });
         cut_over.map(|(topic, _)| topic.clone()).collect()
     }

@@ -81,8 +81,10 @@ impl ObservedTable {
         rule: &TableRule,
         money_scale: u32,
     ) -> Self {
-        let is_delivered =
-            |column: &ColumnFacts| !column.generated && rule.includes_column(&column.name);
+        // No row is delivered while an expression fails for one of its columns.
+        let is_delivered = |column: &ColumnFacts| {
+            !column.generated && rule.includes_column(&column.name) == Ok(true)
+        };
         let numbers = (1..).filter(|number| !table.dropped_columns.contains(&(*number as usize)));
         let columns = table.columns.iter().zip(numbers).map(|(column, number)| ColumnDefinition {
             number,

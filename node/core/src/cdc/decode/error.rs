@@ -61,6 +61,11 @@ impl DecodeError {
             .remedy(Remedy::from(edit).or(Remedy::run(renamed, APPLY_WITH_OLD_COLUMNS)))
     }
 
+    /// Reports a rule of the task that cannot be applied.
+    pub(super) fn from_fault(lsn: Lsn, fault: Fault) -> Self {
+        Self { kind: fault.kind, ..Self::malformed(lsn, fault.message) }.remedy(fault.remedy)
+    }
+
     /// Reports a table that was created or renamed after the task resolved its topics. The task
     /// restarts and resolves them again without losing data.
     pub(super) fn new_topic(lsn: Lsn, table: &TableName, topic: &str) -> Self {

@@ -10,7 +10,7 @@ pub(super) use types::Types;
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{MatchError, TableName, try_filter};
 
 use super::selection::Selection;
 use crate::cdc::facts::TableFacts;
@@ -24,7 +24,7 @@ use crate::cdc::transform;
 ///
 /// # Errors
 /// Fails if a `partitionBy` column is unpublished or excluded, a key column is excluded, or the
-/// condition is invalid for the columns.
+/// condition is invalid for the columns. Also fails if an expression cannot be evaluated for a column.
 pub(super) fn relation(
     message: &RelationMessage<'_>,
     rule: &TableRule,
@@ -34,8 +34,8 @@ pub(super) fn relation(
 ) -> Result<(Relation, Option<Selection>), String> {
     let sent = message.columns.iter();
     let sent: Vec<_> = sent.map(|it| types.column(it, rule.out_column(it.name), facts)).collect();
-    let mut columns: Vec<_> =
-        sent.iter().filter(|column| rule.includes_column(&column.name)).cloned().collect();
+    let mut columns =
+        try_filter(sent.clone(), |it| rule.includes_column(&it.name)).map_err(explain)?;
     check_unique_names(&columns)?;
     let index_of = |name: &String| columns.iter().position(|c| c.name == *name);
     let indexes = |names: &[String]| names.iter().map(index_of).collect::<Option<Vec<_>>>();
@@ -66,7 +66,7 @@ pub(super) fn relation(
         }
     }
     for (index, column) in columns.iter_mut().enumerate() {
-        let Some(mask) = rule.mask(&column.name) else { continue };
+        let Some(mask) = rule.mask(&column.name).map_err(explain)? else { continue };
         let locates_rows = key.contains(&index)
             || partition_columns.contains(&index)
             || (column.in_identity && message.identity != 'f');
@@ -91,6 +91,10 @@ pub(super) fn relation(
     };
     let selection = Selection::new(sent, &relation.columns, rule.filter.as_ref())?;
     Ok((relation, selection))
+}
+
+fn explain(error: MatchError) -> String {
+    format!("{error}; {}", error.remedy())
 }
 
 /// Rejects duplicate output column names caused by `rename`.

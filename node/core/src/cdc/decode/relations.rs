@@ -254,7 +254,7 @@ impl Relations {
         let rule = match options
             .tables
             .match_table(&name)
-            .map_err(|fault| configuration(fault.message))?
+            .map_err(|fault| DecodeError::from_fault(lsn, fault).with_table(&name))?
         {
             TableMatch::Included(rule) => rule,
             TableMatch::Excluded => {
@@ -403,7 +403,7 @@ impl Relations {
             .chain(earlier.map(IncludedTable::sent_columns));
         let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
         let Some((before, now)) = renamed else { return Ok(()) };
-        let (hidden, hide, setting) = match rule.includes_column(&before) {
+        let (hidden, hide, setting) = match rule.includes_column(&before) == Ok(true) {
             true => ("masked", "mask", "masks"),
             false => ("excluded", "exclude", "columns.exclude"),
         };

@@ -161,7 +161,9 @@ pub(super) fn renamed_exclusion<'a>(
     rule: &TableRule,
 ) -> Option<(String, &'a str)> {
     let is_new = |name: &str| !sent.iter().any(|column| column == name);
-    let is_exposed = |name: &str| rule.includes_column(name) && rule.mask(name).is_none();
+    // No row is delivered while an expression fails for one of its columns.
+    let is_exposed =
+        |name: &str| rule.includes_column(name) == Ok(true) && rule.mask(name) == Ok(None);
     let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());
     missing.find_map(|missing| {
         let at = sent.iter().position(|column| column == missing)?;

@@ -1,5 +1,6 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
+use tidewire_shared::spec::MatchError;
 use tidewire_shared::topic_name::InvalidName;
 
 use super::Need;
@@ -23,6 +24,7 @@ pub(crate) enum Rejection {
     OutsideSchema,
     NoRoute,
     InvalidRoute(InvalidName),
+    RouteRewrite(Box<MatchError>),
     MissingTopic(String),
     /// Not the row's fault, so it never becomes a dead letter.
     Needs(Box<Need>),
@@ -47,6 +49,7 @@ impl From<RouteError> for Rejection {
         match error {
             RouteError::Null => Self::NoRoute,
             RouteError::Invalid(reason) => Self::InvalidRoute(reason),
+            RouteError::Rewrite(error) => Self::RouteRewrite(error),
             RouteError::Missing(topic) => Self::MissingTopic(topic),
             RouteError::New(topic) => Self::Needs(Box::new(Need::Topic(topic))),
         }
@@ -70,6 +73,7 @@ impl Rejection {
             }
             Self::NoRoute => "the outbox row's route column is NULL".to_owned(),
             Self::InvalidRoute(reason) => format!("the topic of the outbox row is {reason}"),
+            Self::RouteRewrite(error) => return (error.to_string(), error.remedy()),
             Self::Unrepresentable(index, what) => {
                 let name = relation.columns.get(*index).map_or("", |it| it.name.as_str());
                 format!("column {name} is NOT NULL and has {what}, which its schema cannot hold")

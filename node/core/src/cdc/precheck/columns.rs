@@ -101,9 +101,9 @@ fn renamed_keys(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> 
     let Some(before) = input.before else { return Vec::new() };
     let mut renamed = Vec::new();
     for (table, rule) in tables::present(input, facts) {
-        let old = ObjectRule::index_of(&before.objects, &table.name)
-            .and_then(|at| before.objects.get(at));
-        let (Some(old), Some(new)) = (old, rule) else { continue };
+        // If an old expression fails, the table was not delivered, and the correction must be possible.
+        let old = ObjectRule::find(&before.objects, &table.name);
+        let (Ok(Some(old)), Some(new)) = (old, rule) else { continue };
         for column in tables::key(table) {
             let out = |rule: &ObjectRule| rule.rename.columns.get(column).unwrap_or(column).clone();
             if out(old) != out(new) {

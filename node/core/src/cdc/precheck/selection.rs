@@ -1,6 +1,8 @@
 //! Validates column selection, renames and row filters against the source tables.
 
-use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName};
+use tidewire_shared::spec::{
+    MatchError, ObjectRule, PostgresTask, TableName, try_filter, try_find,
+};
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
@@ -19,12 +21,9 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         let Some(rule) = rule else { continue };
         let name = qualified(&table.name);
         problems.extend(absent(table, rule).map(|column| format!("{name} has no column {column}")));
-        problems.extend(excluded_key_columns(table, rule).map(|column| {
-            format!("{name}: {} is part of the key and cannot be excluded", identifier(column))
-        }));
-        problems.extend(unmaskable(table, rule));
-        if let Some(column) = duplicate_name(table, rule) {
-            problems.push(format!("{name}: two columns would be named {}", identifier(&column)));
+        match selection_errors(table, rule) {
+            Ok(errors) => problems.extend(errors),
+            Err(error) => problems.push(format!("{name}: {error}; {}", error.remedy())),
         }
         if let Some(what) =
             filter_error(table, rule).filter(|_| !filter_has_unknown_column(table, rule))
@@ -146,47 +145,42 @@ fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
 }
 
-/// Whether the task replicates a column of `table`, or filters by it.
+/// Whether the task replicates a column of `table`, or filters by it. A column for which an
+/// expression fails counts as needed; [`errors`] reports the failure.
 pub(super) fn needs_column(spec: &PostgresTask, table: &TableName, column: &str) -> bool {
-    ObjectRule::index_of(&spec.objects, table).and_then(|at| spec.objects.get(at)).is_none_or(
-        |rule| {
-            let filter = condition(rule).and_then(Result::ok);
-            rule.columns.selects(table, column)
-                || filter.is_some_and(|it| it.columns().contains(&column))
-        },
-    )
+    let Ok(Some(rule)) = ObjectRule::find(&spec.objects, table) else { return true };
+    let filter = condition(rule).and_then(Result::ok);
+    rule.columns.selects(table, column) != Ok(false)
+        || filter.is_some_and(|it| it.columns().contains(&column))
 }
 
-/// Reports the columns that a mask selects but cannot be applied to.
-fn unmaskable(table: &TableFacts, rule: &ObjectRule) -> Vec<String> {
-    let columns =
-        table.columns.iter().filter(|column| rule.columns.selects(&table.name, &column.name));
+/// Reports excluded key columns, columns that their mask cannot be applied to, and a duplicate output name.
+fn selection_errors(table: &TableFacts, rule: &ObjectRule) -> Result<Vec<String>, MatchError> {
+    let quoted = qualified(&table.name);
+    let mut problems = Vec::new();
+    for column in tables::key(table) {
+        if !rule.columns.selects(&table.name, column)? {
+            let column = identifier(column);
+            problems.push(format!("{quoted}: {column} is part of the key and cannot be excluded"));
+        }
+    }
+    let selected = try_filter(&table.columns, |it| rule.columns.selects(&table.name, &it.name))?;
     let locating =
         [tables::key(table), identity_columns(table).unwrap_or_default(), &rule.partition_by]
             .concat();
-    let refusals = columns.filter_map(|ColumnFacts { name, base, type_modifier, .. }| {
-        let mask = rule.masks.iter().find(|mask| mask.selects(&table.name, name))?;
+    for ColumnFacts { name, base, type_modifier, .. } in &selected {
+        let Some(mask) = try_find(&rule.masks, |mask| mask.selects(&table.name, name))? else {
+            continue;
+        };
         let logical_type = LogicalType::of(base.oid, base.kind, &base.name);
-        let reason = mask_refusal(mask, (logical_type, *type_modifier), locating.contains(name))?;
-        Some(format!("{}: {} {reason}", qualified(&table.name), identifier(name)))
-    });
-    refusals.collect()
-}
-
-fn excluded_key_columns<'a>(
-    table: &'a TableFacts,
-    rule: &'a ObjectRule,
-) -> impl Iterator<Item = &'a String> + 'a {
-    tables::key(table).iter().filter(|name| !rule.columns.selects(&table.name, name))
-}
-
-/// Returns an output name that two columns would share.
-fn duplicate_name(table: &TableFacts, rule: &ObjectRule) -> Option<String> {
-    let mut names = std::collections::BTreeSet::new();
-    let columns = table.columns.iter().map(|column| &column.name);
-    columns
-        .filter(|name| rule.columns.selects(&table.name, name))
-        .map(|name| rule.rename.columns.get(name).unwrap_or(name))
-        .find(|name| !names.insert(*name))
-        .cloned()
+        let refusal = mask_refusal(mask, (logical_type, *type_modifier), locating.contains(name));
+        problems.extend(refusal.map(|reason| format!("{quoted}: {} {reason}", identifier(name))));
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    let mut output_names =
+        selected.iter().map(|it| rule.rename.columns.get(&it.name).unwrap_or(&it.name));
+    if let Some(duplicate) = output_names.find(|name| !seen.insert(*name)) {
+        problems.push(format!("{quoted}: two columns would be named {}", identifier(duplicate)));
+    }
+    Ok(problems)
 }

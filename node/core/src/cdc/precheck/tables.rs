@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{
-    Managed, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, TableName, TablePattern,
+    Managed, MatchError, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, TableName,
+    TablePattern, try_any,
 };
 use tidewire_shared::{Remedy, spelling};
 
@@ -31,6 +33,12 @@ pub(super) fn present<'a>(
     input.tables.iter().filter_map(move |table| {
         facts.get(&table.name).map(|facts| (*facts, objects.get(table.rule)))
     })
+}
+
+/// Returns the only item of a precheck whose rules cannot be applied to the source's tables.
+#[must_use]
+pub fn unresolved_tables(error: MatchError) -> CheckItem {
+    Finding::from_fault(&error.into()).item("tables_exist")
 }
 
 /// Checks that every table exists and that the role can read and publish it.
@@ -82,13 +90,12 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         problems.extend((!what.is_empty()).then(|| format!("{quoted} {what}")));
         remedies.extend(repairs);
     }
-    if problems.is_empty()
-        && let Some(idle) = unmatched_patterns(input)
-    {
-        return idle;
-    }
     if problems.is_empty() {
-        return Finding::pass(counted(selected(input).count(), "table"));
+        return match unmatched_patterns(input) {
+            Ok(Some(idle)) => idle,
+            Ok(None) => Finding::pass(counted(selected(input).count(), "table")),
+            Err(error) => Finding::from_fault(&error.into()),
+        };
     }
     Finding::fail(
         lines(&problems),
@@ -156,21 +163,27 @@ pub fn select_grant(
 }
 
 /// Warns about include and exclude patterns that match no table, which usually indicates a typo.
-fn unmatched_patterns(input: &SourceInput<'_>) -> Option<Finding> {
-    let rules = || input.spec.objects.iter();
-    let quoted = |pattern: &TablePattern| format!("`{pattern}`");
-    let taken = |pattern: &&TablePattern| input.tables.iter().any(|it| pattern.matches(&it.name));
+fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchError> {
     // An exclusion also has no effect if the rule's patterns never select the table.
     let excludes_any = |rule: &ObjectRule, pattern: &TablePattern| {
-        let mut matching = input.listed.iter().filter(|it| pattern.matches(&it.name));
-        matching.any(|it| rule.patterns.iter().any(|taken| taken.matches(&it.name)))
+        try_any(input.listed, |table| {
+            Ok(try_any(&rule.patterns, |it| it.matches(&table.name))?
+                && pattern.matches(&table.name)?)
+        })
     };
-    let idle: Vec<_> =
-        rules().flat_map(|rule| &rule.patterns).filter(|it| !taken(it)).map(quoted).collect();
-    let unused_excludes = rules().flat_map(|rule| {
-        rule.exclude.iter().filter(|pattern| !excludes_any(rule, pattern)).map(quoted)
-    });
-    let unused_excludes: Vec<_> = unused_excludes.collect();
+    let (mut idle, mut unused_excludes) = (Vec::new(), Vec::new());
+    for rule in &input.spec.objects {
+        for pattern in &rule.patterns {
+            if !try_any(input.tables, |table| pattern.matches(&table.name))? {
+                idle.push(format!("`{pattern}`"));
+            }
+        }
+        for pattern in &rule.exclude {
+            if !excludes_any(rule, pattern)? {
+                unused_excludes.push(format!("`{pattern}`"));
+            }
+        }
+    }
     let (mut found, mut consequences) =
         (vec![counted(selected(input).count(), "table")], Vec::new());
     if !idle.is_empty() {
@@ -182,8 +195,8 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Option<Finding> {
         consequences.push("tables that were meant to be excluded may be replicated");
     }
     let correct = "if this is not intended, correct objects";
-    (!consequences.is_empty())
-        .then(|| Finding::warn(found.join("; "), consequences.join("; "), correct))
+    Ok((!consequences.is_empty())
+        .then(|| Finding::warn(found.join("; "), consequences.join("; "), correct)))
 }
 
 /// Checks replica identities. Publishing a table without a usable one makes the application's

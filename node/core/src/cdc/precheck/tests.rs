@@ -51,7 +51,7 @@ impl Default for Setup {
 
 impl Precheck for Setup {
     fn run(&self) -> Vec<CheckItem> {
-        let tables = resolve(&self.spec.objects, "shop", &[]);
+        let tables = resolve(&self.spec.objects, "shop", &[]).expect("tables");
         let facts = self.source_fault.as_ref().map_or(Ok(&self.source), Err);
         let mut items = check_source(&SourceInput {
             spec: &self.spec,

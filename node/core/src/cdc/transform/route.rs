@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_shared::spec::{Outbox, TopicRewrite};
+use tidewire_shared::spec::{MatchError, Outbox, TopicRewrite};
 use tidewire_shared::topic_name::{self, InvalidName};
 
 use crate::cdc::batch::Image;
@@ -15,6 +15,7 @@ pub(crate) enum RouteError {
     /// The route column is NULL.
     Null,
     Invalid(InvalidName),
+    Rewrite(Box<MatchError>),
     /// The topic does not exist, and the task could not create it.
     Missing(String),
     /// The task has not looked for the topic yet.
@@ -48,7 +49,10 @@ impl Router {
         let topic = TopicRewrite::apply_all(
             &route.rewrites,
             template.replace(Outbox::ROUTE, &String::from_utf8_lossy(value)),
-        );
+        )
+        .map_err(|error| {
+            RouteError::Rewrite(error.describing_name_as("the topic of the outbox row").into())
+        })?;
         match self.indexes.get(&topic) {
             Some(index) => Ok(*index),
             None => Err(match topic_name::check_target(&topic) {

@@ -8,7 +8,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
 use super::Finding;
 use crate::copy::offset_map::{Count, Losses, Precision};
-use crate::copy::{Group, Membership, PartitionKey, PartitionOffsets, rule_of};
+use crate::copy::{Group, Membership, PartitionKey, PartitionOffsets, target_of};
 use crate::precheck::listed;
 
 /// The endings of the topics in which a Kafka Streams application keeps its state.
@@ -124,16 +124,20 @@ impl GroupChecks<'_> {
         Some(finding("orphaned", group, message, remedy))
     }
 
+    /// Returns the name of a topic's copy. A topic for which an expression fails is not copied.
+    fn copy_of(&self, topic: &str) -> Option<String> {
+        target_of(&self.task.topics, topic).ok()?
+    }
+
     /// Reports the topics that a group needs and will not find on the target.
     fn uncopied(&self, group: &Group) -> Option<Finding> {
-        let target_of =
-            |topic: &str| rule_of(&self.task.topics, topic).map(|rule| rule.renamed(topic));
         let read = group
             .other_topics
             .iter()
-            .filter(|(topic, has_moved)| !**has_moved && target_of(topic).is_none());
+            .filter(|(topic, has_moved)| !**has_moved && self.copy_of(topic).is_none());
         let internal = self.source_topics.iter().filter(|topic| {
-            self.is_streams_topic(topic, &group.name) && target_of(topic).as_ref() != Some(*topic)
+            self.is_streams_topic(topic, &group.name)
+                && self.copy_of(topic).as_ref() != Some(*topic)
         });
         let topics: BTreeSet<_> = read.map(|(topic, _)| topic).chain(internal).cloned().collect();
         let topics = listed(&Vec::from_iter(topics), ", ");
@@ -196,8 +200,7 @@ impl GroupChecks<'_> {
 
     /// Returns the command that changes a group's offsets in the copy of a topic. It ends with the topic.
     fn command(&self, group: &Group, action: &str, topic: &str) -> String {
-        let copy =
-            rule_of(&self.task.topics, topic).map(|rule| rule.renamed(topic)).unwrap_or_default();
+        let copy = self.copy_of(topic).unwrap_or_default();
         let (brokers, group) = (self.task.target.brokers.join(","), shell_word(&group.name));
         format!(
             "kafka-consumer-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask};
+use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
 use tidewire_shared::{KafkaPosition, Remedy, TopicPosition};
 
 use crate::copy::facts::CopyPrecheck;
@@ -29,10 +29,12 @@ pub struct CopySuccessor<'a> {
 
 impl<'a> CopySuccessor<'a> {
     /// Resolves the topics that `task` copies.
-    #[must_use]
-    pub fn new(task: &'a KafkaTask, facts: &'a CopyPrecheck) -> Self {
-        let topics = selected_topics(&task.topics, facts.listed.as_deref().unwrap_or_default());
-        Self { task, facts, topics }
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn new(task: &'a KafkaTask, facts: &'a CopyPrecheck) -> Result<Self, MatchError> {
+        let topics = selected_topics(&task.topics, facts.listed.as_deref().unwrap_or_default())?;
+        Ok(Self { task, facts, topics })
     }
 
     /// Returns the position of `earlier` in `topic`, if it copied that topic to the same target topic.

@@ -18,7 +18,8 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
         Err(fault) => return Finding::warn(&fault.object, &fault.message, &fault.remedy),
     };
     let sync = &context.task.sync_groups;
-    let absent = |pattern: &&NamePattern| !known.iter().any(|group| pattern.matches(group));
+    let absent =
+        |pattern: &&NamePattern| !known.iter().any(|group| pattern.matches(group) == Ok(true));
     let absent: Vec<&NamePattern> = sync.groups.iter().filter(absent).collect();
     if !absent.is_empty() {
         let names: Vec<String> = absent.iter().map(ToString::to_string).collect();

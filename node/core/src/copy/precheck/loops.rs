@@ -1,5 +1,5 @@
 //! Detects replication loops, in which a copy task reads its own output, directly or through other
-//! tasks.
+//! tasks. A task stops at a topic for which one of its expressions fails, so no loop passes through that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,7 +7,7 @@ use tidewire_shared::spec::TopicRule;
 
 use super::{CopyContext, Finding, listed};
 use crate::copy::facts::EndpointFacts;
-use crate::copy::rule_of;
+use crate::copy::target_of;
 
 /// Limits the search, which would not terminate if every hop lengthened the topic name.
 const MAX_HOPS: usize = 16;
@@ -96,7 +96,7 @@ fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<Stri
     let names = rules.flat_map(TopicRule::examples);
     let there = |name: &String| context.copies.iter().any(|it| it.source.name == *name);
     let selected = names.filter(|name| !there(name)).filter_map(|name| {
-        let copy = rule_of(&context.task.topics, &name)?.renamed(&name);
+        let copy = target_of(&context.task.topics, &name).ok()??;
         Some((name, copy))
     });
     selected.collect()
@@ -179,8 +179,7 @@ fn find_cycle(edges: &[Edge<'_>], cluster: usize, copy: &str) -> Option<Vec<Stri
             continue;
         }
         for edge in edges.iter().filter(|edge| edge.from == at.cluster) {
-            let Some(rule) = rule_of(edge.rules, &at.topic) else { continue };
-            let topic = rule.renamed(&at.topic);
+            let Ok(Some(topic)) = target_of(edge.rules, &at.topic) else { continue };
             let mut path = at.path.clone();
             match edge.task {
                 None => {

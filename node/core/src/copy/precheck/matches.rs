@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::{NamePattern, is_internal};
+use tidewire_shared::spec::{MatchError, NamePattern, is_internal, try_any};
 use tidewire_shared::{FaultKind, Remedy, topic_name};
 
 use super::{CopyContext, Finding, listed};
@@ -15,16 +15,20 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
     if let Err(fault) = &context.facts.listed {
         return Finding::from_fault(fault);
     }
+    let (absent, idle) = match unmatched(context) {
+        Ok(unmatched) => unmatched,
+        Err(error) => return Finding::from_fault(&error.into()),
+    };
     let copies = &context.copies;
     if copies.is_empty() {
-        return no_topics_selected(context);
+        return no_topics_selected(context, &[absent, idle].concat());
     }
     if let Some(finding) =
         illegal(copies).or_else(|| name_collisions(copies)).or_else(|| changed_targets(context))
     {
         return finding;
     }
-    let (absent, idle) = unmatched(context);
+
     if !absent.is_empty() {
         return Finding::fail(
             format!("{} at the source", count_of(&absent, "does not exist", "do not exist")),
@@ -49,10 +53,9 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
 }
 
 /// Returns the failure for rules that select no topics.
-fn no_topics_selected(context: &CopyContext<'_>) -> Finding {
+fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Finding {
     let visible = context.facts.listed.as_ref().map_or(0, Vec::len);
-    let (absent, idle) = unmatched(context);
-    let requested = [absent, idle].concat();
+
     let separator = if requested.is_empty() { "" } else { " by " };
     let visible = counted(visible, "topic");
     let source = &context.task.source;
@@ -61,10 +64,10 @@ fn no_topics_selected(context: &CopyContext<'_>) -> Finding {
         None => topics_command(&source.brokers, "--list"),
     };
     let finding = Finding::fail(
-        format!("{visible} visible, none selected{separator}{}", listed(&requested, ", ")),
+        format!("{visible} visible, none selected{separator}{}", listed(requested, ", ")),
         "there is nothing to copy",
         Remedy::run("list the topics", list)
-            .then(format!("correct topics.match and topics.exclude{}", regex_hint(&requested))),
+            .then(format!("correct topics.match and topics.exclude{}", regex_hint(requested))),
     );
     // The task that returns consumer groups to their origin is useful without topics of its own.
     if context.task.sync_groups.is_off() { finding } else { finding.overridable() }
@@ -166,7 +169,7 @@ fn is_absent(context: &CopyContext<'_>, name: &str) -> bool {
 }
 
 /// Returns the exact names that do not exist and the patterns that match no topic.
-fn unmatched(context: &CopyContext<'_>) -> (Vec<String>, Vec<String>) {
+fn unmatched(context: &CopyContext<'_>) -> Result<(Vec<String>, Vec<String>), MatchError> {
     let listed = context.facts.listed.as_deref().unwrap_or_default();
     let (mut absent, mut idle) = (Vec::new(), Vec::new());
     for pattern in context.task.topics.iter().flat_map(|rule| &rule.topics) {
@@ -175,9 +178,11 @@ fn unmatched(context: &CopyContext<'_>) -> (Vec<String>, Vec<String>) {
             NamePattern::Exact(name) if is_absent(context, name) => absent.push(name.clone()),
             NamePattern::Exact(_) => {}
             NamePattern::Glob(_) | NamePattern::Regex(_)
-                if listed.iter().any(|it| !is_internal(&it.name) && pattern.matches(&it.name)) => {}
+                if try_any(listed, |it| {
+                    Ok(!is_internal(&it.name) && pattern.matches(&it.name)?)
+                })? => {}
             NamePattern::Glob(_) | NamePattern::Regex(_) => idle.push(pattern.to_string()),
         }
     }
-    (absent, idle)
+    Ok((absent, idle))
 }

@@ -4,7 +4,7 @@
 use tidewire_shared::TaskSpec;
 use tidewire_shared::key_path::is_within;
 #[cfg(test)]
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::spec::{KafkaTask, TablePattern};
 use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName, TablePattern};
 
 use super::difference::full_difference;
@@ -135,11 +135,19 @@ fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
             .any(|table| changes_table_partitioning(old, new, table))
 }
 
+/// Like [`ObjectRule::find`], but skips a pattern that cannot be evaluated, as release 0.3.0 does. This runs
+/// when the log is applied, where all releases must agree. Nodes report the failure.
+fn known_rule<'r>(rules: &'r [ObjectRule], table: &TableName) -> Option<&'r ObjectRule> {
+    let matches =
+        |patterns: &[TablePattern]| patterns.iter().any(|it| it.matches(table) == Ok(true));
+    let named = rules.iter().find(|rule| rule.tables.contains(table));
+    named.or_else(|| rules.iter().find(|rule| matches(&rule.patterns) && !matches(&rule.exclude)))
+}
+
 /// Returns whether a table selected by both specs has different partitioning columns, even if it
 /// moved between a pattern and an explicit name.
 fn changes_table_partitioning(old: &PostgresTask, new: &PostgresTask, table: &TableName) -> bool {
-    let rules =
-        [old, new].map(|task| task.objects.get(ObjectRule::index_of(&task.objects, table)?));
+    let rules = [old, new].map(|task| known_rule(&task.objects, table));
     matches!(rules, [Some(before), Some(after)] if before.partition_by != after.partition_by)
 }
 

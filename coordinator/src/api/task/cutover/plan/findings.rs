@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::NamePattern;
+use tidewire_shared::spec::glob_matches;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold};
 
 use super::{Situation, lag};
@@ -153,10 +153,8 @@ impl Situation<'_> {
         let group_fault = parsed(self.facts.group_fault.as_ref()).filter(|_| is_forced);
         warnings.extend(group_fault.map(|fault| fault.to_string()));
         warnings.extend(self.group_warnings());
-        let is_unused = |name: &&String| {
-            let pattern = NamePattern::name_or_glob(name);
-            !self.facts.findings.iter().any(|it| pattern.matches(&it.name))
-        };
+        let is_unused =
+            |name: &&String| !self.facts.findings.iter().any(|it| glob_matches(name, &it.name));
         let unused = self
             .request
             .accept
@@ -208,10 +206,9 @@ pub(in crate::api::task::cutover) fn prepare_findings(
     request: &CutOverTaskRequest,
     task: &TaskName,
 ) {
-    let accepted: Vec<_> =
-        request.accept.iter().map(|name| NamePattern::name_or_glob(name)).collect();
     for finding in findings {
-        finding.is_accepted = request.force || accepted.iter().any(|it| it.matches(&finding.name));
+        finding.is_accepted =
+            request.force || request.accept.iter().any(|it| glob_matches(it, &finding.name));
         finding.fault = parsed(finding.fault.as_ref()).map(|fault| fault.of_task(task).into());
     }
 }

@@ -25,7 +25,10 @@ impl Decoder {
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let Some((selection, topic)) = &self.options.messages else { return Ok(()) };
-        let (is_selected, topic) = (selection.selects(message.prefix), *topic);
+        let is_selected = selection
+            .selects(message.prefix)
+            .map_err(|error| DecodeError::from_fault(message.lsn, error.into()))?;
+        let topic = *topic;
         let mut alone;
         let relation =
             Arc::clone(self.message_relation.get_or_insert_with(|| Arc::new(relation(topic))));
