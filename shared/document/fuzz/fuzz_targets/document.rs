@@ -1,7 +1,9 @@
 //! Fuzzes the parser: it must not panic, and every parsed document must round-trip through
-//! `explain`.
+//! `explain`. The expressions of each task are applied to names.
 
 #![no_main]
+
+mod names;
 
 use libfuzzer_sys::fuzz_target;
 use tidewire_document::{Explained, Resource, parse_all};
@@ -15,5 +17,8 @@ fuzz_target!(|text: &str| {
         };
         let again = parse_all(&explained.yaml().expect("it writes")).expect("it parses");
         assert_eq!(again[0].resource, document.resource);
+        if let Resource::Task(task) = &document.resource {
+            drop(names::apply(task));
+        }
     }
 });
