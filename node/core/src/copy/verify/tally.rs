@@ -106,7 +106,9 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(allowed: Allowances) -> Self {
+    pub(super) fn new(mut allowed: Allowances) -> Self {
+        // In an uncompacted source, a later record does not replace an earlier one.
+        allowed.target_is_compacted &= allowed.source_is_compacted;
         let side = |other_is_compacted| Side { other_is_compacted, ..Side::default() };
         Self {
             source: side(allowed.target_is_compacted),

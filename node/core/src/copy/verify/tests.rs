@@ -136,6 +136,15 @@ fn key_that_outlived_a_missed_tombstone_is_extra() {
     assert_eq!(first(run(&source, &records(0..3), Allowances { copied: 2, ..allowed })), None);
 }
 
+#[test]
+fn compaction_of_only_the_target_loses_records() {
+    let source: Vec<Entry> = (0..102).map(|it| (i64::from(it) + 1, it % 3, Some(it))).collect();
+    let allowed = Allowances { target_is_compacted: true, ..strict() };
+    let outcome = run(&source, &compacted(&source, 102), allowed);
+    assert_eq!((outcome.matched, outcome.missing), (3, 99));
+    assert_eq!(first(run(&source, &source, allowed)), None);
+}
+
 proptest! {
     #[test]
     fn compaction_is_no_difference_but_a_lost_latest_value_is(
