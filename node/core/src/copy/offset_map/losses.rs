@@ -7,12 +7,14 @@ use std::ops::{AddAssign, Range};
 
 use tidewire_shared::Fault;
 
-use super::translate::{available, read};
+use super::translate::{READ_LIMIT, available, read};
 use super::{Precision, RangeLog, Span, Translation, Translator};
 use crate::copy::LogRecord;
 
 /// Longer ranges are counted by their offsets.
 const COUNT_LIMIT: usize = 10_000;
+/// The most offsets that are read to count other producers' records among copies.
+const SPAN_COUNT_LIMIT: i64 = 5_000_000;
 
 /// A number of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +83,7 @@ impl<L: RangeLog> Translator<'_, L> {
     ) -> Result<(Translation, Losses), Fault> {
         let (mut translation, last) = (self.translate(offset)?, self.last());
         let mut losses = Losses { uncopied: self.count_uncopied(offset)?, ..Losses::default() };
-        self.count_skipped(translation.offset, &mut losses)?;
+        self.count_skipped(translation.offset, is_compacted, &mut losses)?;
 
         // What the source has deleted too is not lost by moving.
         let readable = self.source.offsets().map_or(offset, |source| offset.max(source.start));
@@ -168,18 +170,49 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(total)
     }
 
-    fn count_skipped(&mut self, translated: i64, losses: &mut Losses) -> Result<(), Fault> {
+    /// Counts the committed records in a span that exceed its copies. Its foreign offsets are only an upper
+    /// bound, because they include aborted transactions.
+    fn count_among_copies(&mut self, span: Span, is_compacted: bool) -> Result<Count, Fault> {
+        let mut unread = span.target();
+        let bound = Count::up_to(span.foreign());
+        let is_complete = !is_compacted && available(&self.target, span.target()) == unread;
+        if !is_complete || unread.end - unread.start > SPAN_COUNT_LIMIT {
+            return Ok(bound);
+        }
+        if let Some((counted, _)) = self.foreign.get(&unread) {
+            return Ok(*counted);
+        }
+        let mut committed = 0;
+        while !unread.is_empty() {
+            let records = self.target.read(unread.clone(), READ_LIMIT)?;
+            committed += records.len() as u64;
+            unread.start = records.get(READ_LIMIT - 1).map_or(unread.end, |last| last.offset + 1);
+        }
+        let excess = committed.checked_sub(span.copied().unsigned_abs());
+        let counted = excess.map_or(bound, |records| Count { records, is_bound: false });
+        self.foreign.insert(span.target(), (counted, span.start.target));
+        Ok(counted)
+    }
+
+    fn count_skipped(
+        &mut self,
+        translated: i64,
+        is_compacted: bool,
+        losses: &mut Losses,
+    ) -> Result<(), Fault> {
         let (map, first) = (self.map, self.first());
         let has_own_past = map.has_unmapped_past || map.returned_until.is_some();
         let existing = (!has_own_past).then_some((0..first.target, None));
         let spans = Span::all(&map.points).filter(|span| span.foreign() > 0);
-        let ranges =
-            spans.map(|span| (span.target(), (span.copied() > 0).then_some(span.foreign())));
+        let ranges = spans.map(|span| (span.target(), (span.copied() > 0).then_some(span)));
         for (offsets, among_copies) in existing.into_iter().chain(ranges) {
             let offsets = available(&self.target, offsets.start..offsets.end.min(translated));
             let (skipped, first) = match (among_copies, self.foreign.get(&offsets)) {
-                (Some(foreign), _) => {
-                    (Count::up_to(foreign.min(offsets.end - offsets.start)), offsets.start)
+                _ if offsets.is_empty() => continue,
+                (Some(span), _) => {
+                    let all = self.count_among_copies(span, is_compacted)?;
+                    let part = all.records.cast_signed().min(offsets.end - offsets.start);
+                    (if offsets == span.target() { all } else { Count::up_to(part) }, offsets.start)
                 }
                 (None, Some(counted)) => *counted,
                 (None, None) => {
