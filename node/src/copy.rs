@@ -19,5 +19,6 @@ mod read;
 mod slot;
 pub(crate) mod startup;
 pub(crate) mod state;
+mod truncation;
 pub(crate) mod verify;
 pub(crate) mod work_order;

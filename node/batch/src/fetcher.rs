@@ -151,6 +151,13 @@ impl Fetcher {
         Some(Unreachable { since: Instant::now() - longest.duration, fault: longest.fault.clone() })
     }
 
+    /// Returns for how long and why brokers that respond have refused to serve a partition.
+    #[must_use]
+    pub fn refusal(&self) -> Option<(Duration, &Fault)> {
+        let outages = self.partitions.outages().filter(|it| it.fault.kind == FaultKind::SourceBusy);
+        outages.min_by_key(|it| it.since).map(|it| (it.duration, &it.fault))
+    }
+
     /// Returns whether all leaders respond promptly, so that a lack of records means that there are none.
     #[must_use]
     pub fn is_responsive(&self) -> bool {

@@ -10,6 +10,7 @@ mod blocks;
 mod configs;
 pub mod cutover;
 mod dead_letter;
+mod divergence;
 pub mod facts;
 mod groups;
 mod layout;
@@ -35,6 +36,7 @@ pub use configs::{
     replication_factor, synced_configs,
 };
 pub use dead_letter::RejectedRecord;
+pub use divergence::{diverged_source, lost_copies, recorded_divergence};
 pub use groups::{
     Commit, CommitHistory, Group, Membership, OffsetState, PartitionKey, PartitionOffsets,
     TranslatedOffset,

@@ -5,11 +5,13 @@
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`send_queue`]: the order of batches in flight.
 //! * [`obstacles`]: what keeps a streaming shard from delivering.
+//! * [`log_ends`]: whether a target partition has lost records.
 //! * [`throttle`]: rate limits.
 //! * [`memory`]: the memory budget of a node.
 
 pub mod leased;
 pub mod lineage;
+pub mod log_ends;
 pub mod memory;
 pub mod obstacles;
 pub mod pacing;

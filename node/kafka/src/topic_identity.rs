@@ -28,6 +28,12 @@ impl TopicIdentity {
         Ok(Self { topics: Topics::new(settings)? })
     }
 
+    /// Returns the client, for other requests.
+    #[must_use]
+    pub fn topics(&self) -> &Topics {
+        &self.topics
+    }
+
     /// Compares each pinned topic with the current metadata. Returns `true` if one changed in a way
     /// that `policy` accepts. Call this every few seconds, and before the first commit after any
     /// error.

@@ -25,7 +25,7 @@ use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
-use crate::runtime::sink::Outgoing;
+use crate::runtime::sink::{Outgoing, Sink};
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
 const WAL_END_MAX_AGE_MS: i64 = 2_500;
@@ -60,6 +60,7 @@ pub(crate) struct PostgresWriter {
     unpersisted: VecDeque<(u64, Lsn)>,
     persisted: Lsn,
     schema_topic: Option<usize>,
+    topics: Vec<String>,
 }
 
 #[derive(Default)]
@@ -88,6 +89,8 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) persisted: Lsn,
     /// The index of the topic for schema changes.
     pub(crate) schema_topic: Option<usize>,
+    /// The names of the sink's topics.
+    pub(crate) topics: Vec<String>,
 }
 
 impl PostgresWriter {
@@ -112,6 +115,7 @@ impl PostgresWriter {
             unpersisted: VecDeque::new(),
             persisted: parts.persisted,
             schema_topic: parts.schema_topic,
+            topics: parts.topics,
         }
     }
 
@@ -141,7 +145,8 @@ impl PostgresWriter {
         });
         let headers = Headers::Pairs(with_identity.as_ref().unwrap_or(headers));
         let value = (!record.tombstone).then_some(value);
-        let record = Record { partition, key, value, headers, ..Record::default() };
+        let tag = Some(partition as usize * self.topics.len() + topic);
+        let record = Record { partition, key, value, headers, tag, ..Record::default() };
         writer.send(&Outgoing { topic, record })
     }
 
@@ -203,6 +208,18 @@ impl PostgresWriter {
         let newest = self.pending.last_commit_time_us.max(end.last_commit_time_us);
         self.pending.last_commit_time_us = newest;
         Ok(false)
+    }
+
+    /// Notes the target offsets of the records, which reveal a truncated log.
+    fn take_acknowledged(&self, sink: &Sink) {
+        let log_ends = self.context.state.log_ends();
+        let mut log_ends = log_ends.lock();
+        for (tag, offsets) in sink.queue().take_acknowledged() {
+            let topic = &self.topics[tag % self.topics.len()];
+            if let Ok(partition) = u32::try_from(tag / self.topics.len()) {
+                log_ends.acknowledge(topic, partition, offsets);
+            }
+        }
     }
 
     fn log_dead_letters(&mut self) {
@@ -313,6 +330,16 @@ impl RouteWriter for PostgresWriter {
 
     fn seal(&mut self) -> Result<Option<PositionEntry<PgPosition>>, Fault> {
         self.progress.seal()
+    }
+
+    fn amend(&mut self, _: &mut PositionEntry<PgPosition>, sink: &mut Sink) -> Result<bool, Fault> {
+        sink.wait_for_delivery()?;
+        self.take_acknowledged(sink);
+        Ok(false)
+    }
+
+    fn abandoned(&mut self, sink: &Sink) {
+        self.take_acknowledged(sink);
     }
 
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {

@@ -10,6 +10,7 @@ use super::verify::RepairComparison;
 use crate::leader::Leader;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
+use crate::runtime::monitor::SharedLogEnds;
 
 /// The handles through which the stages and monitors of a pipeline reach their shard.
 #[derive(Clone)]
@@ -22,7 +23,7 @@ pub(crate) struct ShardContext {
 }
 
 /// A shared handle to the state that outlives a pipeline on the same node. Another owner finds all
-/// of it again by itself.
+/// of it again by itself, except the earlier ends of the target partitions.
 #[derive(Clone, Default)]
 pub(crate) struct CdcState(Arc<Mutex<State>>);
 
@@ -35,9 +36,14 @@ pub(super) struct State {
     pub(super) routed_topics: BTreeSet<String>,
     /// It outlives a rebuild, which can be more frequent than a large table can be compared.
     pub(super) comparison: Option<RepairComparison>,
+    log_ends: SharedLogEnds,
 }
 
 impl CdcState {
+    pub(super) fn log_ends(&self) -> SharedLogEnds {
+        self.lock().log_ends.clone()
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -239,8 +239,8 @@ impl Admission {
             // Compaction returns by synchronization, so it must have come from the source.
             let overrides =
                 self.source.config_overrides(&[&copied.source.name], REQUEST_TIMEOUT)?;
-            let policy =
-                overrides.into_iter().find_map(|(_, it)| it.ok()??.remove("cleanup.policy"));
+            let overrides = overrides.into_iter().next().map_or(Ok(None), |(_, it)| it)?;
+            let policy = overrides.and_then(|mut it| it.remove("cleanup.policy"));
             if !policy.is_some_and(|policy| policy.contains("compact")) {
                 return Ok(None);
             }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_shared::Fault;
 use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::{Fault, RetryClass};
 
 /// Admin clients for the source and target clusters.
 #[derive(Clone)]
@@ -37,4 +37,15 @@ impl ClusterClient {
 pub(crate) fn source_settings(task: &KafkaTask) -> Result<Settings, Fault> {
     let from = &task.source;
     Settings::source(&from.brokers, &from.security, &from.properties, task.limits.record_bytes)
+}
+
+/// Converts a permanent error, such as a missing ACL, to `None`.
+pub(super) fn unless_refused<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match result {
+        Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+            tracing::debug!(%fault, "the brokers refuse an optional request");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }

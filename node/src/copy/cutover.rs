@@ -2,6 +2,7 @@
 
 mod clients;
 mod groups;
+mod logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let task = InspectedTask::new(cluster, task)?;
     let selection = Selection::new(topics);
     let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
-    let mut earlier = SourceOffsets::new();
+    let mut earlier = Ok(SourceOffsets::new());
     if watch && before.is_ok() {
         earlier = groups::source_offsets(&task);
         std::thread::sleep(fault_point::interval(WATCH_INTERVAL));
@@ -75,29 +76,30 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let groups = GroupInspection {
         task: &task,
         maps: &maps,
-        earlier,
+        earlier: earlier.clone().unwrap_or_default(),
         translate,
         cut_over,
         clients: &clients,
         has_source: layout.is_some(),
     };
     let mut findings = groups.run(&mut facts);
+    facts.group_fault = facts.group_fault.or_else(|| earlier.err().map(Into::into));
     findings.extend(clients.acl_findings(&facts.groups)?);
+    let clusters = Clusters { from: layout.is_some().then_some(&task.source), to: &task.target };
+    findings.extend(logs::findings(clusters, &copied, &maps, &groups.cut_over));
     if layout.is_some() {
         findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
     }
     findings.sort_by(|one, other| one.name.cmp(&other.name));
-    let to_wire = |it: Finding| pb::Finding {
-        name: it.name,
-        fault: Some(it.fault.into()),
-        records: it.records,
-        is_accepted: false,
-    };
     Ok(CutoverFacts {
         findings: findings.into_iter().map(to_wire).collect(),
         warnings: clients.warnings,
         ..facts
     })
+}
+
+fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {
+    pb::Finding { name, fault: Some(fault.into()), records, is_accepted: false }
 }
 
 /// Returns a finding for each topic that a copy back does not return completely.

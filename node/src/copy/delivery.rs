@@ -149,6 +149,33 @@ impl CopyWriter {
             .update(&self.meter, |state| state.tombstone_warnings = warnings);
     }
 
+    /// Passes the target offsets to the recorders, and fails if a log was truncated. The next startup finds
+    /// out whether committed copies were lost too.
+    fn take_acknowledged(&mut self, sink: &Sink) -> Result<(), Fault> {
+        for (slot, offsets) in sink.queue().take_acknowledged() {
+            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
+        }
+        let Admission { state, topics, .. } = &self.checks.admission;
+        let mut outcome = Ok(());
+        for slot in &self.slots {
+            let Some(offset) = slot.recorder.reused_offset() else { continue };
+            state.lock().reused_offsets.insert((slot.topic.clone(), slot.partition), offset);
+            let target = &topics[slot.target].copied.target;
+            let object = format!("target topic {target}, partition {}", slot.partition);
+            let message = format!("has acknowledged offset {offset} for a second record");
+            outcome = Err(Fault::new(FaultKind::TargetBusy, object, message)
+                .remedy("wait until the task has checked the partition for lost records"));
+        }
+        outcome
+    }
+
+    /// Waits for the end of the transaction, because unacknowledged records could fill a truncated log again.
+    fn restart_if_in_doubt(&self, writer: &Writer) {
+        if writer.is_committed() && self.checks.maps.is_in_doubt() {
+            self.checks.admission.kill.rebuild();
+        }
+    }
+
     fn report_caught_up(&self, writer: &Writer) {
         let caught_up = self.behind == 0 && writer.is_committed();
         if caught_up {
@@ -256,9 +283,7 @@ impl RouteWriter for CopyWriter {
         sink: &mut Sink,
     ) -> Result<bool, Fault> {
         sink.wait_for_delivery()?;
-        for (slot, offsets) in sink.queue().take_acknowledged() {
-            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
-        }
+        self.take_acknowledged(sink)?;
         let mut is_changed = false;
         for (number, slot) in self.slots.iter_mut().enumerate() {
             let Some(points) = self.progress.next(number).and_then(|next| slot.recorder.seal(next))
@@ -301,7 +326,14 @@ impl RouteWriter for CopyWriter {
         self.progress_changed = true;
         self.report_partitions_if_due();
         self.report_caught_up(writer);
+        self.restart_if_in_doubt(writer);
         self.stopped_by.take().map_or(Ok(()), Err)
+    }
+
+    fn abandoned(&mut self, sink: &Sink) {
+        if let Err(fault) = self.take_acknowledged(sink) {
+            tracing::debug!(%fault, "left a partition for the next startup to check");
+        }
     }
 
     /// Also commits offsets that produced no records, so that aborted or compacted ranges are not
@@ -310,6 +342,7 @@ impl RouteWriter for CopyWriter {
         self.watch_tombstones();
         self.report_partitions_if_due();
         self.report_caught_up(writer);
+        self.restart_if_in_doubt(writer);
         Ok(writer.is_committed() && self.progress.is_dirty())
     }
 }

@@ -58,6 +58,8 @@ impl InspectedTask {
         // A current shard's offset replaces that of a predecessor.
         for (name, mut topic) in positions.into_iter().rev().flat_map(|position| position.topics) {
             let known = copied.entry(name).or_default();
+            known.diverged.retain(|partition| !topic.partitions.contains_key(partition));
+            known.diverged.append(&mut topic.diverged);
             known.partitions.append(&mut topic.partitions);
             known.maps.append(&mut topic.maps);
             if topic.id != (0, 0) {

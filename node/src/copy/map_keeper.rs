@@ -1,7 +1,8 @@
-//! The thread that holds the detailed offset maps of a running shard, saves them, and synchronizes
-//! consumer groups with them.
+//! The thread that holds the detailed offset maps of a running shard, saves them, checks the target
+//! against them, and synchronizes consumer groups with them.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, Maps};
+use super::truncation::target_ends;
 use crate::fault_point;
 use crate::runtime::kill::KillSwitch;
 
@@ -26,11 +28,21 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct RecentMaps {
     maps: Arc<Mutex<Vec<OffsetMap>>>,
     detail: Detail,
+    is_in_doubt: Arc<AtomicBool>,
 }
 
 impl RecentMaps {
     pub(super) fn new(maps: Vec<OffsetMap>) -> Self {
-        Self { detail: Detail::for_partitions(maps.len()), maps: Arc::new(Mutex::new(maps)) }
+        Self {
+            detail: Detail::for_partitions(maps.len()),
+            maps: Arc::new(Mutex::new(maps)),
+            is_in_doubt: Arc::default(),
+        }
+    }
+
+    /// Whether a target partition was seen to end before its last copy.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Relaxed)
     }
 
     /// Adds the points of a commit. `committed` is the map in its position record.
@@ -89,12 +101,26 @@ impl MapKeeper {
             if is_last {
                 return;
             }
+            if let Err(fault) = self.check_target_ends() {
+                tracing::debug!(%fault, "could not check the target's end offsets");
+            }
             if let Some(mut groups) = self.groups.take() {
                 let result = self.synchronize(&mut groups, &mut stored);
                 groups.report(result);
                 self.groups = Some(groups);
             }
         }
+    }
+
+    /// Requests a restart if a target partition ends before its last copy, which an idle partition shows in
+    /// no other way. The startup confirms and reports the loss.
+    fn check_target_ends(&self) -> Result<(), Fault> {
+        let ends = target_ends(&self.target.topics, &self.maps)?;
+        if ends.iter().any(|(at, end)| *end < self.maps[at].target_end()) {
+            tracing::info!("a target partition ends before its last copy");
+            self.recent.is_in_doubt.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     fn synchronize(

@@ -12,8 +12,9 @@ use tidewire_node_core::copy::offset_map::{add_details, invert, is_current, open
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};
-use tidewire_shared::{ClusterId, Fault, OffsetMap, RetryClass, TaskId};
+use tidewire_shared::{ClusterId, Fault, OffsetMap, TaskId};
 
+use super::clients::unless_refused;
 use crate::runtime::target::REQUEST_TIMEOUT;
 
 const DETAILS: &str = "map/";
@@ -25,6 +26,13 @@ const CUTOVER: &str = "cutover/";
 pub(super) struct MappedPartition {
     pub(super) target_topic: String,
     pub(super) map: OffsetMap,
+}
+
+impl MappedPartition {
+    /// Returns the target offset after the last copy.
+    pub(super) fn target_end(&self) -> i64 {
+        self.map.points.last().map_or(0, |last| last.target)
+    }
 }
 
 pub(super) type Maps = BTreeMap<PartitionKey, MappedPartition>;
@@ -232,15 +240,4 @@ fn partition_of(key: &str) -> Option<PartitionKey> {
     let mut parts = key.rsplit('/');
     let partition = parts.next()?.parse().ok()?;
     Some((parts.next()?.to_owned(), partition))
-}
-
-/// Converts a permanent error, such as a missing ACL, to `None`.
-fn unless_refused<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
-    match result {
-        Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-            tracing::debug!(%fault, "cannot use the positions topic");
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
 }

@@ -9,6 +9,7 @@ mod source;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::Unreachable;
+use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
@@ -30,6 +31,8 @@ const BROKER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer gap between checks means that the reader itself was paused, not merely slowed by
 /// backpressure.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
+/// A partition that brokers refuse for this long is reported. A leader election takes less.
+const REFUSAL_THRESHOLD: Duration = Duration::from_secs(5);
 /// How often end offsets are reported while records arrive.
 const END_OFFSETS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often end offsets are reported while no records arrive. Only they reveal data behind an open
@@ -77,6 +80,8 @@ impl Reader {
             let fetched = self.source.poll(POLL_TIMEOUT)?;
             let due = timer.is_due(Instant::now());
             if due || fetched.is_none() {
+                let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
+                self.meter.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
                 self.meter.set_source_responsive(self.source.is_responsive());
                 check_outage(self.source.outage(fetched.is_some()))?;
             }

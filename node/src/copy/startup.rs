@@ -3,6 +3,7 @@
 mod parts;
 mod returning;
 pub(super) mod rewind;
+mod target_logs;
 mod target_topics;
 
 use std::collections::BTreeSet;
@@ -21,7 +22,7 @@ use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, 
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId};
 
 use super::admission::producer_capacity;
-use super::clients::{Clients, source_settings};
+use super::clients::{Clients, source_settings, unless_refused};
 use super::monitor::SourceIdentity;
 use super::pipeline::CopyParts;
 use super::positions::final_positions;
@@ -97,7 +98,8 @@ impl<'a> KafkaStartup<'a> {
         };
         let topics = self.clients().await?.target;
         let described = blocking(move || topics.describe(&[&name], REQUEST_TIMEOUT)).await?;
-        let facts = described.into_iter().find_map(|(_, facts)| facts.ok()?);
+        let facts = described.into_iter().next().map_or(Ok(None), |(_, facts)| facts);
+        let facts = unless_refused(facts)?.flatten();
         Ok(Some(facts.map_or(u64::MAX, |facts| facts.max_message_bytes)))
     }
 
@@ -386,6 +388,7 @@ impl RouteStartup for KafkaStartup<'_> {
         let layout = self.state.lock().blocks.apply(std::mem::take(&mut self.layout));
         (self.state.lock().layout, self.layout) = (Some(layout.clone()), layout);
         self.check_unlisted_topics(position).await?;
+        self.verify_target_logs(position).await?;
         self.fetch_partition_bounds().await?;
         let verdict = verify_source(&self.layout, position, &self.facts);
         if let Verdict::Stream(_) = verdict {

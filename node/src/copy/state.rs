@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_node_core::copy::{Blocks, Layout};
-use tidewire_shared::{Fault, TopicHold, TopicProblem};
+use tidewire_node_core::copy::{Blocks, Layout, PartitionKey};
+use tidewire_shared::{Fault, KafkaPosition, OffsetMap, TopicHold, TopicProblem};
 
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
@@ -34,6 +34,23 @@ pub(crate) struct State {
     /// The topic, partition and offset of records that were too large even after compression, with
     /// the limit that rejected them.
     pub(super) oversized: BTreeMap<(String, u32, i64), u64>,
+    /// The target offsets that brokers have acknowledged for a second record, until a startup has found
+    /// out what was lost.
+    pub(super) reused_offsets: BTreeMap<PartitionKey, i64>,
+    /// The maps of the copies that remain in truncated target partitions.
+    pub(super) truncated_maps: BTreeMap<PartitionKey, OffsetMap>,
+}
+
+impl State {
+    /// Adds the evidence of truncated logs to a position. Returns whether it must be committed.
+    pub(super) fn record_truncations(&self, position: &mut KafkaPosition) -> bool {
+        for ((topic, partition), map) in &self.truncated_maps {
+            if let Some(recorded) = position.topics.get_mut(topic) {
+                recorded.maps.insert(*partition, map.clone());
+            }
+        }
+        self.blocks.mark_diverged(position) || !self.truncated_maps.is_empty()
+    }
 }
 
 impl CopyState {

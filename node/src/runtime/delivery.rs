@@ -75,6 +75,9 @@ pub(crate) trait RouteWriter: Send + 'static {
     /// Called once the sealed position is durable. `at` locates its record for the coordinators.
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault>;
 
+    /// Called when the pipeline has stopped, after its open transaction was aborted.
+    fn abandoned(&mut self, _sink: &Sink) {}
+
     /// Called when no batch has arrived for a while. Returns whether to commit a position without
     /// records.
     fn idle(&mut self, writer: &Writer) -> Result<bool, Fault>;
@@ -315,6 +318,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             }
         };
         self.writer.sink.abandon();
+        self.route_writer.abandoned(&self.writer.sink);
         result
     }
 

@@ -1,15 +1,19 @@
 //! Monitors the target topics and stops the pipeline if they no longer match what startup verified.
 
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use tidewire_kafka::{TopicIdentity, topics};
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_kafka::{Isolation, TopicIdentity, topics};
+use tidewire_node_core::delivery::log_ends::LogEnds;
 use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_node_core::delivery::startup::PinPolicy;
-use tidewire_shared::RetryClass;
+use tidewire_shared::{Fault, RetryClass};
 
 use super::kill::KillSwitch;
 use super::meter::Meter;
+use crate::fault_point;
 
 /// How often topic IDs are checked. This bounds how much can be written to a recreated topic.
 const MIN_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -20,6 +24,8 @@ const MAX_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 const TOPIC_CHECKS_PER_SECOND: usize = 25;
 /// Timeout of one topic check.
 const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval between polls of the end offsets. They run with the next topic check.
+const END_POLL_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Returns the interval between topic ID checks. It grows with the topic count to keep large idle
 /// tasks cheap.
@@ -28,12 +34,24 @@ pub(crate) fn topic_check_interval(topics: usize) -> Duration {
     Duration::from_secs(seconds).clamp(MIN_TOPIC_CHECK_INTERVAL, MAX_TOPIC_CHECK_INTERVAL)
 }
 
+/// A shared handle to the known end offsets of a shard's target partitions.
+#[derive(Clone, Default)]
+pub(crate) struct SharedLogEnds(Arc<Mutex<LogEnds>>);
+
+impl SharedLogEnds {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LogEnds> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Detects target topics that were deleted, recreated or repartitioned.
 pub(crate) struct TargetMonitor {
     pub(crate) identity: TopicIdentity,
     pub(crate) pins: Vec<topics::Identity>,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
+    /// Receives the polled end offsets. Absent for a copy, which checks its offset maps instead.
+    pub(crate) log_ends: Option<SharedLogEnds>,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
     /// Closed when the pipeline has ended.
@@ -47,6 +65,7 @@ impl TargetMonitor {
         let period = topic_check_interval(self.pins.len());
         // A healthy broker describes a few topics quickly, so small tasks use a shorter timeout.
         let timeout = TOPIC_CHECK_TIMEOUT.min(period * 2);
+        let mut polled_at = Instant::now();
         while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
             match self.identity.check(&self.pins, self.policy, timeout) {
                 Err(fault) if fault.retry_class() == RetryClass::Permanent => {
@@ -58,8 +77,34 @@ impl TargetMonitor {
                 // Restart to pin the topic's new state. The target of a copy task is expected to
                 // grow with its source.
                 Ok(true) if self.policy != PinPolicy::Mirrored => return self.kill.rebuild(),
-                Ok(_) => self.meter.set_obstacle(Side::Target, None),
+                Ok(_) => {
+                    self.meter.set_obstacle(Side::Target, None);
+                    if polled_at.elapsed() >= fault_point::interval(END_POLL_INTERVAL) {
+                        if let Err(fault) = self.poll_ends() {
+                            tracing::debug!(%fault, "could not check the target's end offsets");
+                        }
+                        polled_at = Instant::now();
+                    }
+                }
             }
         }
+    }
+
+    fn poll_ends(&self) -> Result<(), Fault> {
+        let Some(log_ends) = &self.log_ends else { return Ok(()) };
+        let mut partitions = Vec::new();
+        for pin in &self.pins {
+            partitions.extend((0..pin.partitions).map(|number| (pin.name.as_str(), number)));
+        }
+        let latest = OffsetSpec::Latest(Isolation::Uncommitted);
+        let ends = self.identity.topics().all_offsets(&partitions, latest)?;
+        let mut log_ends = log_ends.lock();
+        // The next pipeline may already watch a new topic of the same name.
+        if !self.kill.is_tripped() {
+            for ((topic, partition), end) in partitions.into_iter().zip(ends) {
+                log_ends.observe(topic, partition, end);
+            }
+        }
+        Ok(())
     }
 }

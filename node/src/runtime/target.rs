@@ -361,6 +361,7 @@ impl TargetSide {
             identity: TopicIdentity::new(&self.settings)?,
             pins: pins.map(identity).collect(),
             policy,
+            log_ends: None,
             meter: meter.clone(),
             kill: kill.clone(),
             ended,

@@ -136,8 +136,8 @@ pub enum FaultKind {
     /// A target topic is missing, was recreated, or has a different partition count.
     /// Fix: Create it, or [accept the change](../guides/kafka.md#topic-changes).
     TargetState,
-    /// The positions topic contradicts the coordinators.
-    /// Fix: Investigate, and do not resume.
+    /// The positions topic contradicts the coordinators, or a target partition has lost copies.
+    /// Fix: Rewind the partition as the error says. Otherwise investigate, and do not resume.
     TargetHistory,
     /// Another owner of the shard has a higher epoch.
     /// Fix: None is needed.

@@ -53,6 +53,8 @@ pub enum DriftCause {
     EarlierKeys,
     /// `money` values are delivered with the wrong number of decimal places.
     MoneyScale,
+    /// The log of a partition of the table's topic was truncated.
+    RecordsLost,
 }
 
 impl DriftCause {

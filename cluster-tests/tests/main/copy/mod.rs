@@ -6,6 +6,7 @@ mod conflicts;
 mod cutover;
 mod cutover_findings;
 mod cutover_guide;
+mod damaged_logs;
 mod data_path;
 mod delivery;
 mod failback;

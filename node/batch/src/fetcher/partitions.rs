@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Code, KafkaError, SourcePartition, unreadable_batch};
 use tidewire_node_core::copy::batch_read::{Step, Steps, read_steps, release_response};
+use tidewire_node_core::copy::diverged_source;
 use tidewire_node_core::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use uuid::Uuid;
@@ -43,7 +44,7 @@ enum Phase {
 /// Failed attempts to read a partition, without a success between them.
 #[derive(Debug)]
 pub(super) struct Outage {
-    since: Instant,
+    pub(super) since: Instant,
     /// The time up to the latest one. The caller may not have let the fetcher try again since.
     pub(super) duration: Duration,
     pub(super) fault: Fault,
@@ -108,10 +109,15 @@ impl Partition {
     /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is gone.
     fn refuse(&mut self, topics: &Topics, error_code: i16) -> Result<(), Fault> {
         let error = KafkaError::from_code(error_code);
-        if !is_retriable(error_code) {
-            return Err(self.diagnose(topics, &error));
+        if is_retriable(error_code) {
+            self.retry(&error);
+            return Ok(());
         }
-        self.retry(&error);
+        let fault = self.diagnose(topics, &error);
+        if !is_transient(&fault) {
+            return Err(fault);
+        }
+        self.interrupt(fault, Duration::ZERO);
         Ok(())
     }
 }
@@ -249,7 +255,8 @@ impl Partitions {
         (!request.topics.is_empty()).then_some(request)
     }
 
-    /// Fails if an epoch ends before the position, because records that were read are then gone.
+    /// Fails if an epoch ends before the position, because records that were read are then gone. So
+    /// they are if the leader answers for an earlier epoch, because its log does not have the requested one.
     pub(super) fn validate(
         &mut self,
         broker: i32,
@@ -267,6 +274,11 @@ impl Partitions {
                 } else if end.end_offset < partition.position.next {
                     let error = KafkaError { code: Code::LogTruncation, text: String::new() };
                     return Err(partition.diagnose(&self.topics, &error));
+                } else if end.leader_epoch >= 0
+                    && Some(end.leader_epoch) < partition.position.leader_epoch
+                {
+                    let number = partition.number.cast_unsigned();
+                    return Err(diverged_source(&partition.topic, number, partition.position.next));
                 } else {
                     partition.phase = Phase::Ready;
                 }

@@ -139,7 +139,9 @@ impl Blocks {
         for block in &self.active {
             let Some(topic) = position.topics.get_mut(&block.topic) else { continue };
             let partitions = match (block.fault.kind, block.partition) {
-                (FaultKind::SourceHistory, Some(partition)) => vec![partition],
+                (FaultKind::SourceHistory | FaultKind::TargetHistory, Some(partition)) => {
+                    vec![partition]
+                }
                 // Without topic IDs, a recreated topic cannot be recognized later.
                 (FaultKind::SourceHistory | FaultKind::SourceState, None) if topic.id == (0, 0) => {
                     topic.partitions.keys().copied().collect()
@@ -169,7 +171,8 @@ fn block(topic: &str, partition: Option<u32>, fault: &Fault) -> TopicProblem {
 /// ends with `topic NAME` or `topic NAME, partition NUMBER`.
 fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<u32>)> {
     use FaultKind::{
-        Decode, Encode, SourceDenied, SourceHistory, SourceState, TargetDenied, TargetState,
+        Decode, Encode, SourceDenied, SourceHistory, SourceState, TargetDenied, TargetHistory,
+        TargetState,
     };
     let (_, named) = fault.object.split_once("topic ")?;
     let (name, partition) = match named.split_once(", partition ") {
@@ -178,11 +181,12 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
     };
     let topic = match fault.kind {
         SourceDenied | SourceState | SourceHistory | Decode => name,
-        Encode | TargetDenied | TargetState => layout.source_of(name)?,
+        Encode | TargetDenied | TargetHistory | TargetState => layout.source_of(name)?,
         _ => return None,
     };
     // ACLs and existence apply to whole topics.
-    let partition = partition.filter(|_| matches!(fault.kind, SourceHistory | Decode | Encode));
+    let partition =
+        partition.filter(|_| matches!(fault.kind, SourceHistory | TargetHistory | Decode | Encode));
     layout.selects(topic).then_some((topic, partition))
 }
 

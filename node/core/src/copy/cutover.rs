@@ -36,6 +36,21 @@ impl Finding {
         Self { name: format!("unreturned:{topic}"), fault, records: Some(count.records) }
     }
 
+    /// Returns the finding for a partition in which one of the logs has lost copied records.
+    #[must_use]
+    pub fn truncated(topic: &str, partition: u32, fault: Fault) -> Self {
+        Self { name: format!("truncated:{topic}/{partition}"), fault, records: None }
+    }
+
+    /// Returns the finding for a target that cannot be checked for lost records.
+    #[must_use]
+    pub fn unchecked_target(cause: &Fault) -> Self {
+        let message = format!("cannot be checked for lost records: {cause}");
+        let fault = Fault::new(FaultKind::TargetState, "target topics", message)
+            .remedy("check that they exist and that all their partitions have a leader");
+        Self { name: "unchecked:target".to_owned(), fault, records: None }
+    }
+
     /// Returns the finding for a source whose groups cannot be listed.
     #[must_use]
     pub fn unlisted_groups(cause: &Fault) -> Self {

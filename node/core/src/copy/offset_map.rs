@@ -7,6 +7,7 @@ mod recorder;
 mod tests;
 mod thin;
 mod translate;
+mod truncate;
 
 use std::ops::Range;
 use std::sync::Arc;

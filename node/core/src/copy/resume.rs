@@ -3,6 +3,7 @@
 
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, Remedy, TopicPosition};
 
+use super::divergence::recorded_divergence;
 use super::layout::{CopiedPartition, Layout};
 use crate::delivery::startup::{SourcePosition, Verdict};
 use crate::facts::topic_ids_differ;
@@ -271,8 +272,11 @@ fn start(
         None => Ok(open(facts.low, None)),
         Some(PartitionPosition { next, leader_epoch }) => {
             check_no_gap(&topic.name, at.partition, *next, facts)?;
-            if recorded.is_some_and(|recorded| recorded.diverged.contains(&at.partition)) {
-                return Err(diverged_error(&topic.name, at.partition, *next));
+            if let Some(recorded) = recorded
+                && let Some(fault) =
+                    recorded_divergence(&topic.name, at.partition, &at.copied.target, recorded)
+            {
+                return Err(fault);
             }
             Ok(open(*next, *leader_epoch))
         }
@@ -323,18 +327,6 @@ fn rewind(text: &str, to: &str) -> Remedy {
 }
 
 const INVESTIGATE_LOSS: &str = "investigate which records the source brokers lost";
-
-fn diverged_error(topic: &str, partition: u32, next: i64) -> Fault {
-    Fault::new(
-        FaultKind::SourceHistory,
-        format!("source topic {topic}, partition {partition}"),
-        format!("was truncated or recreated after the task had copied up to offset {next}, so new records may reuse offsets that were already copied"),
-    )
-    .remedy(Remedy::from(INVESTIGATE_LOSS).then(rewind(
-        "choose the offset to continue from",
-        &format!("{topic}/{partition}=OFFSET"),
-    )))
-}
 
 fn check_no_gap(
     topic: &str,

@@ -18,6 +18,8 @@ pub const STALL_THRESHOLD_MS: i64 = 30_000;
 pub enum Side {
     /// The target brokers and topics.
     Target,
+    /// The fetches of a copy. Their errors explain why records wait at the source.
+    Fetch,
     /// The PostgreSQL server, or the source brokers and topics.
     Source,
 }

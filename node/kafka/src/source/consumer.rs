@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_node_core::copy::diverged_source;
 use tidewire_shared::Fault;
 
 use super::fetched::Fetched;
 use super::leaders::{Leaders, remaining};
 use super::slots::{PartitionRef, Slots};
+use super::watch::PartitionWatch;
 use super::{SourceLimits, SourcePartition, Unreachable, fetch_error, object};
 use crate::config::Settings;
 use crate::fault::KafkaError;
@@ -44,6 +46,8 @@ pub struct Consumer {
     records: usize,
     /// The next unused slot number.
     next_slot: usize,
+    /// Present after [`Self::for_copying`].
+    watch: Option<PartitionWatch>,
 }
 
 impl Consumer {
@@ -64,7 +68,17 @@ impl Consumer {
             error: None,
             records: limits.batch_records.max(1),
             next_slot: 0,
+            watch: None,
         })
+    }
+
+    /// Makes a consumer without partitions retry those that a broker temporarily refuses, while the
+    /// others continue. It also fails with `SourceHistory` if a former leader returns with a longer log,
+    /// which librdkafka's validation accepts.
+    #[must_use]
+    pub fn for_copying(mut self) -> Self {
+        self.watch = Some(PartitionWatch::default());
+        self
     }
 
     /// Adds partitions to the assignment and returns their slots: consecutive indexes that are
@@ -96,6 +110,11 @@ impl Consumer {
         let slots = self.next_slot..self.next_slot + partitions.len();
         self.slots.add(&registered, slots.clone());
         self.next_slot = slots.end;
+        if let Some(watch) = &mut self.watch {
+            for (slot, partition) in slots.clone().zip(partitions) {
+                watch.advance(slot, partition.leader_epoch);
+            }
+        }
         Ok(slots)
     }
 
@@ -123,33 +142,28 @@ impl Consumer {
         let client = Arc::clone(self.queue.client());
         client.poll(Duration::ZERO);
         let mut messages = Vec::new();
-        let mut failed = None;
         let slots = &self.slots;
         self.queue.consume(self.records, timeout, |mut message| {
-            if failed.is_some() {
-                return;
-            }
             // A message of a partition that was removed meanwhile has no slot.
             if let Some(slot) = slots.of(&message) {
                 message.slot = slot;
-                match message.event_code() {
-                    None | Some(Code::PartitionEOF) => messages.push(message),
-                    Some(code) => failed = Some((message, code)),
-                }
+                messages.push(message);
             } else if let Some(code) =
                 message.event_code().filter(|code| *code != Code::PartitionEOF)
             {
                 tracing::debug!(?code, "ignoring an event for an unassigned partition");
             }
         });
+        messages.retain(|message| self.error.is_none() && self.accept(message));
         let missing_topic =
             client.take_missing_topic().filter(|(topic, _)| self.slots.reads(topic));
-        if let Some((message, code)) = failed {
-            self.error = Some(self.partition_error(&message, code));
-        } else if let Some((topic, error)) = missing_topic {
+        if self.error.is_none()
+            && let Some((topic, error)) = missing_topic
+        {
             self.error =
                 Some(fetch_error::missing_topic_error(&client, self.side(), &topic, &error));
-        } else if messages.is_empty()
+        } else if self.error.is_none()
+            && messages.is_empty()
             && let Err(auth_error) = client.check_authentication()
         {
             self.error = Some(auth_error.fault_at(self.side(), self.cluster()));
@@ -159,6 +173,35 @@ impl Consumer {
             (None, true) => Ok(None),
             (_, false) => Ok(Some(self.batch(messages))),
         }
+    }
+
+    /// Returns whether a message is for the caller. Otherwise notes its error.
+    fn accept(&mut self, message: &Message) -> bool {
+        let slot = message.slot as usize;
+        let epoch = match message.event_code() {
+            None => message.leader_epoch(),
+            Some(Code::PartitionEOF) => None,
+            Some(code) => {
+                let fault = self.partition_error(message, code);
+                match &mut self.watch {
+                    Some(watch) if PartitionWatch::is_refusal(code) => watch.refuse(slot, fault),
+                    _ => self.error = Some(fault),
+                }
+                return false;
+            }
+        };
+        if self.watch.as_mut().is_some_and(|watch| !watch.advance(slot, epoch))
+            && let Some((topic, partition)) = self.slots.name(slot)
+        {
+            self.error = Some(diverged_source(topic, partition.cast_unsigned(), message.offset()));
+        }
+        self.error.is_none()
+    }
+
+    /// Returns for how long and why brokers that respond have refused to serve a partition.
+    #[must_use]
+    pub fn refusal(&self) -> Option<(Duration, &Fault)> {
+        self.watch.as_ref()?.oldest_refusal()
     }
 
     /// Returns since when and why the source has been unreachable. librdkafka retries indefinitely,
@@ -173,6 +216,7 @@ impl Consumer {
     #[must_use]
     pub fn is_responsive(&self) -> bool {
         self.queue.client().unreachable(FRESHNESS_TIMEOUT + self.limits.fetch_wait).is_none()
+            && self.refusal().is_none()
     }
 
     /// Returns since when any one broker has had an overdue response. Disconnects are ignored: with

@@ -30,7 +30,13 @@ pub(crate) fn diagnose(
         code if is_unknown(code) => missing_topic_error(client, side, topic, error),
         _ => {
             let text = format!("{} (at offset {offset})", error.text);
-            KafkaError { code: error.code, text }.fetch_fault(side, topic, partition)
+            let fault = KafkaError { code: error.code, text }.fetch_fault(side, topic, partition);
+            if error.code != Code::Unknown {
+                return fault;
+            }
+            fault.remedy(
+                "check the log of the partition's leader, and its remote storage if the topic is tiered",
+            )
         }
     }
 }

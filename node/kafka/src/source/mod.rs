@@ -5,8 +5,8 @@
 //! The user therefore needs only Read and Describe on the topics.
 //!
 //! Failures that librdkafka recovers from, such as disconnects and leader changes, appear only in
-//! [`Consumer::unreachable`]. Any other error ends the consumer, and the caller recreates it from
-//! the last durable positions.
+//! [`Consumer::unreachable`] and [`Consumer::refusal`]. Any other error ends the consumer, and the
+//! caller recreates it from the last durable positions.
 
 mod consumer;
 mod fetch_error;
@@ -14,6 +14,7 @@ mod fetched;
 mod leaders;
 mod reader;
 mod slots;
+mod watch;
 
 pub use consumer::Consumer;
 pub(crate) use fetch_error::diagnose;

@@ -8,6 +8,7 @@ mod broker_startup;
 mod copy;
 mod copy_precheck;
 mod discover;
+mod divergence;
 mod groups;
 mod late_requests;
 mod manage;

@@ -31,6 +31,9 @@ pub(super) struct CatalogMonitor<'a> {
     sending: Option<AbortOnDropHandle<()>>,
     fence: Lsn,
     last_error: Option<Fault>,
+    /// The truncations of target topics that this pipeline has passed on, and the fence of the latest.
+    truncations: BTreeMap<String, u64>,
+    truncations_fence: Lsn,
 }
 
 enum Description {
@@ -54,6 +57,8 @@ impl<'a> CatalogMonitor<'a> {
             sending: None,
             fence: Lsn::ZERO,
             last_error: None,
+            truncations: BTreeMap::new(),
+            truncations_fence: Lsn::ZERO,
         }
     }
 
@@ -84,7 +89,8 @@ impl<'a> CatalogMonitor<'a> {
         let mut is_waiting =
             view.has_observation || self.sending.as_ref().is_some_and(|it| !it.is_finished());
         if !is_waiting {
-            let observation = self.observe(sql, &view).await?;
+            let mut observation = self.observe(sql, &view).await?;
+            self.add_truncations(&mut observation, &view);
             (self.fence, is_waiting) = (observation.fence, !observation.is_empty());
             let link = self.link.clone();
             let send = async move { link.send(ReaderEvent::Observed(Box::new(observation))).await };
@@ -98,6 +104,30 @@ impl<'a> CatalogMonitor<'a> {
             );
         }
         Ok(())
+    }
+
+    /// Adds the tables of newly truncated topics. A truncation counts as reported only once its fence is
+    /// durable, so that the next pipeline repeats a warning that this one could not commit.
+    fn add_truncations(&mut self, observation: &mut Observation, view: &MergerView) {
+        let SourceMonitor { context, feedback, objects, .. } = self.monitor;
+        let log_ends = context.state.log_ends();
+        if feedback.flushed() >= self.truncations_fence {
+            log_ends.lock().mark_reported(std::mem::take(&mut self.truncations));
+        }
+        let unreported = log_ends.lock().unreported();
+        for (topic, count) in unreported {
+            if self.truncations.insert(topic.clone(), count) == Some(count) {
+                continue;
+            }
+            self.truncations_fence = observation.fence;
+            context.meter.log().notice(format!(
+                "topic {topic} has lost records: a partition's log was truncated, as after an \
+                 unclean leader election"
+            ));
+            let mut tables = objects.task_tables();
+            tables.retain(|it| it.topic == topic && view.tables.catalog.contains_key(&it.oid));
+            observation.lost_records.extend(tables.iter().map(|table| table.oid));
+        }
     }
 
     /// Shows the tables that one session has kept locked since the previous poll as waiting.

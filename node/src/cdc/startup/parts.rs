@@ -1,6 +1,7 @@
 //! Builds the pipeline components of a PostgreSQL shard from the results of its startup sequence.
 
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
@@ -28,6 +29,7 @@ use crate::cdc::snapshot::{Snapshots, TableStatus};
 use crate::cdc::state::{Neighbours, ShardContext};
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryThread;
+use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pool::Pool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
 
@@ -70,7 +72,6 @@ impl PipelineBuilder<'_> {
         let encoder = self.encoder(stream.server_version.clone())?;
 
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
-        let monitor_context = (meter, kill, ended);
         Ok(PostgresParts {
             context: context.clone(),
             decoder: self.decoder(&stream, &encoder, table_positions),
@@ -92,7 +93,7 @@ impl PipelineBuilder<'_> {
                 heartbeat_request,
                 context: context.clone(),
             },
-            target_monitor: target.monitor(&start.claim, &topics, policy(task), monitor_context)?,
+            target_monitor: self.target_monitor(&target, ended)?,
             target_monitor_guard,
             heartbeat,
             pool: pool.clone(),
@@ -109,6 +110,7 @@ impl PipelineBuilder<'_> {
                     atomic: task.atomic,
                     persisted,
                     schema_topic,
+                    topics: self.tables.topics().to_vec(),
                 }),
                 sink,
                 kill: kill.clone(),
@@ -116,6 +118,19 @@ impl PipelineBuilder<'_> {
             },
             source: stream.source,
         })
+    }
+
+    fn target_monitor(
+        &self,
+        target: &TargetSide,
+        ended: Receiver<()>,
+    ) -> Result<TargetMonitor, Fault> {
+        let ShardContext { meter, kill, state } = &self.context;
+        let claim = &self.start.claim;
+        state.log_ends().lock().watch(&claim.topics);
+        let monitor =
+            target.monitor(claim, &self.sink_topics(), policy(self.task), (meter, kill, ended))?;
+        Ok(TargetMonitor { log_ends: Some(state.log_ends()), ..monitor })
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.

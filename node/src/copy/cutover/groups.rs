@@ -11,6 +11,7 @@ use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::clients::ClientChecks;
+use crate::copy::clients::unless_refused;
 use crate::copy::groups::lookup::{Clusters, distribute, lookups_for};
 use crate::copy::groups::offsets::{CommitMode, GroupOffsets, read_all};
 use crate::copy::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
@@ -24,9 +25,20 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The offsets of each group on the source.
 pub(super) type SourceOffsets = BTreeMap<String, BTreeMap<PartitionKey, i64>>;
 
-/// Reads the offsets with which later ones are compared. The later read reports any error.
-pub(super) fn source_offsets(task: &InspectedTask) -> SourceOffsets {
-    read_all(&task.source, task.source.topics.groups(REQUEST_TIMEOUT).unwrap_or_default())
+/// Reads the offsets with which later ones are compared. A group that cannot be read gets none, so that it
+/// does not count as idle. The later read reports a permanent error.
+pub(super) fn source_offsets(task: &InspectedTask) -> Result<SourceOffsets, Fault> {
+    let started = Instant::now();
+    let names = loop {
+        match unless_refused(task.source.topics.groups(REQUEST_TIMEOUT)) {
+            Err(_) if started.elapsed() < RETRY_TIMEOUT => std::thread::sleep(RETRY_INTERVAL),
+            listed => break listed?.unwrap_or_default(),
+        }
+    };
+    let mut offsets: SourceOffsets =
+        names.iter().map(|name| (name.clone(), BTreeMap::new())).collect();
+    offsets.extend(read_all(&task.source, names));
+    Ok(offsets)
 }
 
 /// The inputs of one step.

@@ -60,6 +60,14 @@ impl Source {
         }
     }
 
+    /// Returns for how long and why brokers that respond have refused to serve a partition.
+    pub(super) fn refusal(&self) -> Option<(Duration, &Fault)> {
+        match self {
+            Self::Librdkafka(consumer) => consumer.refusal(),
+            Self::Batch { fetcher, .. } => fetcher.refusal(),
+        }
+    }
+
     pub(super) fn is_responsive(&self) -> bool {
         match self {
             Self::Librdkafka(consumer) => consumer.is_responsive(),

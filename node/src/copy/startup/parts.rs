@@ -20,7 +20,7 @@ use tidewire_shared::{ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId
 use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
-use crate::copy::clients::{Clients, ClusterClient};
+use crate::copy::clients::{Clients, ClusterClient, unless_refused};
 use crate::copy::delivery::{Checks, CopyWriter};
 use crate::copy::groups::sync::GroupSync;
 use crate::copy::map_keeper::{MapKeeper, RecentMaps};
@@ -62,6 +62,7 @@ impl PipelineBuilder<'_> {
         let kill = KillSwitch::new();
         let codecs = self.codecs().await?;
         let mut topics = self.sink_topics(&codecs);
+        let has_diverged = self.state.lock().record_truncations(&mut self.start.claim.position);
         let (maps, has_new_maps) = self.maps().await?;
         let recent = RecentMaps::new(maps.values().map(|it| it.map.clone()).collect());
         let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;
@@ -74,7 +75,6 @@ impl PipelineBuilder<'_> {
         let slots = self.slots(&topics, &maps)?;
         let source = self.open(&target.path).await?;
         let identity = self.identity();
-        let has_diverged = self.state.lock().blocks.mark_diverged(&mut self.start.claim.position);
         let mut progress =
             CopyProgress::resume(&self.start.claim, &self.layout, &self.start.params);
         if has_diverged || has_new_maps {
@@ -284,7 +284,7 @@ impl PipelineBuilder<'_> {
             });
         }
         blocking(move || {
-            let mut consumer = Consumer::open(&settings, limits)?;
+            let mut consumer = Consumer::open(&settings, limits)?.for_copying();
             if !partitions.is_empty() {
                 consumer.assign(&partitions, REQUEST_TIMEOUT)?;
             }
@@ -384,7 +384,11 @@ fn configs(
 ) -> Result<BTreeMap<String, Config>, Fault> {
     let reported =
         cluster.all_configs(&topics.iter().map(name).collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
-    Ok(reported.into_iter().filter_map(|(name, config)| Some((name, config.ok()??))).collect())
+    let mut configs = BTreeMap::new();
+    for (name, config) in reported {
+        configs.extend(unless_refused(config)?.flatten().map(|config| (name, config)));
+    }
+    Ok(configs)
 }
 
 /// Caps the batch size at one second of the task's rate limits, because the throttle cannot split a

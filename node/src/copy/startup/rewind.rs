@@ -3,16 +3,20 @@
 //! A concurrent startup is safe: the producer that is initialised last fences the other, and a
 //! newer owner is recognized by the epoch of its claim (see `tidewire_node_core::copy`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
-use tidewire_node_core::delivery::startup::{Fact, PinPolicy, PositionEntry, inherit_pins};
+use tidewire_node_core::delivery::startup::{
+    Fact, PinPolicy, PositionEntry, TopicPin, inherit_pins,
+};
+use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{
-    ClusterId, CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, NodeName, Remedy,
-    RewindOffset, ShardId,
+    ClusterId, CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, NodeName, OffsetMap,
+    Remedy, RewindOffset, ShardId,
 };
 
 use super::{KafkaStartup, bounds, layout};
@@ -71,16 +75,14 @@ pub(crate) async fn rewind(
         if requested.is_empty() {
             continue;
         }
-        let moved = match rewound(&latest, epoch, &requested, (&task.topics, source.as_ref())) {
-            Ok((entry, log_lines)) => {
-                let record = target.store_rewind(entry, task.delivery, shard).await;
-                record.map(|record| {
-                    done.kept.extend(record);
-                    log_lines
-                })
-            }
-            Err(fault) => Err(fault),
-        };
+        let moved = async {
+            let (mut entry, log_lines) =
+                rewound(&latest, epoch, &requested, (&task.topics, source.as_ref()))?;
+            forget_deleted_targets(&target.settings, &latest.topics, &mut entry).await?;
+            done.kept.extend(target.store_rewind(entry, task.delivery, shard).await?);
+            Ok::<_, Fault>(log_lines)
+        }
+        .await;
         match moved {
             Ok(log_lines) => done.moved.extend(log_lines),
             Err(fault) if done.moved.is_empty() => return Err(fault),
@@ -91,6 +93,43 @@ pub(crate) async fn rewind(
         }
     }
     Ok(done)
+}
+
+/// Empties the maps of the deleted or recreated target topics whose pins a rewind has dropped. The next
+/// startup would otherwise report their records as lost.
+async fn forget_deleted_targets(
+    target: &Settings,
+    pins: &[TopicPin],
+    rewound: &mut PositionEntry<KafkaPosition>,
+) -> Result<(), Fault> {
+    let dropped: Vec<_> =
+        pins.iter().filter(|pin| !rewound.topics.contains(pin)).cloned().collect();
+    if dropped.is_empty() {
+        return Ok(());
+    }
+    let settings = target.clone();
+    let deleted = blocking(move || {
+        let topics = Topics::new(&settings)?;
+        let names: Vec<_> = dropped.iter().map(|pin| pin.name.as_str()).collect();
+        let found = topics.retry_if_stale(
+            || topics.identify(&names, REQUEST_TIMEOUT),
+            |found| found.iter().any(|(_, topic)| matches!(topic, Ok(None))),
+        )?;
+        let mut deleted = BTreeSet::new();
+        for (pin, (name, topic)) in dropped.iter().zip(found) {
+            if topic?.is_none_or(|topic| topic_ids_differ(pin.id, topic.id)) {
+                deleted.insert(name);
+            }
+        }
+        Ok(deleted)
+    })
+    .await?;
+    for topic in rewound.position.topics.values_mut() {
+        if topic.target.as_ref().is_some_and(|name| deleted.contains(name)) {
+            topic.maps.values_mut().for_each(|map| *map = OffsetMap::default());
+        }
+    }
+    Ok(())
 }
 
 impl KafkaStartup<'_> {

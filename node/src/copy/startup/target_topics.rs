@@ -11,6 +11,7 @@ use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind};
 
+use crate::copy::clients::unless_refused;
 use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// How often to poll for a newly created topic or partition.
@@ -81,9 +82,11 @@ impl TargetTopics<'_> {
             true => Vec::new(),
             false => self.target.identify(&requested, REQUEST_TIMEOUT)?,
         };
-        let others = responses.iter().filter_map(|(name, response)| {
-            Some((name.as_str(), response.as_ref().ok()?.as_ref()?.id))
-        });
+        let mut others = Vec::new();
+        for (name, response) in &responses {
+            let topic = unless_refused(response.clone())?.flatten();
+            others.extend(topic.map(|topic| (name.as_str(), topic.id)));
+        }
         self.layout.check_no_loop(own_topics.into_iter().chain(others))
     }
 

@@ -23,6 +23,8 @@ pub struct Observation {
     pub changed: BTreeMap<u32, ObservedTable>,
     /// The tables that were dropped or have left the task.
     pub gone: Vec<u32>,
+    /// The tables whose topics have lost records.
+    pub lost_records: Vec<u32>,
     /// Whether every table could be compared. A locked one cannot.
     pub is_complete: bool,
 }
@@ -31,7 +33,7 @@ impl Observation {
     /// Whether no table differs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.changed.is_empty() && self.gone.is_empty()
+        self.changed.is_empty() && self.gone.is_empty() && self.lost_records.is_empty()
     }
 }
 

@@ -74,6 +74,17 @@ impl MapRecorder {
         }
     }
 
+    /// Returns the lowest acknowledged offset that an earlier record already had. The target has then lost
+    /// that record, and the transaction must not be committed.
+    #[must_use]
+    pub fn reused_offset(&self) -> Option<i64> {
+        let known = self.acknowledged.iter().filter(|offsets| offsets.start >= 0);
+        let first_end = self.map.points.last()?.target;
+        let earlier_ends = std::iter::once(first_end).chain(known.clone().map(|it| it.end));
+        let reused = known.zip(earlier_ends).filter(|(offsets, end)| offsets.start < *end);
+        reused.map(|(offsets, _)| offsets.start).min()
+    }
+
     /// Returns the map that [`Self::seal`] will leave, unless something else has been written to the target
     /// partition since the last transaction. The position can thus be sent without waiting for the records.
     #[must_use]
@@ -97,18 +108,13 @@ impl MapRecorder {
     /// Ends a transaction whose records are all acknowledged, and whose position is `source`. Returns
     /// the points that it adds, or `None` if the map is unchanged.
     ///
-    /// If the acknowledged offsets cannot follow the map, as in a recreated target, a new map begins.
+    /// If the brokers did not report all offsets, a new map begins.
     pub fn seal(&mut self, source: i64) -> Option<Vec<MapPoint>> {
         let last = *self.map.points.last()?;
         if self.runs.is_empty() && last.source == source {
             return None;
         }
-        if let Some((run, first)) = self.runs.first().zip(self.acknowledged.front())
-            && first.start < last.target
-        {
-            self.map = open(None, run.offsets.start, first.start.max(0));
-        }
-        let end = self.acknowledged.back().map(|last| last.end.max(0));
+        let end = self.acknowledged.back().map(|offsets| offsets.end.max(last.target));
         let points = self.new_points(source);
         self.acknowledged.clear();
         match &points {

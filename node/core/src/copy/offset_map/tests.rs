@@ -355,3 +355,66 @@ fn records_copied_without_a_map_translate_exactly_only_if_they_differ() {
     assert_eq!(translate((0..10).collect()), [(9, Precision::Exact), (14, Precision::Exact)]);
     assert_eq!(translate(vec![7; 10])[0], (3, Precision::Inexact));
 }
+
+fn copy_all() -> Step {
+    Step::Copy { records: usize::MAX, foreign: usize::MAX, bad: usize::MAX }
+}
+
+#[test]
+fn aborted_transactions_are_not_foreign_records_after_the_details_are_lost() {
+    for (between, records) in [(Step::Abort(1), 0), (Step::Foreign, 2)] {
+        let mut steps = vec![Step::Produce(vec![1]), copy_all()];
+        for content in [2, 3] {
+            steps.extend([between.clone(), Step::Produce(vec![content]), copy_all()]);
+        }
+        let model = Model::run(Detail::POSITION, &steps);
+        assert!(Span::all(&model.map.points).any(|span| span.copied() > 0 && span.foreign() > 0));
+        let (_, losses) = model.translator().prove(3, false).unwrap();
+        assert_eq!(losses.skipped, Count { records, is_bound: false });
+    }
+}
+
+#[test]
+fn acknowledgement_of_a_used_offset_reveals_a_truncation() {
+    let reused = |starts: &[i64]| {
+        let mut recorder = MapRecorder::new(open(None, 0, 100), true);
+        starts.iter().for_each(|start| recorder.acknowledge(*start..start + 10));
+        recorder.reused_offset()
+    };
+    assert_eq!(reused(&[100, 120]), None);
+    assert_eq!(reused(&[50]), Some(50));
+    assert_eq!(reused(&[100, 105]), Some(105));
+    assert_eq!(reused(&[100, -1_001]), None, "librdkafka's value for an unknown offset");
+}
+
+proptest! {
+    #[test]
+    fn copy_that_continues_a_truncated_map_is_faithful(
+        steps in prop::collection::vec(faithful_step(), 0..30),
+        wanted in 2..12_usize,
+        (lost, aborted) in (1..20_i64, 0..4_i64),
+    ) {
+        let mut model = Model::run(Detail { wanted, limit: wanted + 2 }, &steps);
+        let before = model.map.clone();
+        let cut = (model.translator().last().target - lost).max(0);
+        model.target.entries.retain(|it| it.offset < cut - aborted);
+        model.target.offsets.end = cut;
+        model.map = model.translator().truncate(cut).unwrap();
+        model.position = model.translator().last().source;
+        model.recorder = MapRecorder::new(model.map.clone(), true);
+        model.target.offsets.end += 1;
+        model.step(&copy_all());
+        add_details(&mut model.map, &before);
+
+        let origins = model.target.entries.iter().filter_map(|it| it.origin);
+        prop_assert!(origins.eq(model.source.entries.iter().map(|it| it.offset)));
+        for offset in 0..=model.source.offsets.end {
+            let (translation, losses) = model.translator().prove(offset, false).unwrap();
+            prop_assert!(losses.is_empty(), "{losses:?}");
+            if translation.precision == Precision::Exact {
+                let unread = model.target.from(translation.offset).count();
+                prop_assert_eq!(unread, model.source.from(offset).count());
+            }
+        }
+    }
+}

@@ -54,7 +54,7 @@ impl Merger {
 
     #[cold]
     fn apply(&mut self, observation: Observation) {
-        let Observation { visibility, changed, gone, is_complete, .. } = observation;
+        let Observation { visibility, changed, gone, lost_records, is_complete, .. } = observation;
         self.observations.changed_by.retain(|_, xid| !visibility.sees(*xid));
         let money_scale = self.tables.money_scale.unwrap_or(money::C_SCALE);
         for (table, observed) in changed {
@@ -64,6 +64,10 @@ impl Merger {
                 self.edit(table, |entry| observed.update(entry));
                 drift.iter().for_each(|it| self.raise(table, it.cause, &it.message));
             }
+        }
+        for table in lost_records {
+            let message = "its topic has lost records, as after an unclean leader election";
+            self.raise(table, DriftCause::RecordsLost, message);
         }
         for table in gone {
             // A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.

@@ -1,0 +1,126 @@
+//! Notices target partitions whose logs have become shorter, for shards that keep no offset maps.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::startup::TopicPin;
+
+/// The known end offsets of a shard's target partitions.
+#[derive(Debug, Default)]
+pub struct LogEnds(BTreeMap<String, Topic>);
+
+#[derive(Debug, Default)]
+struct Topic {
+    id: (i64, i64),
+    partitions: BTreeMap<u32, End>,
+    /// The number of truncations that were noticed, and of those that have been reported.
+    truncations: u64,
+    reported: u64,
+}
+
+#[derive(Debug, Default)]
+struct End {
+    acknowledged: i64,
+    /// The highest polled end. It may include records whose acknowledgement has yet to arrive.
+    polled: i64,
+    /// The end that the previous poll fell short of.
+    missed: Option<i64>,
+}
+
+impl LogEnds {
+    /// Watches these topics from now on. A recreated topic starts without known ends.
+    pub fn watch(&mut self, pins: &[TopicPin]) {
+        let mut before = std::mem::take(&mut self.0);
+        for pin in pins {
+            let known = before.remove(&pin.name).filter(|topic| topic.id == pin.id);
+            self.0.insert(pin.name.clone(), Topic { id: pin.id, ..known.unwrap_or_default() });
+        }
+    }
+
+    /// Notes the offsets of written records. They are negative if the broker did not report them.
+    pub fn acknowledge(&mut self, topic: &str, partition: u32, offsets: Range<i64>) {
+        let Some(topic) = self.0.get_mut(topic).filter(|_| offsets.start >= 0) else { return };
+        let end = topic.partitions.entry(partition).or_default();
+        if offsets.start < end.acknowledged {
+            topic.truncations += 1;
+            *end = End::default();
+        }
+        end.acknowledged = offsets.end;
+    }
+
+    /// Notes a polled high watermark. A low one counts only if the next poll confirms it, because records
+    /// may have been written since the request.
+    pub fn observe(&mut self, topic: &str, partition: u32, polled: i64) {
+        let Some(topic) = self.0.get_mut(topic) else { return };
+        let end = topic.partitions.entry(partition).or_default();
+        let expected = end.acknowledged.max(end.polled);
+        if polled < expected && end.missed == Some(expected) {
+            topic.truncations += 1;
+            *end = End { polled, ..End::default() };
+        } else {
+            end.missed = (polled < expected).then_some(expected);
+            end.polled = end.polled.max(polled);
+        }
+    }
+
+    /// Returns the topics that have an unreported truncation, each with its total number of them.
+    #[must_use]
+    pub fn unreported(&self) -> BTreeMap<String, u64> {
+        let truncated = self.0.iter().filter(|(_, topic)| topic.truncations > topic.reported);
+        truncated.map(|(name, topic)| (name.clone(), topic.truncations)).collect()
+    }
+
+    /// Marks a result of [`Self::unreported`] as reported.
+    pub fn mark_reported(&mut self, truncations: BTreeMap<String, u64>) {
+        for (name, count) in truncations {
+            self.0.entry(name).and_modify(|topic| topic.reported = count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pins(id: i64) -> [TopicPin; 1] {
+        [TopicPin { name: "orders".to_owned(), id: (0, id), partitions: 1 }]
+    }
+
+    fn written_up_to(end: i64) -> LogEnds {
+        let mut ends = LogEnds::default();
+        ends.watch(&pins(1));
+        ends.acknowledge("orders", 0, 0..end);
+        ends
+    }
+
+    #[test]
+    fn reused_offset_is_a_truncation_unless_the_topic_is_new() {
+        for (id, truncations) in [(1, 1), (2, 0)] {
+            let mut ends = written_up_to(100);
+            ends.watch(&pins(id));
+            ends.acknowledge("orders", 0, 50..200);
+            assert_eq!(ends.unreported().len(), truncations);
+        }
+    }
+
+    #[test]
+    fn polls_that_overlap_writes_are_no_truncation() {
+        let mut ends = written_up_to(100);
+        ends.observe("orders", 0, 90);
+        ends.acknowledge("orders", 0, 100..110);
+        ends.observe("orders", 0, 100);
+        ends.observe("orders", 0, 120);
+        ends.acknowledge("orders", 0, 110..120);
+        assert!(ends.unreported().is_empty());
+    }
+
+    #[test]
+    fn shorter_idle_log_is_reported_once() {
+        let mut ends = written_up_to(100);
+        for truncations in [0, 1, 0, 0] {
+            ends.observe("orders", 0, 50);
+            assert_eq!(ends.unreported().len(), truncations);
+            ends.mark_reported(ends.unreported());
+        }
+    }
+}

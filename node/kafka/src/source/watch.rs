@@ -1,0 +1,54 @@
+//! What a long-running consumer remembers about each partition: the leader epoch of its last record, and
+//! the fetches that its leader has refused.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::Unreachable;
+use crate::fault::source_kind_of;
+
+/// librdkafka reports no successful fetch of an idle partition, so a refusal also ends if it does not recur.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct PartitionWatch {
+    /// Indexed by slot.
+    epochs: Vec<Option<i32>>,
+    /// By slot, each with the time of its latest occurrence.
+    refusals: BTreeMap<usize, (Unreachable, Instant)>,
+}
+
+impl PartitionWatch {
+    /// Whether an error is a broker's transient answer, after which librdkafka fetches the same offset again.
+    /// Lower codes are librdkafka's own.
+    pub(super) fn is_refusal(code: Code) -> bool {
+        code as i32 >= Code::Unknown as i32 && source_kind_of(code) == FaultKind::SourceBusy
+    }
+
+    /// Notes a record or a start position. Returns `false` if its epoch is below the previous one. Epochs
+    /// never fall within a log, so the previous record came from a log that has been replaced.
+    pub(super) fn advance(&mut self, slot: usize, epoch: Option<i32>) -> bool {
+        self.refusals.remove(&slot);
+        if self.epochs.len() <= slot {
+            self.epochs.resize(slot + 1, None);
+        }
+        epoch.is_none() || std::mem::replace(&mut self.epochs[slot], epoch) <= epoch
+    }
+
+    pub(super) fn refuse(&mut self, slot: usize, fault: Fault) {
+        let now = Instant::now();
+        let earlier = self.refusals.get(&slot).filter(|(_, last)| now - *last < REFUSAL_LIFETIME);
+        let since = earlier.map_or(now, |(refusal, _)| refusal.since);
+        self.refusals.insert(slot, (Unreachable { since, fault }, now));
+    }
+
+    /// Returns for how long the oldest refusal has recurred, and its error.
+    pub(super) fn oldest_refusal(&self) -> Option<(Duration, &Fault)> {
+        let current = self.refusals.values().filter(|(_, last)| last.elapsed() < REFUSAL_LIFETIME);
+        let (refusal, last) = current.min_by_key(|(refusal, _)| refusal.since)?;
+        Some((*last - refusal.since, &refusal.fault))
+    }
+}

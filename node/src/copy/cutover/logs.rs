@@ -1,0 +1,54 @@
+//! Finds the partitions in which a log has lost copied records. A paused task reports no blocks, and a
+//! running one may not have noticed the loss yet.
+
+use std::collections::BTreeSet;
+
+use tidewire_node_core::copy::cutover::Finding;
+use tidewire_node_core::copy::{lost_copies, recorded_divergence};
+use tidewire_shared::Fault;
+
+use crate::copy::groups::lookup::Clusters;
+use crate::copy::inspection::{TopicPositions, copied_offset};
+use crate::copy::maps::Maps;
+use crate::copy::truncation::{remaining_maps, target_ends};
+
+/// Returns a finding for each such partition of the topics that are not `cut_over` yet.
+pub(super) fn findings(
+    clusters: Clusters<'_>,
+    copied: &TopicPositions,
+    maps: &Maps,
+    cut_over: &BTreeSet<String>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut unmarked = Maps::new();
+    for (at, partition) in maps.iter().filter(|(at, _)| !cut_over.contains(&at.0)) {
+        match recorded_divergence(&at.0, at.1, &partition.target_topic, &copied[&at.0]) {
+            Some(fault) => findings.push(Finding::truncated(&at.0, at.1, fault)),
+            None => drop(unmarked.insert(at.clone(), partition.clone())),
+        }
+    }
+    match new_losses(clusters, copied, &unmarked) {
+        Ok(losses) => findings.extend(losses),
+        Err(fault) => findings.push(Finding::unchecked_target(&fault)),
+    }
+    findings
+}
+
+fn new_losses(
+    clusters: Clusters<'_>,
+    copied: &TopicPositions,
+    maps: &Maps,
+) -> Result<Vec<Finding>, Fault> {
+    let mut cuts = target_ends(&clusters.to.topics, maps)?;
+    // Without its commit marker, the last transaction is invisible to consumers.
+    cuts.retain(|at, end| {
+        *end < maps[at].target_end() + i64::from(maps[at].map.has_pending_marker)
+    });
+    let remaining = remaining_maps(clusters, maps, &cuts)?;
+    let findings = remaining.iter().filter_map(|((topic, number), partition)| {
+        let next = copied_offset(copied, topic, *number)?;
+        let fault = lost_copies(topic, *number, &partition.target_topic, &partition.map, next)?;
+        Some(Finding::truncated(topic, *number, fault))
+    });
+    Ok(findings.collect())
+}

@@ -1,0 +1,97 @@
+//! Verifies that the target partitions still have the records that a shard's position covers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::copy::offset_map::{Detail, append, is_current};
+use tidewire_node_core::copy::{Layout, lost_copies};
+use tidewire_shared::{Fault, KafkaPosition};
+
+use super::KafkaStartup;
+use crate::copy::clients::ClusterClient;
+use crate::copy::groups::lookup::Clusters;
+use crate::copy::maps::{MapStore, MappedPartition, Maps};
+use crate::copy::truncation::{TargetOffsets, remaining_maps, target_ends};
+use crate::runtime::target::blocking;
+
+/// Before Kafka 2.2, a new leader reports an earlier high watermark until its followers have fetched.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
+
+impl KafkaStartup<'_> {
+    /// Shortens the maps of truncated target partitions, and blocks those that have lost copies. A
+    /// partition that was already rewound far enough continues.
+    pub(super) async fn verify_target_logs(
+        &mut self,
+        position: &KafkaPosition,
+    ) -> Result<(), Fault> {
+        let remaining = self.truncated_maps(position).await?;
+        let state = &mut *self.state.lock();
+        state.truncated_maps.retain(|at, _| !self.layout.copies(&at.0, at.1));
+        let mut losses = Vec::new();
+        for (at, MappedPartition { target_topic, mut map }) in remaining {
+            let Some(recorded) = position.of(&at.0, at.1) else { continue };
+            if let Some(fault) = lost_copies(&at.0, at.1, &target_topic, &map, recorded.next) {
+                state.blocks.add(&fault, &self.layout);
+                losses.push((at.clone(), fault));
+            }
+            append(&mut map, &[], Detail::POSITION);
+            state.truncated_maps.insert(at, map);
+        }
+        state.reused_offsets.retain(|at, _| !self.layout.copies(&at.0, at.1));
+        self.layout = state.blocks.apply(std::mem::take(&mut self.layout));
+        // The number of blocks is limited.
+        let unblocked = losses.into_iter().find(|(at, _)| self.layout.copies(&at.0, at.1));
+        unblocked.map_or(Ok(()), |(_, fault)| Err(fault))
+    }
+
+    /// Returns the maps of what remains in the truncated partitions, and saves their details.
+    async fn truncated_maps(&mut self, position: &KafkaPosition) -> Result<Maps, Fault> {
+        let clients = self.clients().await?;
+        let source =
+            ClusterClient { settings: self.source.clone(), topics: Arc::clone(&clients.source) };
+        let target =
+            ClusterClient { settings: self.target.settings.clone(), topics: clients.target };
+        let mut maps = recorded_maps(&self.layout, position);
+        let reused = self.state.lock().reused_offsets.clone();
+        let (task, cluster, id) = (self.task.clone(), self.cluster.clone(), self.task_id.clone());
+        blocking(move || {
+            if cuts(&target.topics, &maps, &reused)?.is_empty() {
+                return Ok(Maps::new());
+            }
+            std::thread::sleep(CONFIRMATION_DELAY);
+            let cuts = cuts(&target.topics, &maps, &reused)?;
+            let store = MapStore::open(&task, &cluster, &id)?;
+            store.load(&mut maps)?;
+            let clusters = Clusters { from: Some(&source), to: &target };
+            let remaining = remaining_maps(clusters, &maps, &cuts)?;
+            store.save(remaining.iter().map(|(at, partition)| (at, &partition.map)))?;
+            Ok(remaining)
+        })
+        .await
+    }
+}
+
+/// Returns the maps that the shard is about to continue.
+fn recorded_maps(layout: &Layout, position: &KafkaPosition) -> Maps {
+    let maps = layout.partitions().filter_map(|at| {
+        let topic = &at.copied.source.name;
+        let recorded = position.topics.get(topic)?;
+        let map = recorded.maps.get(&at.partition)?.clone();
+        let continues = is_current(Some(&map), recorded.partitions.get(&at.partition)?.next)
+            && !recorded.diverged.contains(&at.partition);
+        let partition = MappedPartition { target_topic: at.copied.target.clone(), map };
+        continues.then(|| ((topic.clone(), at.partition), partition))
+    });
+    maps.collect()
+}
+
+/// Returns the offsets at which logs were cut. A log may have grown again from a `reused` offset.
+fn cuts(target: &Topics, maps: &Maps, reused: &TargetOffsets) -> Result<TargetOffsets, Fault> {
+    let mut cuts = target_ends(target, maps)?;
+    for (at, offset) in reused {
+        cuts.entry(at.clone()).and_modify(|end| *end = (*end).min(*offset));
+    }
+    cuts.retain(|at, cut| *cut < maps[at].target_end());
+    Ok(cuts)
+}

@@ -1,0 +1,50 @@
+//! Finds out which copies remain in target partitions that have lost the end of their logs.
+
+use std::collections::BTreeMap;
+
+use tidewire_kafka::Isolation;
+use tidewire_kafka::topics::{OffsetSpec, Topics};
+use tidewire_node_core::copy::PartitionKey;
+use tidewire_shared::Fault;
+
+use super::groups::lookup::{Clusters, Lookup};
+use super::maps::{MappedPartition, Maps};
+
+/// A target offset for each source partition.
+pub(super) type TargetOffsets = BTreeMap<PartitionKey, i64>;
+
+/// Returns the high watermarks of the target partitions that should hold records.
+pub(super) fn target_ends(target: &Topics, maps: &Maps) -> Result<TargetOffsets, Fault> {
+    let written = || maps.iter().filter(|(_, partition)| partition.target_end() > 0);
+    let names: Vec<_> = written().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
+    let ends = target.all_offsets(&names, OffsetSpec::Latest(Isolation::Uncommitted))?;
+    Ok(written().map(|(at, _)| at.clone()).zip(ends).collect())
+}
+
+/// Returns the maps of the committed copies that remain in partitions whose logs were cut at `cuts`.
+pub(super) fn remaining_maps(
+    clusters: Clusters<'_>,
+    maps: &Maps,
+    cuts: &TargetOffsets,
+) -> Result<Maps, Fault> {
+    let names: Vec<_> = cuts.keys().map(|at| (maps[at].target_topic.as_str(), at.1)).collect();
+    let (stable_ends, _) = clusters.to.topics.stable_ends(&names)?;
+    let mut lookups = Vec::new();
+    for ((at, cut), stable_end) in cuts.iter().zip(stable_ends) {
+        let partition = &maps[at];
+        let cut = stable_end.min(*cut);
+        if cut < partition.target_end() {
+            let lookup = Lookup::new(at.clone(), &partition.target_topic, &partition.map);
+            lookups.push(Lookup { offsets: [cut].into(), ..lookup });
+        }
+    }
+    clusters.fetch_bounds(&mut lookups)?;
+    clusters.run(&mut lookups, &|| false, |translator, _, cut| translator.truncate(cut));
+    let mut remaining = Maps::new();
+    for Lookup { from, to_topic, results, .. } in lookups {
+        if let Some(map) = results?.into_values().next() {
+            remaining.insert(from, MappedPartition { target_topic: to_topic.to_owned(), map });
+        }
+    }
+    Ok(remaining)
+}
