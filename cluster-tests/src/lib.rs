@@ -1,4 +1,4 @@
-//! Support code for the cluster tests and the chaos rounds: servers, clusters, tasks and faults.
+//! Support code for the cluster tests, the chaos rounds and the sweep: servers, clusters, tasks and faults.
 //!
 //! Functions that chaos rounds use return errors. The others panic, which is how a test fails.
 
@@ -12,6 +12,7 @@ pub mod deployment;
 pub mod faults;
 pub mod recovery;
 pub mod servers;
+pub mod sweep;
 pub mod task;
 
 use std::env;

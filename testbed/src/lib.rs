@@ -16,6 +16,7 @@
 //! * [`oracle`]: compares committed PostgreSQL changes with the records in Kafka.
 //! * [`fault_points`]: pauses the binary at named points.
 //! * [`postgres_proxy`]: makes PostgreSQL behave like a managed service or a connection pooler.
+//! * [`request_faults`]: records and fails the requests that pass through a proxy.
 //! * [`proxy`]: injects failures between a Kafka client and its brokers.
 //! * [`delay_proxy`]: adds a round-trip time between a Kafka client and its broker.
 //!
@@ -38,6 +39,7 @@ pub mod previous_release;
 pub mod process;
 pub mod proxy;
 pub mod reader;
+pub mod request_faults;
 pub mod servers;
 pub mod shards;
 pub mod variety;

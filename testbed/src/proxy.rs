@@ -1,10 +1,11 @@
-//! A Kafka proxy that injects failures into EndTxn requests, one at a time. It can also refuse new
-//! connections and rewrite requests and responses.
+//! A Kafka proxy that fails or rewrites requests, delays EndTxn, and refuses new connections.
 //!
 //! EndTxn commits or aborts a transaction. librdkafka resends it after a timeout or a lost
 //! connection, and a delayed request could end the *next* transaction. The injected failures
 //! provoke this. The proxy never forwards a request twice.
 
+mod error_reply;
+mod request;
 mod tls;
 
 use std::collections::HashMap;
@@ -15,8 +16,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+use kafka_protocol::messages::{ApiKey, EndTxnRequest};
 
+use self::request::Header;
+use crate::request_faults::{Failure, Injector, Received};
 use crate::servers::{Kafka, KafkaOptions, free_listener};
 use crate::wait;
 
@@ -38,6 +42,12 @@ pub enum Ending {
     Commit,
     /// The request aborts.
     Abort,
+}
+
+impl Ending {
+    fn of(request: &EndTxnRequest) -> Self {
+        if request.committed { Self::Commit } else { Self::Abort }
+    }
 }
 
 /// An injected failure. Times are in microseconds since the Unix epoch.
@@ -62,9 +72,14 @@ pub struct FaultEvent {
 }
 
 impl FaultEvent {
-    fn matches(&self, end: &EndTxn) -> bool {
+    fn matches(&self, end: &EndTxnRequest) -> bool {
         (&*self.transactional_id, self.producer_id, self.producer_epoch, self.ending)
-            == (&*end.transactional_id, end.producer_id, end.producer_epoch, end.ending)
+            == (
+                end.transactional_id.as_str(),
+                *end.producer_id,
+                end.producer_epoch,
+                Ending::of(end),
+            )
     }
 }
 
@@ -101,6 +116,7 @@ impl Rewrite {
 #[derive(Debug, Default)]
 struct Shared {
     plan: Mutex<Plan>,
+    injector: Injector,
     tls: OnceLock<Arc<rustls::ServerConfig>>,
     refuses: AtomicBool,
     closed: AtomicBool,
@@ -131,6 +147,32 @@ impl KafkaProxy {
         let kafka = Kafka::start(KafkaOptions { advertised: Some(proxy.ports()?), ..options })?;
         proxy.serve(&kafka.broker_ports())?;
         Ok((proxy, kafka))
+    }
+
+    /// Starts a proxy for a running cluster that has none. Clients that use [`Self::bootstrap`] stay
+    /// on the proxy, because it replaces the advertised addresses. Other clients are not affected.
+    pub fn in_front_of(kafka: &Kafka) -> Result<Self> {
+        let brokers = kafka.broker_ports();
+        let proxy = Self::reserve(brokers.len())?;
+        let address = |port: u16| [&b"127.0.0.1"[..], &u32::from(port).to_be_bytes()].concat();
+        for (broker, own) in brokers.iter().zip(proxy.ports()?) {
+            for api in [ApiKey::Metadata, ApiKey::FindCoordinator] {
+                proxy.rewrite_responses(api as i16, &address(*broker), &address(own));
+            }
+        }
+        proxy.serve(&brokers)?;
+        Ok(proxy)
+    }
+
+    /// Returns the proxy's comma-separated addresses.
+    pub fn bootstrap(&self) -> Result<String> {
+        Ok(Vec::from_iter(self.ports()?.iter().map(|port| format!("127.0.0.1:{port}"))).join(","))
+    }
+
+    /// Returns the handle that records and fails requests.
+    #[must_use]
+    pub fn injector(&self) -> &Injector {
+        &self.shared.injector
     }
 
     /// Reserves a port for each broker.
@@ -254,14 +296,38 @@ fn accept(listener: &TcpListener, broker: SocketAddr, shared: &Arc<Shared>) {
     }
 }
 
+/// A request whose response is outstanding.
+#[derive(Debug)]
+struct Pending {
+    header: Header,
+    received: Received,
+    rewrites: Vec<Rewrite>,
+    drops_response: bool,
+}
+
+impl Pending {
+    /// Changes the response as planned. Returns whether the client gets it.
+    fn apply(&self, response: &mut Vec<u8>, injector: &Injector) -> bool {
+        self.rewrites.iter().for_each(|rewrite| rewrite.apply(response));
+        let error = injector.inject(&self.received, Failure::Error, || {
+            let convert = error_reply::for_api(self.header.api()?)?;
+            convert(response, self.header.version)
+                .inspect_err(|error| eprintln!("no error reply for {:?}: {error}", self.header))
+                .ok()?
+        });
+        if let Some(error) = error {
+            *response = error;
+        }
+        !self.drops_response && !injector.injects(&self.received, Failure::LostReply)
+    }
+}
+
 /// State shared by both directions of a connection.
 #[derive(Debug, Default)]
 struct Link {
-    /// Correlation ID of the request whose response is to be dropped.
-    response_to_drop: Mutex<Option<i32>>,
     responses: AtomicU64,
-    /// Rewrites for outstanding requests, by correlation ID.
-    rewrites: Mutex<HashMap<[u8; 4], Vec<Rewrite>>>,
+    /// By correlation ID.
+    pending: Mutex<HashMap<[u8; 4], Pending>>,
 }
 
 impl Link {
@@ -271,7 +337,8 @@ impl Link {
         let link = Arc::new(Self::default());
         let (from, to) = (broker.try_clone()?, client.try_clone()?);
         let back = Arc::clone(&link);
-        thread::spawn(move || back.forward_responses(from, &to));
+        let injector = shared.injector.clone();
+        thread::spawn(move || back.forward_responses(from, &to, &injector));
         link.forward_requests(client, broker, shared)
     }
 
@@ -284,22 +351,29 @@ impl Link {
         let mut frame = Vec::new();
         loop {
             read_frame(&mut client, &mut frame)?;
-            self.plan_rewrites(&frame, shared)?;
+            let header = Header::of(&frame)?;
+            *shared.plan().requests.entry(header.api_key).or_default() += 1;
+            let received = shared.injector.receive(header.describe(&frame));
+            if shared.injector.injects(&received, Failure::LostRequest) {
+                return Ok(());
+            }
+            let mut rewrites = shared.plan().rewrites.clone();
+            rewrites.retain(|rewrite| rewrite.api_key == header.api_key);
             rewrite_request(&mut frame, shared);
-            let Some(end) = EndTxn::parse(&frame)? else {
-                broker.write_all(&frame)?;
-                continue;
+            let due = match header.api_key {
+                END_TXN => take_fault(shared, &header.body(&frame)?),
+                _ => None,
             };
-            let Some((fault, event)) = take_fault(shared, &end) else {
+            let drops_response = matches!(due, Some((EndTxnFault::DropResponse, _)));
+            let pending = Pending { header, received, rewrites, drops_response };
+            self.pending().insert(header.correlation_id, pending);
+            let Some((fault, event)) = due else {
                 broker.write_all(&frame)?;
                 continue;
             };
             match fault {
                 EndTxnFault::Hold(time) => thread::sleep(time),
-                EndTxnFault::DropResponse => {
-                    *self.response_to_drop.lock().unwrap_or_else(PoisonError::into_inner) =
-                        Some(end.correlation_id);
-                }
+                EndTxnFault::DropResponse => {}
                 EndTxnFault::CutAndForwardLate(time) => {
                     client.shutdown(Shutdown::Both)?;
                     thread::sleep(time);
@@ -322,39 +396,26 @@ impl Link {
         }
     }
 
-    fn plan_rewrites(&self, request: &[u8], shared: &Shared) -> Result<()> {
-        let mut header = request.get(4..).unwrap_or_default();
-        let api_key = i16::from_be_bytes(take(&mut header)?);
-        *shared.plan().requests.entry(api_key).or_default() += 1;
-        let _version: [u8; 2] = take(&mut header)?;
-        let mut pending = self.rewrites.lock().unwrap_or_else(PoisonError::into_inner);
-        let correlation_id = take(&mut header)?;
-        for rewrite in shared.plan().rewrites.iter().filter(|rewrite| rewrite.api_key == api_key) {
-            pending.entry(correlation_id).or_default().push(rewrite.clone());
-        }
-        Ok(())
-    }
-
-    fn rewrite(&self, response: &mut [u8]) {
-        let mut pending = self.rewrites.lock().unwrap_or_else(PoisonError::into_inner);
-        let rewrites = response.get(4..8).and_then(|correlation_id| pending.remove(correlation_id));
-        rewrites.iter().flatten().for_each(|rewrite| rewrite.apply(response));
+    fn pending(&self) -> MutexGuard<'_, HashMap<[u8; 4], Pending>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forwards responses until the broker disconnects. Keeps reading after the client has gone, so
     /// that the broker still processes a delayed request.
-    fn forward_responses(&self, mut broker: TcpStream, mut client: &TcpStream) {
+    fn forward_responses(
+        &self,
+        mut broker: TcpStream,
+        mut client: &TcpStream,
+        injector: &Injector,
+    ) {
         let mut frame = Vec::new();
         while read_frame(&mut broker, &mut frame).is_ok() {
-            self.rewrite(&mut frame);
             self.responses.fetch_add(1, Ordering::Release);
-            let mut response_to_drop =
-                self.response_to_drop.lock().unwrap_or_else(PoisonError::into_inner);
-            if response_to_drop.is_some_and(|id| frame.get(4..8) == Some(&id.to_be_bytes())) {
-                *response_to_drop = None;
-                drop(client.shutdown(Shutdown::Both));
-            } else {
+            let pending = frame.get(4..8).and_then(|id| self.pending().remove(id));
+            if pending.is_none_or(|pending| pending.apply(&mut frame, injector)) {
                 drop(client.write_all(&frame));
+            } else {
+                drop(client.shutdown(Shutdown::Both));
             }
         }
         drop(client.shutdown(Shutdown::Both));
@@ -370,22 +431,22 @@ fn rewrite_request(request: &mut [u8], shared: &Shared) {
     }
 }
 
-fn take_fault(shared: &Shared, end: &EndTxn) -> Option<(EndTxnFault, usize)> {
+fn take_fault(shared: &Shared, end: &EndTxnRequest) -> Option<(EndTxnFault, usize)> {
     let mut plan = shared.plan();
     // The producer must not reuse its epoch after such a failure, so a matching request is a retry.
     for event in plan.events.iter_mut().filter(|event| event.matches(end)) {
         event.repeated += 1;
     }
     let (fault, ending) = plan.armed?;
-    if ending != end.ending {
+    if ending != Ending::of(end) {
         return None;
     }
     plan.armed = None;
     plan.events.push(FaultEvent {
         fault,
         ending,
-        transactional_id: end.transactional_id.clone(),
-        producer_id: end.producer_id,
+        transactional_id: end.transactional_id.to_string(),
+        producer_id: *end.producer_id,
         producer_epoch: end.producer_epoch,
         received_at_micros: now_micros(),
         forwarded_at_micros: None,
@@ -411,100 +472,9 @@ fn read_frame(from: &mut impl std::io::Read, frame: &mut Vec<u8>) -> Result<()> 
     Ok(())
 }
 
-/// An EndTxn request. Versions 3 and later use compact strings and tagged fields. See Kafka's
-/// `EndTxnRequest.json` and `RequestHeader.json`.
-#[derive(Debug, PartialEq, Eq)]
-struct EndTxn {
-    correlation_id: i32,
-    transactional_id: String,
-    producer_id: i64,
-    producer_epoch: i16,
-    ending: Ending,
-}
-
-impl EndTxn {
-    /// Parses a frame. Returns `None` if it holds a different request.
-    fn parse(frame: &[u8]) -> Result<Option<Self>> {
-        let mut rest = frame.get(4..).unwrap_or_default();
-        if i16::from_be_bytes(take(&mut rest)?) != END_TXN {
-            return Ok(None);
-        }
-        let flexible = i16::from_be_bytes(take(&mut rest)?) >= 3;
-        let correlation_id = i32::from_be_bytes(take(&mut rest)?);
-        let client_id = i16::from_be_bytes(take(&mut rest)?);
-        take_slice(&mut rest, usize::try_from(client_id).unwrap_or(0))?;
-        let length = if flexible {
-            ensure!(uvarint(&mut rest)? == 0, "tagged fields in a request header");
-            uvarint(&mut rest)?.checked_sub(1).context("no transactional id")?
-        } else {
-            usize::try_from(i16::from_be_bytes(take(&mut rest)?))?
-        };
-        let transactional_id = String::from_utf8(take_slice(&mut rest, length)?.to_vec())?;
-        let producer_id = i64::from_be_bytes(take(&mut rest)?);
-        let producer_epoch = i16::from_be_bytes(take(&mut rest)?);
-        let [committed] = take(&mut rest)?;
-        let ending = if committed == 0 { Ending::Abort } else { Ending::Commit };
-        Ok(Some(Self { correlation_id, transactional_id, producer_id, producer_epoch, ending }))
-    }
-}
-
-fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N]> {
-    let (head, tail) = rest.split_first_chunk::<N>().context("truncated request")?;
-    *rest = tail;
-    Ok(*head)
-}
-
-fn take_slice<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
-    let (head, tail) = rest.split_at_checked(length).context("truncated request")?;
-    *rest = tail;
-    Ok(head)
-}
-
-fn uvarint(rest: &mut &[u8]) -> Result<usize> {
-    let mut number = 0;
-    for shift in [0, 7, 14, 21] {
-        let [byte] = take(rest)?;
-        number |= usize::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(number);
-        }
-    }
-    bail!("varint longer than four bytes")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn frame(version: i16, middle: &[u8], committed: u8) -> Vec<u8> {
-        let mut frame = vec![0, 0, 0, 0, 0, 26];
-        frame.extend_from_slice(&version.to_be_bytes());
-        frame.extend_from_slice(&[0, 0, 0, 9, 0, 2, b'r', b'd']);
-        frame.extend_from_slice(middle);
-        frame.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 5, 0, 3, committed]);
-        frame
-    }
-
-    #[test]
-    fn parses_classic_and_flexible_end_txn() {
-        let old = EndTxn::parse(&frame(1, &[0, 2, b't', b'w'], 1)).unwrap().unwrap();
-        let new = EndTxn::parse(&frame(3, &[0, 3, b't', b'w'], 1)).unwrap().unwrap();
-        assert_eq!(old, new);
-        assert_eq!(
-            (old.transactional_id.as_str(), old.producer_id, old.producer_epoch),
-            ("tw", 5, 3)
-        );
-        assert_eq!((old.correlation_id, old.ending), (9, Ending::Commit));
-        let abort = EndTxn::parse(&frame(1, &[0, 2, b't', b'w'], 0)).unwrap().unwrap();
-        assert_eq!(abort.ending, Ending::Abort);
-    }
-
-    #[test]
-    fn other_requests_pass_and_broken_ones_are_refused() {
-        assert_eq!(EndTxn::parse(&[0, 0, 0, 2, 0, 3]).unwrap(), None);
-        assert!(EndTxn::parse(&[0, 0, 0, 2, 0, 26, 0, 1]).is_err());
-        assert!(EndTxn::parse(&frame(1, &[0, 200, b't'], 1)).is_err());
-    }
 
     /// Starts a fake broker that responds to each request with its correlation ID.
     fn broker() -> (u16, std::sync::mpsc::Receiver<Vec<u8>>) {
@@ -528,7 +498,8 @@ mod tests {
     }
 
     fn request(ending: u8) -> Vec<u8> {
-        let mut request = frame(1, &[0, 2, b't', b'w'], ending);
+        let mut request = vec![0, 0, 0, 0, 0, 26, 0, 1, 0, 0, 0, 9, 0, 2, b'r', b'd'];
+        request.extend([0, 2, b't', b'w', 0, 0, 0, 0, 0, 0, 0, 5, 0, 3, ending]);
         let length = u32::try_from(request.len() - 4).unwrap();
         request[..4].copy_from_slice(&length.to_be_bytes());
         request
@@ -558,6 +529,8 @@ mod tests {
             let events = proxy.wait_events(round + 1, Duration::from_secs(5)).unwrap();
             let event = &events[round];
             assert_eq!((event.fault, event.ending), (fault, Ending::Abort));
+            let producer = (&*event.transactional_id, event.producer_id, event.producer_epoch);
+            assert_eq!(producer, ("tw", 5, 3));
             let held = event.forwarded_at_micros.unwrap() - event.received_at_micros;
             assert_eq!(held >= delay.as_micros(), fault != EndTxnFault::DropResponse);
             for ending in [1, 0] {

@@ -14,6 +14,7 @@ mod dist;
 mod parity;
 mod screen;
 mod servers;
+mod sweep;
 mod test_map;
 mod test_run;
 mod tidy;
@@ -42,6 +43,8 @@ enum Command {
     Parity(parity::ParityArguments),
     /// Run rounds of randomized fault injection
     Chaos(chaos::ChaosArguments),
+    /// Fail each Kafka request and SQL statement of common operations in turn
+    Sweep(sweep::SweepArguments),
     /// Build a tarball and a Debian package
     Dist(dist::DistArguments),
     /// Run all static checks without modifying files
@@ -84,6 +87,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Bench { options } => bench(&options)?,
         Command::Parity(arguments) => parity::run(&arguments)?,
         Command::Chaos(arguments) => return chaos::run(&arguments),
+        Command::Sweep(arguments) => return sweep::run(&arguments),
         Command::Dist(arguments) => dist::run(arguments)?,
         Command::Verify => checks::verify()?,
         Command::Tidy => checks::check_tidy()?,

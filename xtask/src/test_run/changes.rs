@@ -28,8 +28,9 @@ const RECORDS: &[&str] = &[
     "migration::debezium",
     "migration::jdbc_sink",
 ];
-const CDC: &[&str] = &["cdc", "console", "control", "deployment", "migration", "security"];
-const COPY: &[&str] = &["copy", "console", "control", "deployment", "migration", "security"];
+const CDC: &[&str] = &["cdc", "console", "control", "deployment", "migration", "security", "sweep"];
+const COPY: &[&str] =
+    &["copy", "console", "control", "deployment", "migration", "security", "sweep"];
 const IMPORT: &[&str] = &["console::import", "migration"];
 /// The tests that run the commands of a page, or read a deployment file.
 const FILES: &[&str] = &[

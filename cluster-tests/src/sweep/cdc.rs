@@ -1,0 +1,305 @@
+//! The scenarios of PostgreSQL to Kafka.
+
+use std::fs;
+
+use anyhow::Result;
+use postgres::Client;
+use serde_json::{Value, json};
+use tidewire_testbed::document::Document;
+use tidewire_testbed::reader::Reader;
+use tidewire_testbed::writer::ProducerRecord;
+
+use super::Scenario;
+use super::copy::wait_for_markers;
+use super::run::{Run, StepKind, expect};
+use crate::cdc::TABLE;
+use crate::servers::Broker;
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario::new("cdc-start-now", start_now),
+    Scenario::new("cdc-start-lsn", start_at_lsn),
+    Scenario::new("cdc-resume", resume),
+    Scenario::new("cdc-wait", wait_until_caught_up),
+    Scenario::new("cdc-rewind", rewind),
+    Scenario::new("cdc-snapshot", snapshot),
+    Scenario::new("cdc-verify", verify).on_own_cluster(),
+    Scenario::new("cdc-repair", repair).on_own_cluster(),
+    Scenario::new("cdc-takeover", takeover),
+];
+
+/// A table, and the changes that its topic must have.
+struct Fixture<'a> {
+    run: &'a Run<'a>,
+    client: Client,
+    target: &'a Broker,
+    topic: String,
+    last_id: i32,
+    /// Debezium's `op` and the row's ID, such as `c1`.
+    expected: Vec<String>,
+}
+
+impl<'a> Fixture<'a> {
+    /// Removes what the lane's previous run left, and creates an empty table.
+    fn new(run: &'a Run<'a>) -> Result<Self> {
+        let mut client = run.lane.database.connect()?;
+        client.batch_execute(&format!(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+             WHERE database = current_database() AND NOT active;
+             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t; {TABLE}"
+        ))?;
+        let topic = format!("{}.public.t", run.name);
+        let target = &run.lane.servers.target;
+        Ok(Self { run, client, target, topic, last_id: 0, expected: Vec::new() })
+    }
+
+    /// Returns a task that has delivered the rows 1 and 2.
+    fn running(run: &'a Run<'a>) -> Result<Self> {
+        let mut fixture = Self::new(run)?;
+        run.repeat(|| run.start(fixture.document("")?))?;
+        fixture.insert(Some('c'))?;
+        run.repeat(|| run.catch_up())?;
+        Ok(fixture)
+    }
+
+    fn document(&self, lines: &str) -> Result<Document> {
+        let Run { lane, name, .. } = self.run;
+        let document = Document::cdc(name, &lane.database_proxy, &lane.target_proxy.bootstrap()?);
+        let document = document.tables(&["t"], &self.topic).format("debezium_json");
+        Ok(document.with("target.createTopics: {enabled: true, partitions: 1}").with(lines))
+    }
+
+    /// Inserts two rows in two transactions. They must arrive with this `op`, or not at all.
+    fn insert(&mut self, op: Option<char>) -> Result<()> {
+        for _ in 0..2 {
+            self.last_id += 1;
+            self.client.execute("INSERT INTO t VALUES ($1)", &[&self.last_id])?;
+            self.expected.extend(op.map(|op| format!("{op}{}", self.last_id)));
+        }
+        Ok(())
+    }
+
+    fn wal_end(&mut self) -> Result<String> {
+        Ok(self.client.query_one("SELECT pg_current_wal_lsn()::text", &[])?.get(0))
+    }
+
+    /// Creates a slot with the task's name, and the publication `theirs`.
+    fn create_slot(&mut self) -> Result<()> {
+        self.client.batch_execute("CREATE PUBLICATION theirs FOR TABLE t")?;
+        let create = "SELECT pg_create_logical_replication_slot($1, 'pgoutput')";
+        self.client.execute(create, &[&self.run.name])?;
+        Ok(())
+    }
+
+    /// Makes the topic lack two new rows, and the deletion of the row before them.
+    fn skip_changes(&mut self) -> Result<()> {
+        self.run.task("pause --wait")?;
+        self.insert(None)?;
+        self.client.execute("DELETE FROM t WHERE id = $1", &[&(self.last_id - 2)])?;
+        self.run.repeat(|| self.run.task("rewind --yes --to now"))?;
+        self.run.repeat(|| self.run.task("resume --wait"))
+    }
+
+    fn changes(&self) -> Result<Vec<String>> {
+        wait_for_markers(self.target, &self.topic)?;
+        let records = Reader::all(self.target, &[&self.topic])?;
+        let change = |event: Value| {
+            let row = if event["op"] == "d" { "before" } else { "after" };
+            format!("{}{}", event["op"].as_str().unwrap_or("?"), event[row]["id"])
+        };
+        Ok(records.iter().filter(|it| it.value.is_some()).map(|it| change(it.json())).collect())
+    }
+
+    fn check(&self) -> Result<()> {
+        expect("the topic", &self.changes()?, &self.expected)
+    }
+
+    /// Checks that the task still delivers, and has no lasting problem.
+    fn finish(&mut self) -> Result<()> {
+        self.insert(Some('c'))?;
+        self.run.repeat(|| self.run.catch_up())?;
+        self.check()?;
+        self.run.wait_healthy()
+    }
+}
+
+fn start_now(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.insert(Some('r'))?;
+    run.step_of(StepKind::CdcStart, || run.start(fixture.document("snapshot.mode: initial")?))?;
+    run.repeat(|| run.catch_up())?;
+    fixture.finish()
+}
+
+fn start_at_lsn(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.create_slot()?;
+    fixture.insert(None)?;
+    let lines = format!(
+        "source.slot: {{mode: existing, name: {}}}
+         source.publication: {{mode: existing, name: theirs}}
+         start.lsn: {}",
+        run.name,
+        fixture.wal_end()?
+    );
+    fixture.insert(Some('c'))?;
+    run.step_of(StepKind::CdcStart, || run.start(fixture.document(&lines)?))?;
+    fixture.finish()
+}
+
+fn resume(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.task("pause --wait")?;
+        fixture.insert(Some('c'))?;
+        run.step(|| run.task("resume --wait"))?;
+        fixture.finish()
+    })
+}
+
+fn wait_until_caught_up(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.step(|| {
+            fixture.insert(Some('c'))?;
+            run.catch_up()?;
+            fixture.check()
+        })?;
+        fixture.finish()
+    })
+}
+
+fn rewind(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.task("pause --wait")?;
+        fixture.insert(None)?;
+        let lsn = fixture.wal_end()?;
+        fixture.insert(Some('c'))?;
+        run.step(|| run.task(&format!("rewind --yes --to {lsn}")))?;
+        run.repeat(|| run.task("resume --wait"))?;
+        fixture.finish()
+    })
+}
+
+fn snapshot(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        fixture.expected.extend((1..=fixture.last_id).map(|id| format!("r{id}")));
+        let mut is_requested = false;
+        run.step(|| {
+            if !is_requested {
+                run.task("snapshot")?;
+                is_requested = true;
+            }
+            run.catch_up()?;
+            fixture.check()
+        })?;
+        fixture.finish()
+    })
+}
+
+fn verify(run: &Run<'_>) -> Result<()> {
+    Fixture::running(run)?.skip_changes()?;
+    run.rounds(|| {
+        run.step(|| {
+            let tables = run.verify("", "tables")?;
+            let found = tables.iter().map(|it| json!([it["result"], it["missing"], it["extra"]]));
+            let expected = json!([["differs", 2, 1]]);
+            expect("the verdict", &json!(Vec::from_iter(found)).to_string(), &expected.to_string())
+        })
+    })
+}
+
+fn repair(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        fixture.skip_changes()?;
+        let repairs = ['d', 'r', 'r'].iter().zip(fixture.last_id - 2..);
+        fixture.expected.extend(repairs.map(|(op, id)| format!("{op}{id}")));
+        fixture.expected.sort();
+        run.step(|| {
+            run.task("verify --repair --yes")?;
+            // A repair writes its rows in any order.
+            let mut changes = fixture.changes()?;
+            changes.sort();
+            expect("the topic", &changes, &fixture.expected)
+        })?;
+        fixture.expected = fixture.changes()?;
+        fixture.finish()
+    })
+}
+
+fn takeover(run: &Run<'_>) -> Result<()> {
+    let Run { lane, name, .. } = run;
+    let mut fixture = Fixture::new(run)?;
+    fixture.create_slot()?;
+    fixture.insert(Some('c'))?;
+    let offsets = format!("{name}-offsets");
+    deliver_as_debezium(&mut fixture, &offsets)?;
+    fixture.insert(Some('c'))?;
+    let database = &lane.database_proxy;
+    let connector = json!({"name": name, "config": {
+        "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+        "database.hostname": database.host,
+        "database.port": database.port.to_string(),
+        "database.dbname": database.database,
+        "database.user": database.user,
+        "database.password": database.password,
+        "plugin.name": "pgoutput",
+        "slot.name": name,
+        "publication.name": "theirs",
+        "topic.prefix": name,
+        "table.include.list": "public.t",
+    }});
+    let worker = format!(
+        "bootstrap.servers={}
+         group.id={name}
+         offset.storage.topic={offsets}
+         key.converter=org.apache.kafka.connect.json.JsonConverter
+         value.converter=org.apache.kafka.connect.json.JsonConverter
+         value.converter.schemas.enable=false",
+        lane.target_proxy.bootstrap()?
+    );
+    let directory = tempfile::tempdir()?;
+    let folder = directory.path().display();
+    fs::write(format!("{folder}/connector.json"), connector.to_string())?;
+    fs::write(format!("{folder}/worker.properties"), worker)?;
+    let document = run.import(&format!(
+        "{folder}/connector.json --worker {folder}/worker.properties --from-version 3.7.0 --store-secrets"
+    ))?;
+    run.repeat(|| run.start(&document))?;
+    fixture.finish()
+}
+
+/// Writes the records of the two inserts in the slot, but stores only the offset of the first.
+fn deliver_as_debezium(fixture: &mut Fixture<'_>, offsets: &str) -> Result<()> {
+    let name = fixture.run.name;
+    let inserts_and_commits = "SELECT (lsn - '0/0')::bigint, xid::text::bigint
+        FROM pg_logical_slot_peek_binary_changes($1, NULL, NULL, 'proto_version', '1', 'publication_names', 'theirs')
+        WHERE chr(get_byte(data, 0)) IN ('I', 'C')";
+    let messages = fixture.client.query(inserts_and_commits, &[&name])?;
+    let record = |key: Value, value: Value| ProducerRecord {
+        key: Some(key.to_string().into()),
+        ..ProducerRecord::value(value.to_string())
+    };
+    let mut events = Vec::new();
+    let mut commits = Vec::<i64>::new();
+    for (id, transaction) in (1..).zip(messages.chunks(2)) {
+        let [lsn, xid]: [i64; 2] = [0, 1].map(|column| transaction[0].get(column));
+        let sequence = json!([commits.last().map(ToString::to_string), lsn.to_string()]);
+        let source = json!({
+            "connector": "postgresql", "name": name, "txId": xid, "lsn": lsn,
+            "sequence": sequence.to_string(),
+        });
+        let row = json!({"id": id});
+        events.push(record(row.clone(), json!({"op": "c", "after": row, "source": source})));
+        commits.push(transaction[1].get(0));
+    }
+    let offset = json!({"lsn": commits[0], "lsn_commit": commits[0], "messageType": "COMMIT"});
+    let stored = vec![record(json!([name, {"server": name}]), offset)];
+    for (topic, records) in [(fixture.topic.as_str(), events), (offsets, stored)] {
+        fixture.target.create_topic(topic, 1, &[])?;
+        fixture.target.send(topic, &records);
+    }
+    Ok(())
+}
