@@ -143,7 +143,7 @@ fn create_idle_topics(kafka: &Kafka, topics: usize) -> Result<()> {
     }
     // The controller registers the topics immediately, but the broker must first create a directory
     // per partition.
-    while client.list(WAIT_TIMEOUT)?.len() < topics {
+    while client.list(WAIT_TIMEOUT)?.described().len() < topics {
         ensure!(
             began.elapsed() < WAIT_TIMEOUT,
             "timed out waiting for the broker to list the new topics"

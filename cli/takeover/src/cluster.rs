@@ -41,7 +41,7 @@ impl Cluster {
 
     /// Returns all partitions of the existing topics that `is_wanted` selects.
     pub(crate) fn logs(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Log>, Fault> {
-        let topics = self.topics.list_basic(REQUEST_TIMEOUT)?;
+        let topics = self.topics.list_basic(REQUEST_TIMEOUT)?.with_all(&is_wanted)?;
         let wanted = topics.iter().filter(|topic| is_wanted(&topic.name));
         let mut partitions: Vec<_> = wanted
             .flat_map(|it| (0..it.partitions).map(|number| (it.name.as_str(), number)))

@@ -87,7 +87,11 @@ fn check_stopped(name: &str, worker: &Worker, cluster: &Cluster) -> Result<(), F
     let Some(topic) = &worker.status_topic else {
         return Err(crate::still_running("the worker", format!("its group {group} has members")));
     };
-    let statuses = read_topic(cluster, topic)?.unwrap_or_default();
+    let statuses = read_topic(cluster, topic)?.ok_or_else(|| {
+        let message = format!("cannot be found, so it is unknown whether connector {name} runs");
+        Fault::new(FaultKind::Configuration, format!("status topic {topic}"), message)
+            .remedy("check status.storage.topic and the user's ACLs, or stop the worker")
+    })?;
     // A paused connector can be resumed by anyone, and keeps its connections.
     match statuses
         .get(format!("status-connector-{name}").as_bytes())

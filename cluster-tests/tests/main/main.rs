@@ -10,3 +10,4 @@ mod copy;
 mod deployment;
 mod migration;
 mod security;
+mod sweep;

@@ -8,11 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_shared::Fault;
+use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::spec::Compression;
+use tidewire_shared::{Fault, RetryClass};
 
 use crate::config::Settings;
+use crate::fault::metadata_not_propagated;
 use crate::ffi::{ConsumerQueue, Kind, MetadataScope, Topic, TopicMetadata, TopicOptions};
+use crate::side::Side;
 use crate::text::codecs::codec;
 use crate::topics::Topics;
 
@@ -29,16 +32,15 @@ const MAX_PARTITIONS: usize = 64;
 /// Maximum number of messages consumed per poll.
 const POLL_MESSAGES: usize = 1_000;
 
+/// The codec of each topic, or the reason why it could not be sampled.
+pub type Codecs = BTreeMap<String, Result<Compression, Fault>>;
+
 /// Returns the codec of each topic. Omits topics that have neither records nor a configured codec.
 ///
 /// # Errors
 ///
 /// `SourceUnreachable`, `SourceLogin` or `Configuration` if the cluster cannot be queried.
-pub fn codec_of(
-    settings: &Settings,
-    topics: &[&str],
-    timeout: Duration,
-) -> Result<BTreeMap<String, Compression>, Fault> {
+pub fn codec_of(settings: &Settings, topics: &[&str], timeout: Duration) -> Result<Codecs, Fault> {
     let deadline = Instant::now() + timeout;
     let mut known = configured_codecs(settings, topics, timeout)?;
     let pending: BTreeSet<&str> =
@@ -54,11 +56,11 @@ fn configured_codecs(
     settings: &Settings,
     topics: &[&str],
     timeout: Duration,
-) -> Result<BTreeMap<String, Compression>, Fault> {
+) -> Result<Codecs, Fault> {
     let responses = Topics::new(settings)?.all_configs(topics, timeout)?;
     let named = responses.into_iter().filter_map(|(name, response)| {
         let config = response.ok()??;
-        Some((name, codec(config.get("compression.type")?)?))
+        Some((name, Ok(codec(config.get("compression.type")?)?)))
     });
     Ok(named.collect())
 }
@@ -68,7 +70,7 @@ fn sample_codecs(
     settings: &Settings,
     topics: &BTreeSet<&str>,
     deadline: Instant,
-) -> Result<BTreeMap<String, Compression>, Fault> {
+) -> Result<Codecs, Fault> {
     let side = settings.side();
     let client = settings.client(Kind::Consumer, &settings.codec_reader())?;
     let mut queue = ConsumerQueue::new(&client);
@@ -88,22 +90,32 @@ fn sample_codecs(
     let mut readers: Vec<_> = topics
         .iter()
         .zip(&handles)
-        .map(|(name, handle)| TopicSampler::of(name, handle, &reported))
+        .map(|(name, handle)| TopicSampler::of(name, handle, side, &reported))
         .collect();
-    for reader in &readers {
-        for partition in &reader.pending {
-            drop(queue.start(reader.handle, *partition, OFFSET_TAIL_BASE - SAMPLE_OFFSETS));
+    for reader in &mut readers {
+        for partition in reader.pending.clone() {
+            if let Err(error) =
+                queue.start(reader.handle, partition, OFFSET_TAIL_BASE - SAMPLE_OFFSETS)
+            {
+                reader.fault = Some(error.fetch_fault(side, reader.name, partition));
+                reader.pending.remove(&partition);
+            }
         }
     }
     while readers.iter().any(|reader| !reader.pending.is_empty()) && Instant::now() < deadline {
         queue.consume(POLL_MESSAGES, Duration::from_millis(50), |message| {
-            // After an end-of-partition or error event, no record will arrive.
-            if message.event_code().is_some()
-                && let Some(reader) = message.topic_index().and_then(|index| readers.get_mut(index))
-            {
-                reader.pending.remove(&message.partition());
-                reader.finished.insert(message.partition());
+            let reader = message.topic_index().and_then(|index| readers.get_mut(index));
+            let Some((code, reader)) = message.event_code().zip(reader) else { return };
+            let partition = message.partition();
+            if code != Code::PartitionEOF {
+                let fault = message.error(code).fetch_fault(side, reader.name, partition);
+                // librdkafka fetches again after a transient error.
+                if reader.fault.insert(fault).retry_class() != RetryClass::Permanent {
+                    return;
+                }
             }
+            reader.pending.remove(&partition);
+            reader.finished.insert(partition);
         });
         let codecs = client.codecs();
         for reader in readers.iter_mut().filter(|reader| codecs.contains_key(reader.name)) {
@@ -111,13 +123,17 @@ fn sample_codecs(
         }
         readers.iter_mut().for_each(|reader| reader.stop(&queue));
     }
-    readers.iter_mut().for_each(|reader| {
+    let mut sampled = client.codecs();
+    let codecs = readers.into_iter().filter_map(|mut reader| {
+        let name = reader.name;
+        let timeout = (!reader.pending.is_empty())
+            .then(|| Fault::new(side.busy(), format!("topic {name}"), "returned no batch in time"));
         reader.finished.append(&mut reader.pending);
         reader.stop(&queue);
+        let failure = reader.fault.or(timeout).map(Err);
+        Some((name.to_owned(), sampled.remove(name).map(Ok).or(failure)?))
     });
-    let mut codecs = client.codecs();
-    codecs.retain(|name, _| topics.contains(name.as_str()));
-    Ok(codecs)
+    Ok(codecs.collect())
 }
 
 /// Sampling state of one topic.
@@ -128,14 +144,18 @@ struct TopicSampler<'a> {
     pending: BTreeSet<i32>,
     /// Partitions whose fetch can be stopped.
     finished: BTreeSet<i32>,
+    /// The latest error.
+    fault: Option<Fault>,
 }
 
 impl<'a> TopicSampler<'a> {
-    fn of(name: &'a str, handle: &'a Topic, reported: &[TopicMetadata]) -> Self {
+    fn of(name: &'a str, handle: &'a Topic, side: Side, reported: &[TopicMetadata]) -> Self {
         let reported = reported.iter().find(|topic| topic.name == name && topic.error.is_none());
         let count = reported.map_or(0, |topic| topic.partitions.min(MAX_PARTITIONS));
         let pending = (0..i32::try_from(count).unwrap_or(0)).collect();
-        Self { name, handle, pending, finished: BTreeSet::new() }
+        let fault =
+            reported.is_none().then(|| metadata_not_propagated(side, format!("topic {name}")));
+        Self { name, handle, pending, finished: BTreeSet::new(), fault }
     }
 
     fn stop(&mut self, queue: &ConsumerQueue) {

@@ -34,6 +34,12 @@ impl KafkaError {
         if error_code == 0 { Ok(()) } else { Err(Self::from_code(error_code)) }
     }
 
+    /// The error for an offset lookup that librdkafka ended with neither an offset nor an error.
+    pub(crate) fn no_offset() -> Self {
+        let text = "its leader did not answer the request for its offsets".to_owned();
+        Self { code: Code::BrokerTransportFailure, text }
+    }
+
     /// Whether the error reports an unknown topic or partition.
     #[must_use]
     pub fn is_unknown_topic(&self) -> bool {

@@ -134,7 +134,13 @@ fn classify(code: &str) -> (FaultKind, Remedy) {
                 Remedy::from("restore the file from the archive").or(skip),
             );
         }
-        "42704" | "42P01" | "42710" | "55000" => {
+        // A reader answers this while an endpoint switches over. So does an invalidated slot, which
+        // the next slot check reports as such.
+        "55000" => (
+            FaultKind::SourceBusy,
+            "if it persists, fix the reported problem, and check that source.hosts names the primary",
+        ),
+        "42704" | "42P01" | "42710" => {
             let skip =
                 "skip the affected changes, if the WAL cannot be decoded without a dropped object";
             let skip = rewind_remedy(skip, WalRewindTarget::Now);
@@ -236,9 +242,9 @@ mod tests {
     fn absent_standby_at_shutdown_is_retried() {
         let message = "replication slot \"standby\" specified in parameter \
                        \"synchronized_standby_slots\" does not have active_pid";
-        let kind = |message| ServerError::new("55000", message).fault("slot s", &session()).kind;
-        assert_eq!(kind(message), FaultKind::SourceBusy);
-        assert_eq!(kind("cannot read from logical replication slot"), FaultKind::SourceState);
+        let fault = ServerError::new("55000", message).fault("slot s", &session());
+        assert_eq!(fault.kind, FaultKind::SourceBusy);
+        assert!(fault.remedy.text().contains("reconnect the standby"));
     }
 
     #[test]
@@ -265,6 +271,7 @@ mod tests {
         assert_eq!(kind("28P01"), FaultKind::SourceLogin);
         assert_eq!(kind("28000"), FaultKind::SourceLogin);
         assert_eq!(kind("53300"), FaultKind::SourceBusy);
+        assert_eq!(kind("55000"), FaultKind::SourceBusy);
         assert_eq!(kind("57P03"), FaultKind::SourceBusy);
         assert_eq!(kind("58P01"), FaultKind::SourceBusy);
         assert_eq!(kind("57P01"), FaultKind::SourceBusy);

@@ -25,7 +25,9 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, NodeName, Remedy, ShardId, TaskSpec};
+use tidewire_shared::{
+    ClusterId, Epoch, Fault, FaultKind, NodeName, Remedy, RetryClass, ShardId, TaskSpec,
+};
 
 use super::publication::SourceObjects;
 use super::startup;
@@ -79,7 +81,13 @@ pub(crate) async fn precheck(
     let cluster = origin.cluster;
     let names = SourceNames::new(spec, shard);
     let running = positions_in.map(|_| previous.unwrap_or(spec));
-    let listed = list_tables(cluster, spec, shard, running).await;
+    let (listed, listing_fault) = match list_tables(cluster, spec, shard, running).await {
+        Ok(listed) => (listed, None),
+        // Another item explains a permanent error, and an update may be what fixes it.
+        Err(fault) => {
+            (Vec::new(), Some(fault).filter(|it| it.retry_class() != RetryClass::Permanent))
+        }
+    };
     let mut tables = match objects::resolve(&spec.objects, &spec.source.database, &listed) {
         Ok(tables) => tables,
         Err(error) => return Ok((vec![unresolved_tables(error)], ClusterIds::default())),
@@ -94,7 +102,8 @@ pub(crate) async fn precheck(
             heartbeat: heartbeat.as_ref(),
         };
         let source = source(cluster, spec, shard)?;
-        tidewire_postgres::precheck::precheck(&source, task_objects).await
+        let facts = tidewire_postgres::precheck::precheck(&source, task_objects).await?;
+        listing_fault.map_or(Ok(facts), Err)
     };
     let target_spec = spec.clone();
     let topics = topics(spec, &tables);
@@ -155,8 +164,7 @@ pub(crate) async fn rewind(
     Ok(done)
 }
 
-/// Lists the tables that the task's patterns could match. Ignores errors, because another precheck
-/// item reports an unreachable source.
+/// Lists the tables that the task's patterns could match.
 ///
 /// Omits the tables that wait under the `running` spec, so that they do not prevent a resume or an
 /// unrelated change.
@@ -165,26 +173,18 @@ async fn list_tables(
     spec: &PostgresTask,
     shard: &ShardId,
     running: Option<&PostgresTask>,
-) -> Vec<ListedTable> {
+) -> Result<Vec<ListedTable>, Fault> {
     if !objects::has_patterns(&spec.objects) {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let listed = async {
-        let mut sql = source(cluster, spec, shard)?.connect().await?;
-        let mut listed = SourceObjects::new(spec, shard).list(&mut sql).await?;
-        if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
-            objects.resolve(&mut sql).await?;
-            let waiting = objects.would_defer(&mut sql).await?;
-            listed.retain(|it| {
-                !it.ancestors.iter().chain([&it.oid]).any(|oid| waiting.contains(oid))
-            });
-        }
-        Ok(listed)
-    };
-    listed.await.unwrap_or_else(|fault: Fault| {
-        tracing::debug!(%fault, "could not list the tables of the source");
-        Vec::new()
-    })
+    let mut sql = source(cluster, spec, shard)?.connect().await?;
+    let mut listed = SourceObjects::new(spec, shard).list(&mut sql).await?;
+    if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
+        objects.resolve(&mut sql).await?;
+        let waiting = objects.would_defer(&mut sql).await?;
+        listed.retain(|it| !it.ancestors.iter().chain([&it.oid]).any(|oid| waiting.contains(oid)));
+    }
+    Ok(listed)
 }
 
 /// Omits the matched tables that were dropped during the precheck, and those that the `running` spec

@@ -13,7 +13,7 @@ use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_shared::report::{PartitionProgress, ShardReport};
 use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{Fault, TaskSpec};
+use tidewire_shared::{Fault, FaultKind, TaskSpec};
 
 use super::clients::source_settings;
 use super::state::CopyState;
@@ -103,7 +103,7 @@ async fn poll(
             let offsets =
                 topics.offsets(&requested, OffsetSpec::Latest(isolation), REQUEST_TIMEOUT);
             // A partition may have been deleted; the next startup reports that.
-            offsets.map(|offsets| offsets.into_iter().map(|offset| offset.ok().flatten()))
+            offsets.map(|offsets| offsets.into_iter().map(Result::ok))
         };
         let mut ends = fetch(Isolation::Uncommitted)?.zip(fetch(Isolation::Committed)?);
         let mut stable = Vec::with_capacity(partitions.len());
@@ -130,7 +130,8 @@ fn deleted_topics(
     let found = topics.identify(&names, REQUEST_TIMEOUT)?.into_iter().zip(ids.values());
     let deleted = found.filter(|((_, topic), id)| match topic {
         Ok(Some(topic)) => topic_ids_differ(**id, topic.id),
-        Ok(None) | Err(_) => true,
+        Ok(None) => true,
+        Err(fault) => fault.kind == FaultKind::SourceDenied,
     });
     Ok(deleted.map(|((name, _), _)| name).collect())
 }

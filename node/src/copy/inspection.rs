@@ -114,7 +114,8 @@ impl InspectedTask {
     pub(super) fn layout(&self, selection: &Selection) -> Result<Layout, Fault> {
         // An unreachable source shows sooner this way than by the timeout of a large listing.
         self.source.topics.count_brokers(PROBE_TIMEOUT)?;
-        let mut listed: Vec<SourceTopic> = self.source.topics.list(REQUEST_TIMEOUT)?;
+        let mut listed: Vec<SourceTopic> =
+            self.source.topics.list(REQUEST_TIMEOUT)?.with_all_of(&self.spec.topics)?;
         listed.retain(|topic| selection.includes(&topic.name));
         Layout::new(&self.spec.topics, &listed, (0, 1))
     }

@@ -181,7 +181,8 @@ impl MapKeeper {
         let names: Vec<_> = due.iter().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
         let starts = self.target.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
         for ((_, partition), start) in due.iter_mut().zip(starts) {
-            trim(&mut partition.map, start.ok().flatten().unwrap_or(0));
+            // If the start is unknown, no point counts as expired.
+            trim(&mut partition.map, start.unwrap_or(0));
         }
         store.save(due.iter().map(|(at, partition)| (*at, &partition.map)))?;
         stored.saved.append(&mut changed);

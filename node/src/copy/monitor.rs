@@ -119,8 +119,8 @@ impl SourceTopicsMonitor {
         // Most polls find nothing, so try the cheap listing first. Confirm a change with the full
         // listing that startup uses.
         if discovery_timer.tick()
-            && self.needs_rebuild(&topics.list_basic(REQUEST_TIMEOUT)?)?
-            && self.needs_rebuild(&topics.list(REQUEST_TIMEOUT)?)?
+            && self.needs_rebuild(&topics.list_basic(REQUEST_TIMEOUT)?.described())?
+            && self.needs_rebuild(&topics.list(REQUEST_TIMEOUT)?.described())?
         {
             tracing::info!("found new topics or partitions to copy");
             // Synchronize now, because the baseline is lost in the rebuild.

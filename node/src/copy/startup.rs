@@ -244,9 +244,17 @@ impl<'a> KafkaStartup<'a> {
     }
 }
 
-/// Applies the topic rules to the source's current topic list.
-fn layout(rules: &[TopicRule], source: &Topics, shard: (u32, u32)) -> Result<Layout, Fault> {
-    let layout = Layout::new(rules, &source.list(REQUEST_TIMEOUT)?, shard)?;
+/// Applies the topic rules to the source's current topic list. The first start needs all selected
+/// topics, because `start` does not apply to one that is found later.
+fn layout(
+    rules: &[TopicRule],
+    source: &Topics,
+    shard: (u32, u32),
+    needs_all: bool,
+) -> Result<Layout, Fault> {
+    let listing = source.list(REQUEST_TIMEOUT)?;
+    let listed = if needs_all { listing.with_all_of(rules)? } else { listing.described() };
+    let layout = Layout::new(rules, &listed, shard)?;
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
@@ -272,10 +280,11 @@ fn bounds(topics: &Topics, partitions: &[(&str, u32)]) -> Result<Vec<PartitionFa
     let low = fetch(OffsetSpec::Earliest)?;
     let end = fetch(OffsetSpec::Latest(Isolation::Committed))?;
     let high = fetch(OffsetSpec::Latest(Isolation::Uncommitted))?;
-    let facts = low.into_iter().zip(end).zip(high).map(|((low, end), high)| {
-        let (low, end) = (low?.unwrap_or_default(), end?.unwrap_or_default());
-        Ok(PartitionFacts { low, end, high: high?.unwrap_or_default() })
-    });
+    let facts = low
+        .into_iter()
+        .zip(end)
+        .zip(high)
+        .map(|((low, end), high)| Ok(PartitionFacts { low: low?, end: end?, high: high? }));
     facts.collect()
 }
 
@@ -319,7 +328,7 @@ impl RouteStartup for KafkaStartup<'_> {
         let pins = self.target.pins.clone();
         let position = known.clone();
         let (layout, described, log_lines) = blocking(move || {
-            let mut layout = layout(&task.topics, &clients.source, shard)?;
+            let mut layout = layout(&task.topics, &clients.source, shard, position.is_none())?;
             if inherited.as_ref().is_none_or(|inherited| !inherited.is_empty()) {
                 layout = without_blocks(layout, &state, &clients.target)?;
             }
@@ -431,10 +440,8 @@ fn offsets_for_timestamp(
     layout: &Layout,
     ms: i64,
 ) -> Result<Vec<Option<i64>>, Fault> {
-    topics
-        .offsets(&partitions_of(layout), OffsetSpec::Timestamp(ms), REQUEST_TIMEOUT)?
-        .into_iter()
-        .collect()
+    let times = partitions_of(layout).into_iter().map(|(topic, number)| (topic, number, ms));
+    topics.offsets_for_times(&Vec::from_iter(times), REQUEST_TIMEOUT)?.into_iter().collect()
 }
 
 /// Returns the shard's target partitions that `include` accepts, given the source topic and

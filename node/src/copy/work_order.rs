@@ -68,8 +68,8 @@ pub(crate) async fn with_unskipped_topics(
     let maps = blocking(move || {
         let (source, target) =
             (ClusterClient::new(source_settings(&spec)?)?, target_client(&spec)?);
-        let topics =
-            selected_topics(&spec.topics, &source.topics.list(CONNECT_TIMEOUT)?)?.into_iter();
+        let listed = source.topics.list(CONNECT_TIMEOUT)?.with_all_of(&spec.topics)?;
+        let topics = selected_topics(&spec.topics, &listed)?.into_iter();
         let topics = identify(
             &target.topics,
             topics.map(|it| ((it.source.name, it.source.id), it.target)).collect(),

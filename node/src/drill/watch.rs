@@ -107,8 +107,9 @@ impl Watch {
             shards.push(WatchedShard::new(shard.shard, key, record, positions_from)?);
         }
         // A position also remembers topics that the task no longer uses, which may be deleted.
-        let existing: BTreeSet<_> =
-            topics.list_basic(REQUEST_TIMEOUT)?.into_iter().map(|topic| topic.name).collect();
+        let listed = topics.list_basic(REQUEST_TIMEOUT)?;
+        let listed = listed.with_all(|name| slots.iter().any(|slot| slot.partition.0 == name))?;
+        let existing: BTreeSet<_> = listed.into_iter().map(|topic| topic.name).collect();
         slots.retain(|slot| existing.contains(&slot.partition.0));
         if slots.is_empty() && spec.as_postgres().is_some() {
             return Err(unverifiable("target topics", "none exists yet"));

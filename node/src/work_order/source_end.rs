@@ -61,8 +61,9 @@ async fn postgres_end(
 
 fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let topics = Topics::new(&source_settings(task)?)?;
+    let listed = topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(&task.topics)?;
     // A layout of one shard has every partition of the task.
-    let layout = Layout::new(&task.topics, &topics.list_basic(REQUEST_TIMEOUT)?, (0, 1))?;
+    let layout = Layout::new(&task.topics, &listed, (0, 1))?;
     let partitions: Vec<_> =
         layout.partitions().map(|it| (it.copied.source.name.as_str(), it.partition)).collect();
     let high = topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;

@@ -55,7 +55,7 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
     let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
     let topics = Topics::new(&settings)?;
-    let listed = topics.list_basic(METADATA_TIMEOUT)?;
+    let listed = topics.list_basic(METADATA_TIMEOUT)?.with_all_of(&rules)?;
     let mut listed = try_filter(listed, |topic| try_any(&rules, |rule| rule.selects(&topic.name)))?;
 
     // Heartbeats would displace all other records.

@@ -12,7 +12,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::{Phase, TopicHold};
-use tonic::Response;
+use tonic::{Code, Response};
 
 /// Each attempt to read the end opens a connection to the source.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,13 +25,18 @@ pub(super) struct CatchUp {
     /// The task ID and revision that `target` belongs to. Another revision may select other topics.
     version: (String, u64),
     target: Option<Target>,
-    /// When reading the end first failed.
-    unreadable_since: Option<Instant>,
 }
 
 enum Target {
     End(SourceEnd),
-    Unavailable { error: String, retry_at: Instant },
+    Unavailable {
+        error: String,
+        retry_at: Instant,
+    },
+    /// The coordinator is of release 0.1.0, which cannot read the end. Only reports show progress.
+    Unsupported {
+        since: Instant,
+    },
 }
 
 impl CatchUp {
@@ -49,34 +54,29 @@ impl CatchUp {
         if self.version != version {
             *self = Self { version, ..Self::default() };
         }
-        // A task can keep streaming from a source that refuses new connections, and release 0.1.0
-        // cannot read the end at all. A recent `caught_up` report is then the only evidence.
-        if self.unreadable_since.is_some_and(|since| since.elapsed() >= REPORT_AGE_MAX)
-            && caught_up(task)
-        {
-            return true;
-        }
         match &self.target {
             Some(Target::End(end)) => return has_reached(task, end),
+            Some(Target::Unsupported { since }) => {
+                return since.elapsed() >= REPORT_AGE_MAX && caught_up(task);
+            }
             Some(Target::Unavailable { retry_at, .. }) if Instant::now() < *retry_at => {
                 return false;
             }
             Some(Target::Unavailable { .. }) | None => {}
         }
         let end = read_end(client, task, deadline).await;
-        self.unreadable_since =
-            end.is_err().then(|| self.unreadable_since.unwrap_or_else(Instant::now));
         let unavailable =
             |error| Target::Unavailable { error, retry_at: Instant::now() + RETRY_INTERVAL };
         self.target = Some(match end {
-            Ok(end) if is_past(task, &end) => {
+            Ok(Some(end)) if is_past(task, &end) => {
                 unavailable("it ends before the task's position".to_owned())
             }
             // The end is read again, because the table may be dropped before it is discovered.
-            Ok(end) if has_undiscovered_table(task, &end) => {
+            Ok(Some(end)) if has_undiscovered_table(task, &end) => {
                 unavailable("it has a table that the task has not discovered yet".to_owned())
             }
-            Ok(end) => Target::End(end),
+            Ok(Some(end)) => Target::End(end),
+            Ok(None) => Target::Unsupported { since: Instant::now() },
             Err(error) => unavailable(error),
         });
         false
@@ -101,11 +101,12 @@ impl CatchUp {
     }
 }
 
+/// Returns `None` if the coordinator lacks the method.
 async fn read_end(
     client: &Client,
     task: &pb::Task,
     deadline: Instant,
-) -> Result<SourceEnd, String> {
+) -> Result<Option<SourceEnd>, String> {
     let object = format!("task {}", task.name);
     let request = pb::GetTaskRequest { name: task.name.clone() };
     let call = client.call(&object, request, async |admin: &mut Admin, request| {
@@ -118,7 +119,10 @@ async fn read_end(
     });
     let answer = tokio::time::timeout_at(deadline.into(), call).await;
     let answer = answer.map_err(|_| "the request timed out")?.map_err(|failure| failure.message)?;
-    answer.map_err(|status| status.message().to_owned())
+    match answer {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        answer => answer.map(Some).map_err(|status| status.message().to_owned()),
+    }
 }
 
 /// Returns end offset minus durable offset for each partition. An unreported partition is at offset 0.

@@ -14,7 +14,7 @@ use tidewire_shared::spec::Compression;
 use super::callbacks::{CallbackState, is_auth_error};
 use super::conf::{Kind, create_handle};
 use super::metadata::MetadataScope;
-use super::{Login, c_string, lock, millis, sys};
+use super::{EARLIEST, LATEST, Login, Partitions, c_string, lock, millis, sys};
 use crate::config::{Properties, Settings};
 use crate::fault::KafkaError;
 use crate::security;
@@ -122,6 +122,11 @@ impl Client {
         self.state.requests.metadata_requests()
     }
 
+    /// Returns how many ListGroups and DescribeGroups requests have ended without a response.
+    pub(super) fn unanswered_group_requests(&self) -> u64 {
+        self.state.requests.unanswered_group_requests()
+    }
+
     /// Returns whether any request awaits its response.
     pub(crate) fn is_awaiting_response(&self) -> bool {
         self.state.requests.waiting_since().is_some()
@@ -176,27 +181,39 @@ impl Client {
     }
 
     /// Returns a partition's start and end offsets at the client's isolation level.
+    ///
+    /// `rd_kafka_query_watermark_offsets` can lose the error of the first of its two requests, and then
+    /// reports an empty partition.
     pub(crate) fn watermarks(
         &self,
         topic: &str,
         partition: i32,
         timeout: Duration,
     ) -> Result<(i64, i64), KafkaError> {
-        let topic = c_string(topic)?;
-        let (mut low, mut high) = (-1, -1);
-        // SAFETY: the handle and the name are live, and both out-pointers refer to locals.
-        let code = unsafe {
-            sys::rd_kafka_query_watermark_offsets(
-                self.ptr(),
-                topic.as_ptr(),
-                partition,
-                &raw mut low,
-                &raw mut high,
-                millis(timeout),
-            )
-        };
+        let deadline = Instant::now() + timeout;
+        let low = self.offset(topic, partition, EARLIEST, timeout)?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        Ok((low, self.offset(topic, partition, LATEST, remaining)?))
+    }
+
+    fn offset(
+        &self,
+        topic: &str,
+        partition: i32,
+        at: i64,
+        timeout: Duration,
+    ) -> Result<i64, KafkaError> {
+        let mut list = Partitions::with_capacity(1);
+        list.push(topic, partition, at, None)?;
+        // SAFETY: the handle and the list are live, and nothing borrows the list's elements.
+        let code =
+            unsafe { sys::rd_kafka_offsets_for_times(self.ptr(), list.ptr(), millis(timeout)) };
         if code == sys::RawCode::NO_ERROR {
-            return Ok((low, high));
+            return match list.iter().next().map(|it| (it.error(), it.offset())) {
+                Some((Some(error), _)) => Err(error),
+                Some((None, offset @ 0..)) => Ok(offset),
+                _ => Err(KafkaError::no_offset()),
+            };
         }
         let error = super::code_error(code);
         if error.code != Code::UnknownPartition {

@@ -17,6 +17,9 @@ use crate::fault::KafkaError;
 /// client after an error.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// The name of a group, and its state or the reason why it cannot be described.
+type GroupState = (String, Result<String, KafkaError>);
+
 impl Client {
     /// Lists consumer groups. Groups of other protocol types are omitted.
     pub(crate) fn groups(
@@ -68,10 +71,11 @@ impl Client {
     }
 
     /// Lists the groups of all protocol types, each with its state in the classic protocol.
-    pub(crate) fn group_states(
-        &self,
-        timeout: Duration,
-    ) -> Result<Vec<(String, String)>, KafkaError> {
+    pub(crate) fn group_states(&self, timeout: Duration) -> Result<Vec<GroupState>, KafkaError> {
+        // `rd_kafka_list_groups` reports only the outcome of the broker that answers last. The other
+        // listing shows a broker that is still loading its groups, and the count a lost request.
+        self.groups(timeout)?;
+        let unanswered = self.unanswered_group_requests();
         let mut list = std::ptr::null();
         // SAFETY: the handle is live, and a null name selects all groups.
         let code = unsafe {
@@ -89,14 +93,26 @@ impl Client {
             let name = unsafe { (*group).group };
             // SAFETY: the strings live as long as the list.
             let [state, name] = [state, name].map(|text| unsafe { text_of(text) });
-            (name, state)
+            let error =
+                group.wrapping_byte_add(std::mem::offset_of!(sys::rd_kafka_group_info, err));
+            // SAFETY: the field is within the entry, and a `RawCode` has its layout.
+            match unsafe { error.cast::<sys::RawCode>().read() } {
+                sys::RawCode::NO_ERROR => (name, Ok(state)),
+                code => (name, Err(code_error(code))),
+            }
         };
         let names = (0..usize::try_from(count).unwrap_or(0)).map(name).collect();
         if !list.is_null() {
             // SAFETY: the list is owned here and is not used again.
             unsafe { sys::rd_kafka_group_list_destroy(list) };
         }
-        if code == sys::RawCode::NO_ERROR { Ok(names) } else { Err(code_error(code)) }
+        match code {
+            sys::RawCode::NO_ERROR if self.unanswered_group_requests() == unanswered => Ok(names),
+            sys::RawCode::NO_ERROR => {
+                Err(code_error(sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR__TRANSPORT))
+            }
+            code => Err(code_error(code)),
+        }
     }
 
     /// Deletes a group's committed offsets (Kafka 2.4 or later), and returns the error of each partition.

@@ -42,7 +42,7 @@ pub use manage::NewTopic;
 pub use message::HeaderList;
 pub(crate) use message::Message;
 pub(crate) use metadata::{MetadataScope, TopicMetadata};
-pub(crate) use partitions::{Element, Partitions};
+pub(crate) use partitions::{EARLIEST, Element, LATEST, Partitions};
 pub use record::{Headers, Record, Timestamp};
 pub(crate) use topic::{Topic, TopicOptions};
 pub(crate) use transaction::{CallError, queued_size};

@@ -5,6 +5,10 @@ use std::ptr::NonNull;
 use super::{array, c_string, code_error, sys, text_of};
 use crate::fault::KafkaError;
 
+/// The timestamps that stand for the start and the end of a partition in a ListOffsets request.
+pub(crate) const EARLIEST: i64 = -2;
+pub(crate) const LATEST: i64 = -1;
+
 /// An owned topic-partition list.
 #[derive(Debug)]
 pub(crate) struct Partitions(NonNull<sys::rd_kafka_topic_partition_list_t>);

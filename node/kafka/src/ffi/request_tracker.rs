@@ -21,6 +21,8 @@ use super::{lock, sys};
 /// Kafka protocol API keys.
 pub(super) const METADATA: i16 = 3;
 const END_TXN: i16 = 26;
+/// DescribeGroups and ListGroups.
+const GROUP_LISTING: [i16; 2] = [15, 16];
 /// SaslHandshake, ApiVersions and SaslAuthenticate, which brokers accept before authentication.
 const BEFORE_LOGIN: [i16; 3] = [17, 18, 36];
 
@@ -29,6 +31,7 @@ const BEFORE_LOGIN: [i16; 3] = [17, 18, 36];
 pub(super) struct RequestTracker {
     end_requests: AtomicU32,
     metadata_requests: AtomicU64,
+    unanswered_group_requests: AtomicU64,
     /// Keyed by broker thread, because broker IDs are initially unknown and can change.
     brokers: Mutex<HashMap<ThreadId, Broker>>,
 }
@@ -57,6 +60,10 @@ impl RequestTracker {
     /// Returns the total number of Metadata requests sent.
     pub(super) fn metadata_requests(&self) -> u64 {
         self.metadata_requests.load(Ordering::Acquire)
+    }
+
+    pub(super) fn unanswered_group_requests(&self) -> u64 {
+        self.unanswered_group_requests.load(Ordering::Acquire)
     }
 
     /// Returns the time of the latest successful response on an authenticated connection.
@@ -98,6 +105,9 @@ impl RequestTracker {
     /// Records a response. librdkafka reports it again on the thread that handles it; that
     /// duplicate is ignored.
     pub(super) fn received(&self, api_key: i16, succeeded: bool) {
+        if !succeeded && GROUP_LISTING.contains(&api_key) {
+            self.unanswered_group_requests.fetch_add(1, Ordering::AcqRel);
+        }
         let mut brokers = self.brokers();
         let Some(broker) = brokers.get_mut(&thread::current().id()) else { return };
         let now = Some(Instant::now());

@@ -119,12 +119,9 @@ unsafe extern "C" {
     pub(super) fn rd_kafka_ConfigResource_error(
         resource: *const rd_kafka_ConfigResource_t,
     ) -> RawCode;
-    pub(super) fn rd_kafka_query_watermark_offsets(
+    pub(super) fn rd_kafka_offsets_for_times(
         rk: *mut rd_kafka_t,
-        topic: *const c_char,
-        partition: i32,
-        low: *mut i64,
-        high: *mut i64,
+        offsets: *mut rd_kafka_topic_partition_list_t,
         timeout_ms: c_int,
     ) -> RawCode;
     pub(super) fn rd_kafka_list_groups(

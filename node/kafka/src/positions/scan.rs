@@ -50,7 +50,7 @@ impl Positions {
             (offsets(OffsetSpec::Earliest)?, offsets(OffsetSpec::Latest(Isolation::Uncommitted))?);
         let mut logs = Vec::new();
         for ((&partition, start), end) in partitions.iter().zip(starts).zip(ends) {
-            let (start, end) = (start?.unwrap_or_default(), end?.unwrap_or_default());
+            let (start, end) = (start?, end?);
             if start < end {
                 let native = i32::try_from(partition).unwrap_or(i32::MAX);
                 logs.push((Log { client, partition, native }, start, end));

@@ -1,12 +1,13 @@
 //! The parts of the positions topic that belong to no shard. They are written without transactions, and
 //! only the last record of each key counts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{Log, client, watermarks};
 use super::{PARTITIONS, Positions, TOPIC};
@@ -22,6 +23,8 @@ pub struct Section {
     settings: Settings,
     partition: u32,
     next: i64,
+    /// The keys whose last record cannot be decoded.
+    undecodable: BTreeSet<String>,
     reader: Option<Arc<Client>>,
     /// Absent at first and after an error.
     producer: Option<PlainProducer>,
@@ -42,7 +45,14 @@ impl Positions {
 
     fn section(&self, ordinal: u32) -> Section {
         let (settings, partition) = (self.settings.clone(), self.partition_of(ordinal.into()));
-        Section { settings, partition, next: 0, reader: None, producer: None }
+        Section {
+            settings,
+            partition,
+            next: 0,
+            undecodable: BTreeSet::new(),
+            reader: None,
+            producer: None,
+        }
     }
 }
 
@@ -52,7 +62,8 @@ impl Section {
     ///
     /// # Errors
     ///
-    /// If the partition cannot be read to its end. The next call continues.
+    /// If the partition cannot be read to its end, or the last record of such a key cannot be decoded.
+    /// The next call continues.
     pub fn read(
         &mut self,
         prefixes: &[&str],
@@ -76,13 +87,23 @@ impl Section {
                     .ok()
                     .filter(|key| prefixes.iter().any(|it| key.starts_with(it)))
                 {
-                    accept(key, value.and_then(|value| PositionRecord::decode(value).ok()));
+                    if let Ok(record) = value.map(PositionRecord::decode).transpose() {
+                        self.undecodable.remove(key);
+                        accept(key, record);
+                    } else {
+                        self.undecodable.insert(key.to_owned());
+                    }
                 }
                 Ok(())
             })?;
         }
         (self.next, self.reader) = (end, Some(reader));
-        Ok(())
+        let Some(key) = self.undecodable.first() else { return Ok(()) };
+        let object = format!("topic {TOPIC}, partition {partition}");
+        let message = format!("cannot decode the last record with the key {key:?}");
+        Err(Fault::new(FaultKind::TargetState, object, message).remedy(
+            "stop the other producer of this topic, and write a tombstone with that key to the partition",
+        ))
     }
 
     /// Writes records, or tombstones for `None`, and waits until they are acknowledged.

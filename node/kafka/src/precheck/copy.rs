@@ -104,7 +104,7 @@ impl Source {
             Ok(inspected) => inspected,
             Err(fault) => return Self::unavailable(&fault),
         };
-        let listed = topics.list(remaining(deadline));
+        let listed = topics.list(remaining(deadline)).and_then(|it| it.with_all_of(&task.topics));
         let names = topics_to_inspect(task, listed.as_deref().unwrap_or_default());
         let at = match task.start {
             KafkaStart::Timestamp(ms) => Some(ms),
@@ -191,7 +191,10 @@ impl Target {
     fn defaults(&self, copies: &[CopiedTopic], deadline: Instant) -> TopicSettings {
         let Some(topics) = &self.client else { return TopicSettings::new() };
         let copies = copies.iter().take(SAMPLE_SIZE).map(|copied| copied.target.as_str());
-        topics.default_settings(&copies.collect::<Vec<_>>(), remaining(deadline))
+        // The task reads them again before it creates a topic.
+        topics
+            .default_settings(&copies.collect::<Vec<_>>(), remaining(deadline))
+            .unwrap_or_default()
     }
 
     fn acls(&self, deadline: Instant) -> Result<Vec<Acl>, Fault> {
@@ -355,19 +358,19 @@ fn partition_offsets(
     let partitions: Vec<(&str, u32)> = found
         .flat_map(|topic| (0..count(topic.partitions)).map(|number| (topic.name.as_str(), number)))
         .collect();
-    let list_offsets = |at| match topics.offsets(&partitions, at, remaining(deadline)) {
-        Ok(results) => results,
-        Err(fault) => partitions.iter().map(|_| Err(fault.clone())).collect(),
-    };
+    let list_offsets =
+        |at| per_partition(topics.offsets(&partitions, at, remaining(deadline)), partitions.len());
     let low = list_offsets(OffsetSpec::Earliest);
     let end = list_offsets(OffsetSpec::Latest(isolation));
     let facts = low.into_iter().zip(end).map(|(low, end)| {
-        let (low, end) = (low?.unwrap_or_default(), end?.unwrap_or_default());
+        let (low, end) = (low?, end?);
         Ok(PartitionFacts { low, end, high: end })
     });
     let mut ends: Vec<_> = facts.collect();
     let at_timestamp = at.map(|ms| {
-        let results = list_offsets(OffsetSpec::Timestamp(ms)).into_iter().zip(&mut ends);
+        let times = Vec::from_iter(partitions.iter().map(|&(topic, number)| (topic, number, ms)));
+        let results = topics.offsets_for_times(&times, remaining(deadline));
+        let results = per_partition(results, times.len()).into_iter().zip(&mut ends);
         let offsets = results.map(|(result, ends)| match result {
             Ok(offset) => offset,
             Err(fault) => {
@@ -378,6 +381,14 @@ fn partition_offsets(
         offsets.collect::<Vec<_>>().into_iter()
     });
     PartitionOffsets { ends: ends.into_iter(), at_timestamp }
+}
+
+/// Gives each partition the error of a request that failed as a whole.
+fn per_partition<T: Clone>(
+    results: Result<Vec<Result<T, Fault>>, Fault>,
+    partitions: usize,
+) -> Vec<Result<T, Fault>> {
+    results.unwrap_or_else(|fault| vec![Err(fault); partitions])
 }
 
 fn topic_facts(

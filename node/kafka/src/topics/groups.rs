@@ -61,7 +61,9 @@ impl Topics {
     ) -> Result<BTreeMap<String, Membership>, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
         // The classic protocol cannot describe groups of newer protocols, or those on which the user has no Describe.
-        let others = states.into_iter().filter(|(_, state)| matches!(state.as_str(), "Dead" | ""));
+        let others = states
+            .into_iter()
+            .filter(|(_, state)| matches!(state.as_deref(), Ok("Dead" | "") | Err(_)));
         let others = others.map(|(name, _)| (name, Membership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
     }
@@ -70,12 +72,14 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// Fails if any broker is unreachable.
+    /// Fails if any broker is unreachable, or the group cannot be described.
     pub fn has_members(&self, group: &str, timeout: Duration) -> Result<bool, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
-        Ok(states
-            .iter()
-            .any(|(name, state)| name == group && !matches!(state.as_str(), "Empty" | "Dead" | "")))
+        let Some((_, state)) = states.into_iter().find(|(name, _)| name == group) else {
+            return Ok(false);
+        };
+        let state = state.map_err(|error| self.group_fault(group, "Describe", &error))?;
+        Ok(!matches!(state.as_str(), "Empty" | "Dead"))
     }
 
     /// Returns all committed offsets of a group.
@@ -86,18 +90,19 @@ impl Topics {
     /// unreachable.
     pub fn group_offsets(&self, group: &str, timeout: Duration) -> Result<Vec<GroupOffset>, Fault> {
         let convert = |element: Element<'_>| {
-            let partition = u32::try_from(element.partition()).ok()?;
-            (element.offset() >= 0).then(|| GroupOffset {
+            element.error().map_or(Ok(()), Err)?;
+            let partition = u32::try_from(element.partition()).ok();
+            Ok(partition.filter(|_| element.offset() >= 0).map(|partition| GroupOffset {
                 topic: element.topic(),
                 partition,
                 offset: element.offset(),
                 metadata: element.metadata(),
-            })
+            }))
         };
-        let offsets = self.ask_coordinator(group, "Describe", timeout, |client, timeout| {
-            client.group_offsets(group, timeout, convert)
-        })?;
-        Ok(offsets.into_iter().flatten().collect())
+        self.ask_coordinator(group, "Describe", timeout, |client, timeout| {
+            let offsets = client.group_offsets(group, timeout, convert)?;
+            offsets.into_iter().filter_map(Result::transpose).collect()
+        })
     }
 
     /// Sends a request that needs the ACL `operation` to a group's coordinator.

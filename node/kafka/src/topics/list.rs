@@ -7,47 +7,100 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::copy::SourceTopic;
 use tidewire_node_core::copy::facts::{Setting, TopicSettings};
 use tidewire_shared::Fault;
+use tidewire_shared::spec::TopicRule;
 
 use super::{TopicResults, Topics, count};
 use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
+use crate::side::Side;
 
 /// Maximum number of topics described in one request.
 pub(super) const TOPICS_PER_REQUEST: usize = 500;
 
+/// The topics that the user can describe, sorted by name.
+///
+/// Brokers can list a topic without describing it, for example while it has no leaders. The caller
+/// must say for which topics that is an error.
+#[derive(Debug, Default)]
+pub struct Listing {
+    described: Vec<SourceTopic>,
+    undescribed: Vec<(String, Fault)>,
+}
+
+impl Listing {
+    /// Returns the described topics, for a caller to which a missing one is only a delay.
+    #[must_use]
+    pub fn described(self) -> Vec<SourceTopic> {
+        self.described
+    }
+
+    /// Returns the described topics.
+    ///
+    /// # Errors
+    ///
+    /// A transient error if they lack a listed topic that `is_needed`.
+    pub fn with_all(self, is_needed: impl Fn(&str) -> bool) -> Result<Vec<SourceTopic>, Fault> {
+        let missing = self.undescribed.into_iter().find(|(name, _)| is_needed(name));
+        missing.map_or(Ok(self.described), |(_, fault)| Err(fault))
+    }
+
+    /// Like [`Self::with_all`], for the topics that `rules` select.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::with_all`].
+    pub fn with_all_of(self, rules: &[TopicRule]) -> Result<Vec<SourceTopic>, Fault> {
+        self.with_all(|name| rules.iter().any(|rule| rule.may_select(name)))
+    }
+
+    fn add_error(&mut self, side: Side, name: String, code: Code) {
+        // Kafka does not list such topics at all, but other brokers do.
+        if code != Code::TopicAuthorizationFailed {
+            let message = format!("is listed, but the brokers cannot describe it now: {code}");
+            let fault = Fault::new(side.busy(), format!("topic {name}"), message)
+                .remedy("check that its partitions have leaders, and try again");
+            self.undescribed.push((name, fault));
+        }
+    }
+}
+
 impl Topics {
-    /// Lists the topics that the user can describe, sorted by name. Works with all broker versions.
-    /// A topic that is listed but cannot yet be described is omitted, because its zero ID would
-    /// suggest brokers without topic IDs.
+    /// Lists the topics with their IDs. Works with all broker versions.
     ///
     /// # Errors
     ///
     /// Fails if the cluster is unreachable or rejects the credentials.
-    pub fn list(&self, timeout: Duration) -> Result<Vec<SourceTopic>, Fault> {
+    pub fn list(&self, timeout: Duration) -> Result<Listing, Fault> {
         let deadline = Instant::now() + timeout;
-        let mut listed = self.list_basic(timeout)?;
-        let mut undescribed = BTreeSet::new();
-        for rows in listed.chunks_mut(TOPICS_PER_REQUEST) {
+        let mut listing = self.list_basic(timeout)?;
+        let listed = std::mem::take(&mut listing.described);
+        for rows in listed.chunks(TOPICS_PER_REQUEST) {
             let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let described = match self.client.describe_topics(&names, remaining) {
-                Ok(described) => described,
+            let mut described = match self.client.describe_topics(&names, remaining) {
+                Ok(described) => BTreeMap::from_iter(described),
                 // Older brokers cannot report topic IDs.
-                Err(error) if error.code == Code::UnsupportedFeature => break,
+                Err(error) if error.code == Code::UnsupportedFeature => {
+                    return Ok(Listing { described: listed, ..listing });
+                }
                 Err(error) => return Err(self.fault(&error)),
             };
-            let described: BTreeMap<&str, &DescribedTopic> = described
-                .iter()
-                .filter_map(|(name, result)| Some((name.as_str(), result.as_ref().ok()?)))
-                .collect();
-            for row in rows {
-                match described.get(row.name.as_str()) {
-                    Some(topic) => (row.id, row.partitions) = (topic.id, count(topic.partitions)),
-                    None => drop(undescribed.insert(row.name.clone())),
+            for row in rows.iter().cloned() {
+                match described.remove(&row.name) {
+                    Some(Ok(DescribedTopic { id, partitions, .. })) => {
+                        listing.described.push(SourceTopic {
+                            id,
+                            partitions: count(partitions),
+                            ..row
+                        });
+                    }
+                    Some(Err(error)) => {
+                        listing.add_error(self.settings.side(), row.name, error.code)
+                    }
+                    None => return Err(self.missing_result(format!("topic {}", row.name))),
                 }
             }
         }
-        listed.retain(|row| !undescribed.contains(&row.name));
-        Ok(listed)
+        Ok(listing)
     }
 
     /// Like [`Self::list`], but uses a single request and omits IDs.
@@ -55,18 +108,21 @@ impl Topics {
     /// # Errors
     ///
     /// See [`Self::list`].
-    pub fn list_basic(&self, timeout: Duration) -> Result<Vec<SourceTopic>, Fault> {
-        let reported = self.metadata(timeout)?.into_iter().filter(|topic| topic.error.is_none());
-        let mut listed: Vec<SourceTopic> = reported
-            .map(|topic| SourceTopic {
-                id: (0, 0),
-                partitions: count(topic.partitions),
-                replicas: count(topic.replicas_of_first),
-                name: topic.name,
-            })
-            .collect();
-        listed.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(listed)
+    pub fn list_basic(&self, timeout: Duration) -> Result<Listing, Fault> {
+        let mut listing = Listing::default();
+        for topic in self.metadata(timeout)? {
+            match topic.error {
+                Some(code) => listing.add_error(self.settings.side(), topic.name, code),
+                None => listing.described.push(SourceTopic {
+                    id: (0, 0),
+                    partitions: count(topic.partitions),
+                    replicas: count(topic.replicas_of_first),
+                    name: topic.name,
+                }),
+            }
+        }
+        listing.described.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(listing)
     }
 
     /// Returns the basic metadata of every topic that the user can describe.
@@ -103,13 +159,20 @@ impl Topics {
 
     /// Infers the brokers' default topic settings from `names` and from topics that are likely to
     /// exist. Omits those that none of them reveals.
-    #[must_use]
-    pub fn default_settings(&self, names: &[&str], timeout: Duration) -> TopicSettings {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unreachable.
+    pub fn default_settings(
+        &self,
+        names: &[&str],
+        timeout: Duration,
+    ) -> Result<TopicSettings, Fault> {
         let names: BTreeSet<_> =
             names.iter().copied().chain([crate::positions::TOPIC, "__consumer_offsets"]).collect();
-        let reported = self.settings_of(&Vec::from_iter(names), timeout).unwrap_or_default();
+        let reported = self.settings_of(&Vec::from_iter(names), timeout)?;
         let settings = reported.into_iter().filter_map(|(_, result)| result.ok()?);
-        settings.flatten().filter(|(_, setting)| !setting.is_override).collect()
+        Ok(settings.flatten().filter(|(_, setting)| !setting.is_override).collect())
     }
 
     /// Returns an error for each topic to which the brokers say that the user may not write.
@@ -172,7 +235,8 @@ impl Topics {
                     Some(Err(error)) if error.code != Code::UnknownTopicOrPartition => {
                         Err(self.config_error(name, &error))
                     }
-                    _ => Ok(None),
+                    Some(Err(_)) => Ok(None),
+                    None => Err(self.missing_result(format!("configuration of topic {name}"))),
                 };
                 ((*name).to_owned(), result)
             }));

@@ -267,7 +267,10 @@ impl Topics {
         let before = self.config_overrides(&names, timeout)?;
         let mut configs: Vec<(&str, Config)> = Vec::new();
         for ((name, changes), (_, before)) in changes.iter().zip(before) {
-            let mut config = before?.unwrap_or_default();
+            // A broker with stale metadata must not make this erase the other overrides.
+            let mut config = before?.ok_or_else(|| {
+                crate::fault::metadata_not_propagated(self.settings.side(), format!("topic {name}"))
+            })?;
             for (key, value) in *changes {
                 match value {
                     Some(value) => drop(config.insert(key.clone(), value.clone())),

@@ -8,6 +8,7 @@ mod offsets;
 mod tuning;
 
 pub use groups::GroupOffset;
+pub use list::Listing;
 pub use manage::Outcomes;
 pub use offsets::OffsetSpec;
 

@@ -9,7 +9,7 @@ use super::Topics;
 use super::manage::DELETE;
 use crate::config::Isolation;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::Partitions;
+use crate::ffi::{EARLIEST, LATEST, Partitions};
 
 /// The offset to look up in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,8 +19,6 @@ pub enum OffsetSpec {
     /// The high watermark, or the last stable offset for [`Isolation::Committed`]. They are equal
     /// before Kafka 0.11, which introduced transactions.
     Latest(Isolation),
-    /// The first record at or after this timestamp, in milliseconds since the Unix epoch.
-    Timestamp(i64),
 }
 
 /// Time allowed for a partition's leader to become available after creation or a leader change.
@@ -33,9 +31,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MARKER_TIMEOUT: Duration = Duration::from_secs(3);
 const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Special ListOffsets timestamps.
-const EARLIEST: i64 = -2;
-const LATEST: i64 = -1;
+/// The answer to a lookup by timestamp if no record is that recent.
+const NO_RECORD: i64 = -1;
 
 impl Topics {
     /// Explains why a partition cannot be fetched at `offset`, with its current offsets where they matter.
@@ -63,7 +60,7 @@ impl Topics {
     }
 
     /// Returns the partitions' offsets in request order, using one request per leader (Kafka 0.10.1
-    /// or later). An offset is `None` if there is no record at or after the timestamp.
+    /// or later).
     ///
     /// The caller must have found the partitions in the cluster metadata. An unknown partition is
     /// therefore treated as a propagation delay, which can last seconds on busy brokers.
@@ -76,11 +73,10 @@ impl Topics {
         partitions: &[(&str, u32)],
         at: OffsetSpec,
         timeout: Duration,
-    ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
+    ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         let (timestamp, isolation) = match at {
             OffsetSpec::Earliest => (EARLIEST, Isolation::Uncommitted),
             OffsetSpec::Latest(isolation) => (LATEST, isolation),
-            OffsetSpec::Timestamp(millis) => (millis.max(0), Isolation::Uncommitted),
         };
         let requested: Vec<_> =
             partitions.iter().map(|(topic, it)| (*topic, *it, timestamp)).collect();
@@ -97,8 +93,7 @@ impl Topics {
         partitions: &[(&str, u32)],
         at: OffsetSpec,
     ) -> Result<Vec<i64>, Fault> {
-        let offsets = self.offsets(partitions, at, REQUEST_TIMEOUT)?;
-        offsets.into_iter().map(|offset| offset.map(Option::unwrap_or_default)).collect()
+        self.offsets(partitions, at, REQUEST_TIMEOUT)?.into_iter().collect()
     }
 
     /// Returns the last stable offsets after waiting for pending transaction markers, and whether a
@@ -121,8 +116,8 @@ impl Topics {
         }
     }
 
-    /// Like [`Self::offsets`], with a separate timestamp per partition, in milliseconds since the
-    /// Unix epoch.
+    /// Like [`Self::offsets`], for the first record at or after each partition's timestamp, in
+    /// milliseconds since the Unix epoch. `None` is the leader's answer that there is no such record.
     ///
     /// # Errors
     ///
@@ -134,7 +129,8 @@ impl Topics {
     ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
         let requested = partitions.iter().map(|(topic, it, at)| (*topic, *it, (*at).max(0)));
         let requested: Vec<_> = requested.collect();
-        self.list_offsets(&requested, Isolation::Uncommitted, timeout)
+        let offsets = self.list_offsets(&requested, Isolation::Uncommitted, timeout)?.into_iter();
+        Ok(offsets.map(|it| it.map(|offset| (offset != NO_RECORD).then_some(offset))).collect())
     }
 
     fn list_offsets(
@@ -142,7 +138,7 @@ impl Topics {
         partitions: &[(&str, u32, i64)],
         isolation: Isolation,
         timeout: Duration,
-    ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
+    ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         let deadline = Instant::now() + timeout.min(self.leader_timeout);
         loop {
             let offsets = self.list_offsets_once(partitions, isolation, timeout);
@@ -168,7 +164,7 @@ impl Topics {
         partitions: &[(&str, u32, i64)],
         isolation: Isolation,
         timeout: Duration,
-    ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
+    ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
@@ -183,7 +179,14 @@ impl Topics {
                 true => metadata_not_propagated(side, object),
                 false => error.fault_at(side, object),
             });
-        Ok(offsets.into_iter().map(|it| it.map(|offset| (offset >= 0).then_some(offset))).collect())
+        // If the request to a leader fails, librdkafka reports negative offsets and no error.
+        let answers =
+            partitions.iter().zip(offsets).map(|(&(topic, partition, at), offset)| match offset? {
+                offset @ 0.. => Ok(offset),
+                NO_RECORD if at >= 0 => Ok(NO_RECORD),
+                _ => Err(KafkaError::no_offset().fault_at(side, object(topic, partition))),
+            });
+        Ok(answers.collect())
     }
 
     /// Deletes each partition's records below the given offset, where -1 means the high watermark.

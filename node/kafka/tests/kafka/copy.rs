@@ -112,8 +112,8 @@ fn copy_preserves_all_record_fields() {
     )
     .expect("codecs");
     assert_eq!(
-        [&original, &copy, &plain_copy].map(|topic| codecs.get(topic).copied()),
-        [Some(Compression::Lz4), Some(Compression::Zstd), Some(Compression::None)]
+        [&original, &copy, &plain_copy].map(|topic| codecs[topic].clone()),
+        [Compression::Lz4, Compression::Zstd, Compression::None].map(Ok)
     );
 }
 

@@ -400,7 +400,8 @@ fn time_precheck(number: u32) {
     // The broker creates the logs after the controller has confirmed the topics.
     let last = format!("many_{}", number - 1);
     wait_for("the topics", SETUP_TIMEOUT, || {
-        let is_listed = topics.list(SETUP_TIMEOUT).expect("list").len() >= number as usize;
+        let is_listed =
+            topics.list(SETUP_TIMEOUT).expect("list").described().len() >= number as usize;
         topics.all_offsets(&[(&last, 2)], OffsetSpec::Earliest).ok().filter(|_| is_listed)
     });
     let rules = [rule(&["many_*"], "{topic}")];

@@ -9,6 +9,7 @@ mod copy;
 mod copy_precheck;
 mod discover;
 mod divergence;
+mod failed_requests;
 mod groups;
 mod late_requests;
 mod manage;

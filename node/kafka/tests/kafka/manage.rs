@@ -26,7 +26,7 @@ fn creates_matching_topic_and_alters_it() {
     let overrides = [("retention.ms", "77000"), ("cleanup.policy", "compact,delete")];
     kafka.create_topic(&name, 3, &overrides).expect("topic");
     let topics = Topics::new(&source(kafka)).expect("topics");
-    let listed = topics.list(REQUEST_TIMEOUT).expect("list");
+    let listed = topics.list(REQUEST_TIMEOUT).expect("list").described();
     let model = listed.iter().find(|topic| topic.name == name).expect("listed");
     assert_eq!((model.partitions, model.replicas), (3, 1));
     assert_ne!(model.id, (0, 0));
@@ -92,7 +92,7 @@ fn validate_only_requests_change_nothing() {
         target.validate_add_partitions(&[(&plain, 3)], REQUEST_TIMEOUT).expect("request")[0].1,
         Ok(())
     );
-    let listed = target.list(REQUEST_TIMEOUT).expect("list");
+    let listed = target.list(REQUEST_TIMEOUT).expect("list").described();
     assert_eq!(listed.iter().find(|it| it.name == plain).map(|it| it.partitions), Some(1));
 }
 
@@ -142,25 +142,30 @@ fn lists_offsets_and_deletes_records() {
         let results = topics.offsets(&partitions, at, REQUEST_TIMEOUT).expect("request");
         results.into_iter().map(|result| result.expect("an offset")).collect::<Vec<_>>()
     };
-    assert_eq!(offsets(OffsetSpec::Earliest), [Some(0), Some(0)]);
-    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Committed)), [Some(0), Some(4)]);
-    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Uncommitted)), [Some(0), Some(5)]);
+    assert_eq!(offsets(OffsetSpec::Earliest), [0, 0]);
+    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Committed)), [0, 4]);
+    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Uncommitted)), [0, 5]);
     assert_eq!(topics.stable_ends(&partitions), Ok((vec![0, 4], true)));
-    assert_eq!(offsets(OffsetSpec::Timestamp(1_500)), [None, Some(1)]);
+    let at_time = |millis| {
+        let times = partitions.map(|(topic, number)| (topic, number, millis));
+        let results = topics.offsets_for_times(&times, REQUEST_TIMEOUT).expect("request");
+        results.into_iter().map(|result| result.expect("an answer")).collect::<Vec<_>>()
+    };
+    assert_eq!(at_time(1_500), [None, Some(1)]);
     // The commit marker after the records has the current time as its timestamp.
-    assert_eq!(offsets(OffsetSpec::Timestamp(9_000)), [None, Some(3)]);
-    assert_eq!(offsets(OffsetSpec::Timestamp(9_000_000_000_000)), [None, None]);
+    assert_eq!(at_time(9_000), [None, Some(3)]);
+    assert_eq!(at_time(9_000_000_000_000), [None, None]);
     let mixed = [("absent", 0), (topic.as_str(), 0)];
     let results = topics.offsets(&mixed, OffsetSpec::Earliest, REQUEST_TIMEOUT).expect("request");
     let fault = results[0].clone().expect_err("absent");
     assert_eq!(fault.kind, FaultKind::SourceBusy, "{fault:?}");
-    assert_eq!(results[1], Ok(Some(0)));
+    assert_eq!(results[1], Ok(0));
     writer.commit().expect("commit");
     wait_until("the commit marker", || topics.stable_ends(&partitions) == Ok((vec![0, 6], false)));
     let below = [(topic.as_str(), 0, 2), (topic.as_str(), 1, -1)];
     let lows = topics.delete_records(&below, REQUEST_TIMEOUT).expect("request");
     assert_eq!(lows, [Ok(2), Ok(0)]);
-    assert_eq!(offsets(OffsetSpec::Earliest), [Some(0), Some(2)]);
+    assert_eq!(offsets(OffsetSpec::Earliest), [0, 2]);
 }
 
 #[test]
@@ -173,7 +178,7 @@ fn offset_lookup_can_wait_for_a_late_leader() {
         let waiting = scope.spawn(|| start(client().waiting_for_leaders()));
         assert!(start(client()).is_err() && start(client()).is_err(), "the default gives up");
         kafka.create_topic(&topic, 1, &[]).expect("topic");
-        assert_eq!(waiting.join().expect("no panic"), Ok(vec![Ok(Some(0))]));
+        assert_eq!(waiting.join().expect("no panic"), Ok(vec![Ok(0)]));
     });
 }
 
@@ -199,11 +204,11 @@ fn detects_each_codec() {
         writer.begin().expect("begin");
         writer.send(&topic, &records).expect("sent");
         writer.commit().expect("commit");
-        expected.insert(topic, codec);
+        expected.insert(topic, Ok(codec));
     }
     let named = unique_name("named");
     kafka.create_topic(&named, 1, &[("compression.type", "zstd")]).expect("topic");
-    expected.insert(named, Compression::Zstd);
+    expected.insert(named, Ok(Compression::Zstd));
     let empty = fresh_topic(kafka, 1);
     let mut names: Vec<&str> = expected.keys().map(String::as_str).collect();
     names.push(&empty);

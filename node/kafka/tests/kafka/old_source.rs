@@ -22,7 +22,12 @@ fn start(version: &str) -> (OldKafka, Settings, Topics) {
     kafka.create_topic("orders", 2).expect("topic");
     let topics = Topics::new(&settings).expect("topics");
     wait_until("the topic", || {
-        topics.list(REQUEST_TIMEOUT).expect("list").iter().any(|topic| topic.name == "orders")
+        topics
+            .list(REQUEST_TIMEOUT)
+            .expect("list")
+            .described()
+            .iter()
+            .any(|topic| topic.name == "orders")
     });
     (kafka, settings, topics)
 }
@@ -58,23 +63,24 @@ fn check_consume(settings: &Settings) {
     assert_eq!((records[0].key.is_some(), records[1].key.is_some()), (true, false));
     assert!(records.iter().all(|record| record.headers.is_empty()));
     let codecs = codec_of(settings, &["orders"], REQUEST_TIMEOUT).expect("codecs");
-    assert_eq!(codecs, BTreeMap::from([("orders".to_owned(), Compression::Gzip)]));
+    assert_eq!(codecs, BTreeMap::from([("orders".to_owned(), Ok(Compression::Gzip))]));
 }
 
 fn check_metadata_and_offsets(topics: &Topics) {
-    let listed = topics.list(REQUEST_TIMEOUT).expect("list");
+    let listed = topics.list(REQUEST_TIMEOUT).expect("list").described();
     let orders = listed.iter().find(|topic| topic.name == "orders").expect("listed");
     assert_eq!((orders.partitions, orders.id), (2, (0, 0)));
     let partitions = [("orders", 0), ("orders", 1)];
     for (at, expected) in [
-        (OffsetSpec::Earliest, [Some(0), Some(0)]),
-        (OffsetSpec::Latest(Isolation::Committed), [Some(0), Some(100)]),
-        (OffsetSpec::Latest(Isolation::Uncommitted), [Some(0), Some(100)]),
-        (OffsetSpec::Timestamp(1_050), [None, Some(50)]),
+        (OffsetSpec::Earliest, [0, 0]),
+        (OffsetSpec::Latest(Isolation::Committed), [0, 100]),
+        (OffsetSpec::Latest(Isolation::Uncommitted), [0, 100]),
     ] {
         let results = topics.offsets(&partitions, at, REQUEST_TIMEOUT).expect("request");
         assert_eq!(results, expected.map(Ok), "{at:?}");
     }
+    let times = partitions.map(|(topic, number)| (topic, number, 1_050));
+    assert_eq!(topics.offsets_for_times(&times, REQUEST_TIMEOUT), Ok(vec![Ok(None), Ok(Some(50))]));
 }
 
 fn check_create(topics: &Topics) {

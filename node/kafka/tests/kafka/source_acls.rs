@@ -36,7 +36,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     }
     let settings = source(&secured, PASSWORD);
     let topics = Topics::new(&settings).expect("topics");
-    assert!(topics.list(REQUEST_TIMEOUT).expect("list").is_empty());
+    assert!(topics.list(REQUEST_TIMEOUT).expect("list").described().is_empty());
 
     let principal = format!("User:{USER}");
     allow(kafka, &principal, "DESCRIBE", "mine");
@@ -63,14 +63,11 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     assert_eq!(read_to_ends(&mut consumer, slots).0.len(), 1);
     assert!(!kafka.topics().expect("topics").iter().any(|name| name.contains("offsets")));
 
-    let listed = topics.list(REQUEST_TIMEOUT).expect("list");
+    let listed = topics.list(REQUEST_TIMEOUT).expect("list").described();
     let [mine] = listed.as_slice() else { panic!("{listed:?}") };
     assert_eq!(mine.name, "mine");
     let at = OffsetSpec::Latest(Isolation::Committed);
-    assert_eq!(
-        topics.offsets(&[("mine", 0)], at, REQUEST_TIMEOUT).expect("request"),
-        [Ok(Some(1))]
-    );
+    assert_eq!(topics.offsets(&[("mine", 0)], at, REQUEST_TIMEOUT).expect("request"), [Ok(1)]);
 
     // Other operations name the ACL that they need.
     let configs = topics.config_overrides(&["mine"], REQUEST_TIMEOUT).expect("request");

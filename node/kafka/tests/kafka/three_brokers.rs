@@ -57,7 +57,7 @@ fn lists_offsets_of_new_partitions(kafka: &Kafka) {
                 })
                 .ok()
         });
-        assert_eq!(ends, [Some(0); 6]);
+        assert_eq!(ends, [0; 6]);
     }
 }
 

@@ -124,8 +124,11 @@ impl GroupInspection<'_> {
             .filter_map(|it| self.report(it, has_unread.contains(it.name.as_str())))
             .collect();
 
-        let topics =
-            if self.has_source { source.topics.list_basic(REQUEST_TIMEOUT)? } else { Vec::new() };
+        let topics = if self.has_source {
+            source.topics.list_basic(REQUEST_TIMEOUT)?.with_all(|_| true)?
+        } else {
+            Vec::new()
+        };
         let source_topics = &Vec::from_iter(topics.into_iter().map(|topic| topic.name));
         let checks = GroupChecks {
             task: spec,

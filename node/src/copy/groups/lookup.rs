@@ -69,7 +69,7 @@ impl Clusters<'_> {
                 REQUEST_TIMEOUT,
             )?;
             for ((lookup, start), end) in lookups.iter_mut().zip(starts).zip(ends) {
-                match start.and_then(|start| Ok(start.unwrap_or(0)..end?.unwrap_or(0))) {
+                match start.and_then(|start| Ok(start..end?)) {
                     Ok(bounds) => lookup.bounds[side] = Some(bounds),
                     Err(fault) => lookup.results = Err(fault),
                 }
@@ -162,8 +162,8 @@ impl RangeLog for ClusterLog<'_> {
     }
 
     fn offset_at(&mut self, millis: i64) -> Result<Option<i64>, Fault> {
-        let (at, spec) = ([(self.at.0.as_str(), self.at.1)], OffsetSpec::Timestamp(millis));
-        self.cluster.topics.offsets(&at, spec, REQUEST_TIMEOUT)?.pop().unwrap_or(Ok(None))
+        let at = [(self.at.0.as_str(), self.at.1, millis)];
+        self.cluster.topics.offsets_for_times(&at, REQUEST_TIMEOUT)?.remove(0)
     }
 }
 

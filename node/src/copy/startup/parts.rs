@@ -219,11 +219,21 @@ impl PipelineBuilder<'_> {
         let settings = self.source.clone();
         let names: Vec<String> =
             self.layout.topics_of_shard().map(|it| it.source.name.clone()).collect();
-        blocking(move || {
+        let sampled = blocking(move || {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
             codec::codec_of(&settings, &names, REQUEST_TIMEOUT)
-        })
-        .await
+        });
+        let mut codecs = BTreeMap::new();
+        for (name, codec) in sampled.await? {
+            match codec {
+                Ok(codec) => drop(codecs.insert(name, codec)),
+                // The codec is no reason to hold back records.
+                Err(fault) => {
+                    self.meter.log().warn(&fault, "its codec is unknown and may not be kept")
+                }
+            }
+        }
+        Ok(codecs)
     }
 
     /// Returns the target topics that the shard writes to.

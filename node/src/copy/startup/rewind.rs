@@ -144,7 +144,7 @@ impl KafkaStartup<'_> {
         }
         let (source, rules, shard) =
             (self.clients().await?.source, self.task.topics.clone(), self.shard);
-        self.layout = blocking(move || layout(&rules, &source, shard)).await?;
+        self.layout = blocking(move || layout(&rules, &source, shard, true)).await?;
         let Fact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
         };
@@ -180,6 +180,7 @@ async fn fetch_move_facts(
         let topics = Topics::new(&source)?;
         let existing: BTreeMap<String, SourceTopic> = topics
             .list(REQUEST_TIMEOUT)?
+            .with_all(|name| requested.iter().flatten().any(|it| it.topic == name))?
             .into_iter()
             .map(|topic| (topic.name.clone(), topic))
             .collect();

@@ -124,7 +124,7 @@ impl TargetTopics<'_> {
         }
         let names: Vec<&str> = missing.iter().map(|topic| topic.source.name.as_str()).collect();
         let configs = self.source.settings_of(&names, REQUEST_TIMEOUT)?;
-        let defaults = self.target.default_settings(&[], REQUEST_TIMEOUT);
+        let defaults = self.target.default_settings(&[], REQUEST_TIMEOUT)?;
         let brokers = self.target.count_brokers(REQUEST_TIMEOUT)?.max(1);
         let mut plans = Vec::with_capacity(missing.len());
         for (topic, (_, configs)) in missing.iter().zip(configs) {
