@@ -74,7 +74,12 @@ fn faults(recording: &Recording, step: StepKind) -> BTreeSet<RequestFault> {
     let max_reads = if step == StepKind::Other { 1 } else { 2 };
     for (request, count) in &recording.requests {
         let kind = request.kind.as_str();
-        let limit = if request.is_write { MAX_WRITES } else { max_reads };
+        let limit = match request {
+            Request { is_write: true, .. } => MAX_WRITES,
+            // A new client often abandons this on its bootstrap connection, and sends it again.
+            Request { detail, .. } if detail == "all topics" => 2 * max_reads,
+            _ => max_reads,
+        };
         for failure in failures(request) {
             for occurrence in 1..=limit.min(*count) {
                 let scope = Scope::Once(request.clone(), occurrence);

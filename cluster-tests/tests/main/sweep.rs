@@ -8,11 +8,10 @@ use tidewire_testbed::cluster::binary;
 const JOBS: usize = 4;
 
 /// Failures that are easy to take for an answer, or for a permanent error.
-const MISLEADING: [&str; 6] = [
+const MISLEADING: [&str; 5] = [
     "copy-cutover: Source LostReply at every Fetch+ListOffsets",
     "copy-verify: Source LostReply at every Fetch+ListOffsets",
     "copy-start-timestamp-rewrite: Source LostReply at #2 ListOffsets timestamp",
-    "copy-start-latest-append: Source Error at #2 Metadata all topics",
     "copy-resume: Source LostReply at #1 ListOffsets end",
     "cdc-resume: Postgres Error at #1 START_REPLICATION",
 ];
