@@ -96,7 +96,7 @@ impl<'a> Fixture<'a> {
         self.insert(None)?;
         self.client.execute("DELETE FROM t WHERE id = $1", &[&(self.last_id - 2)])?;
         self.run.repeat(|| self.run.task("rewind --yes --to now"))?;
-        self.run.repeat(|| self.run.task("resume --wait"))
+        self.run.repeat(|| self.run.resume())
     }
 
     fn changes(&self) -> Result<Vec<String>> {
@@ -151,7 +151,7 @@ fn resume(run: &Run<'_>) -> Result<()> {
     run.rounds(|| {
         run.task("pause --wait")?;
         fixture.insert(Some('c'))?;
-        run.step(|| run.task("resume --wait"))?;
+        run.step(|| run.resume())?;
         fixture.finish()
     })
 }
@@ -176,7 +176,7 @@ fn rewind(run: &Run<'_>) -> Result<()> {
         let lsn = fixture.wal_end()?;
         fixture.insert(Some('c'))?;
         run.step(|| run.task(&format!("rewind --yes --to {lsn}")))?;
-        run.repeat(|| run.task("resume --wait"))?;
+        run.repeat(|| run.resume())?;
         fixture.finish()
     })
 }

@@ -179,7 +179,7 @@ fn resume(run: &Run<'_>) -> Result<()> {
     run.rounds(|| {
         run.task("pause --wait")?;
         fixture.write_more();
-        run.step(|| run.task("resume --wait"))?;
+        run.step(|| run.resume())?;
         fixture.finish()
     })
 }
@@ -202,7 +202,7 @@ fn rewind(run: &Run<'_>) -> Result<()> {
         run.task("pause --wait")?;
         run.step(|| run.task(&format!("rewind --yes --to {}={}", run.name, time_of(6))))?;
         fixture.expected.extend(6..fixture.end);
-        run.repeat(|| run.task("resume --wait"))?;
+        run.repeat(|| run.resume())?;
         fixture.finish()
     })
 }

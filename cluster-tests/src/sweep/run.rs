@@ -206,6 +206,12 @@ impl<'a> Run<'a> {
         Ok(document)
     }
 
+    /// Unlike `task resume --wait`, this can be repeated after a timeout.
+    pub(super) fn resume(&self) -> Result<()> {
+        let is_paused = self.lane.cluster.task(self.name)?["phase"] == "Paused";
+        self.task(if is_paused { "resume --wait" } else { "wait --for Synchronizing" })
+    }
+
     pub(super) fn catch_up(&self) -> Result<()> {
         self.task("wait --for caught-up")
     }
