@@ -20,6 +20,7 @@ use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
+use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::TargetSide;
 use parts::PipelineBuilder;
@@ -54,7 +55,7 @@ impl<'a> PostgresStartup<'a> {
         Ok(Self {
             task,
             source: SourceSide::new(task, assignment, cluster)?,
-            target: target(task, assignment, cluster, node)?,
+            target: target(task, assignment, cluster, node, state.log_ends())?,
             tables: TaskTables::default(),
             log_lines: Vec::new(),
             state,
@@ -69,6 +70,7 @@ fn target(
     assignment: &Assignment,
     cluster: &ClusterId,
     node: &NodeName,
+    log_ends: SharedLogEnds,
 ) -> Result<TargetSide, Fault> {
     // A dead letter can exceed a very small record size limit.
     let max_record_bytes = match task.on_bad_record {
@@ -77,7 +79,9 @@ fn target(
         }
         BadRecord::Stop => task.limits.record_bytes,
     };
-    TargetSide::new(assignment, cluster, node, max_record_bytes)
+    let mut target = TargetSide::new(assignment, cluster, node, max_record_bytes)?;
+    target.log_ends = Some(log_ends);
+    Ok(target)
 }
 
 /// Connects to the database once and ignores the result.

@@ -23,7 +23,7 @@ pub(crate) struct ShardContext {
 }
 
 /// A shared handle to the state that outlives a pipeline on the same node. Another owner finds all
-/// of it again by itself, except the earlier ends of the target partitions.
+/// of it again by itself.
 #[derive(Clone, Default)]
 pub(crate) struct CdcState(Arc<Mutex<State>>);
 

@@ -161,7 +161,7 @@ impl MapStore {
         topics: &TopicPairs,
     ) -> Result<(), Fault> {
         let pin = |(name, (id_high, id_low)): TopicIdentity| {
-            Some(pb::TopicPin { name, id_high, id_low, partitions: 0 })
+            Some(pb::TopicPin { name, id_high, id_low, ..Default::default() })
         };
         let records = maps.iter().filter_map(|(at, partition)| {
             let [source, target] = topics.get(&at.0)?.clone().map(pin);

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{Isolation, TopicIdentity, topics};
-use tidewire_node_core::delivery::log_ends::LogEnds;
+use tidewire_node_core::delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_node_core::delivery::startup::PinPolicy;
+use tidewire_proto::position::v1::TopicPin;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::kill::KillSwitch;
@@ -35,12 +36,32 @@ pub(crate) fn topic_check_interval(topics: usize) -> Duration {
 }
 
 /// A shared handle to the known end offsets of a shard's target partitions.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SharedLogEnds(Arc<Mutex<LogEnds>>);
 
 impl SharedLogEnds {
     pub(crate) fn lock(&self) -> MutexGuard<'_, LogEnds> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the known ends to the pins of a position record.
+    pub(super) fn store(&self, pins: &mut [TopicPin]) {
+        let ends = self.lock();
+        for pin in pins {
+            let stored = ends.stored(&pin.name, (pin.id_high, pin.id_low));
+            pin.end_offsets = stored.offsets.into_iter().collect();
+            pin.is_truncated = stored.is_truncated;
+        }
+    }
+
+    /// Adopts the ends in the pins of a position record.
+    pub(super) fn restore(&self, pins: &[TopicPin]) {
+        let mut ends = self.lock();
+        for pin in pins {
+            let offsets = pin.end_offsets.clone().into_iter().collect();
+            let stored = StoredEnds { offsets, is_truncated: pin.is_truncated };
+            ends.restore(&pin.name, (pin.id_high, pin.id_low), stored);
+        }
     }
 }
 
@@ -50,7 +71,7 @@ pub(crate) struct TargetMonitor {
     pub(crate) pins: Vec<topics::Identity>,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
-    /// Receives the polled end offsets. Absent for a copy, which checks its offset maps instead.
+    /// Receives the polled end offsets.
     pub(crate) log_ends: Option<SharedLogEnds>,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,

@@ -15,6 +15,7 @@ use tidewire_shared::{
 
 use super::catalog::{CatalogLog, inline_records};
 use super::meter::Meter;
+use super::monitor::SharedLogEnds;
 use crate::clock::now_ms;
 
 /// How long a position record waits for space in the producer's queue.
@@ -86,6 +87,7 @@ pub(crate) struct PositionWriter {
     pub(crate) node: NodeName,
     pub(crate) lineage: Option<pb::Lineage>,
     pub(crate) catalog: CatalogLog,
+    pub(crate) log_ends: Option<SharedLogEnds>,
 }
 
 impl PositionWriter {
@@ -117,7 +119,10 @@ impl PositionWriter {
             };
             producer.send_waiting(&self.topic, &record, ENQUEUE_TIMEOUT)?;
         }
-        let record = record(entry, (&self.task, &self.node), as_of);
+        let mut record = record(entry, (&self.task, &self.node), as_of);
+        if let Some(log_ends) = &self.log_ends {
+            log_ends.store(&mut record.topics);
+        }
         let value = pb::PositionRecord {
             lineage: self.lineage,
             catalog_ranges: self.catalog.ranges(),
@@ -200,6 +205,7 @@ fn pin(pin: &TopicPin) -> pb::TopicPin {
         id_high: pin.id.0,
         id_low: pin.id.1,
         partitions: pin.partitions,
+        ..Default::default()
     }
 }
 

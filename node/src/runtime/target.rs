@@ -28,7 +28,7 @@ use super::catalog::CatalogLog;
 use super::data_path::PathChoice;
 use super::kill::KillSwitch;
 use super::meter::Meter;
-use super::monitor::TargetMonitor;
+use super::monitor::{SharedLogEnds, TargetMonitor};
 use super::positions::{
     PositionWriter, StoredPosition, entry, report as report_position, standalone_record, tables_of,
 };
@@ -63,6 +63,8 @@ pub(crate) struct TargetSide {
     pub(crate) positions: Option<Positions>,
     read: Option<PositionRead>,
     catalog: CatalogLog,
+    /// Absent for a copy, which checks its offset maps instead.
+    pub(crate) log_ends: Option<SharedLogEnds>,
 }
 
 /// A topic to write to.
@@ -96,6 +98,7 @@ impl TargetSide {
             positions: None,
             read: None,
             catalog: CatalogLog::default(),
+            log_ends: None,
         })
     }
 
@@ -156,6 +159,9 @@ impl TargetSide {
             Ok((positions, read, ranges))
         })
         .await?;
+        if let Some((log_ends, record)) = self.log_ends.as_ref().zip(read.record.as_ref()) {
+            log_ends.restore(&record.topics);
+        }
         self.as_of = read.record.as_ref().and_then(as_of);
         let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
         let catalog =
@@ -317,6 +323,7 @@ impl TargetSide {
             // A rewind keeps the lineage, so that the next start still checks it.
             lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
             catalog: self.catalog.clone(),
+            log_ends: self.log_ends.clone(),
         })
     }
 
@@ -361,7 +368,7 @@ impl TargetSide {
             identity: TopicIdentity::new(&self.settings)?,
             pins: pins.map(identity).collect(),
             policy,
-            log_ends: None,
+            log_ends: self.log_ends.clone(),
             meter: meter.clone(),
             kill: kill.clone(),
             ended,

@@ -18,7 +18,13 @@ fn common_fields() -> PositionRecord {
         serial: 41,
         epoch: 7,
         claim: true,
-        topics: vec![TopicPin { name: "orders".into(), id_high: -5, id_low: 6, partitions: 12 }],
+        topics: vec![TopicPin {
+            name: "orders".into(),
+            id_high: -5,
+            id_low: 6,
+            partitions: 12,
+            ..TopicPin::default()
+        }],
         task_name: "shop".into(),
         written_at_ms: 1_790_000_002_000,
         node: "node-1".into(),
@@ -222,8 +228,9 @@ fn offset_map_and_commit_history_are_read_whole() {
         TopicPosition { partitions, maps: [(3, map.clone())].into(), ..TopicPosition::default() };
     let position =
         KafkaPosition { topics: [("events".into(), topic)].into(), ..KafkaPosition::default() };
-    let [source, target] = ["events", "west.events"]
-        .map(|name| Some(TopicPin { name: name.into(), id_high: 1, id_low: -2, partitions: 0 }));
+    let [source, target] = ["events", "west.events"].map(|name| {
+        Some(TopicPin { name: name.into(), id_high: 1, id_low: -2, ..TopicPin::default() })
+    });
     let [written, pending] = [10, 20].map(|it| {
         Some(v1::TranslatedOffset { source_offset: it, target_offset: it + 1, is_exact: true })
     });
@@ -245,4 +252,12 @@ fn offset_map_and_commit_history_are_read_whole() {
     };
     let stored = read("0.3.0/position-offset-map.binpb", &record).kafka.expect("position");
     assert_eq!(KafkaPosition::try_from(stored).expect("valid"), position);
+}
+
+#[test]
+fn target_end_offsets_are_read_whole() {
+    let mut record = common_fields();
+    record.topics[0].end_offsets = [(3, 101)].into();
+    record.topics[0].is_truncated = true;
+    read("0.4.0/position-end-offsets.binpb", &record);
 }

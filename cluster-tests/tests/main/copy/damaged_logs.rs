@@ -1,6 +1,7 @@
 //! Target partitions that lose acknowledged records, and source partitions that cannot be read.
 
 use std::fs::{self, File};
+use std::ops::RangeInclusive;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::KafkaOptions;
@@ -46,20 +47,27 @@ fn records_that_the_target_loses_are_reported_and_delivered_again() {
     task.start(
         "shards: 1\ntopics: [{match: [busy, idle, paused, intact]}]\nsyncGroups.match: [truncated]",
     );
-    let mut cdc = CdcTask::named("truncated").kafka(target).cluster(task.cluster.clone()).start();
-    cdc.insert(1..=5);
+    let mut cdc = ["truncated", "truncated-paused"]
+        .map(|name| CdcTask::named(name).kafka(target).cluster(task.cluster.clone()).start());
+    let mut deliver = |ids: RangeInclusive<i32>| {
+        cdc.iter_mut().for_each(|it| it.insert(ids.clone()));
+        cdc.iter().for_each(Task::catch_up);
+    };
+    deliver(1..=5);
     task.catch_up();
-    cdc.catch_up();
-    let ends = ["busy", "idle", "paused", "truncated"].map(|topic| LogEnd::of(target, topic));
+    let ends = ["busy", "idle", "paused", "truncated", "truncated-paused"]
+        .map(|topic| LogEnd::of(target, topic));
     for topic in topics {
         source.write(topic, topic, 51..101);
     }
-    cdc.insert(6..=10);
+    deliver(6..=8);
+    deliver(9..=10);
     task.catch_up();
-    cdc.catch_up();
+    cdc[1].pause();
     task.run("pause --topic paused --wait");
 
     truncate(target, &ends);
+    cdc[1].run("resume");
     source.write("busy", "busy", 101..201);
     source.write("intact", "intact", 101..102);
     assert_eq!(target.values("idle").len(), 51);
@@ -81,9 +89,11 @@ fn records_that_the_target_loses_are_reported_and_delivered_again() {
     task.run("cutover");
     assert_eq!(unread(target, "truncated", "busy").unwrap()[0], "busy 70");
 
-    cdc.wait_for(|status| status["tables"].to_string().contains(r#""cause":"records_lost""#));
-    cdc.run("verify --repair --yes");
-    assert_eq!(cdc.ids().len(), 10);
+    for cdc in &cdc {
+        cdc.wait_for(|status| status["tables"].to_string().contains(r#""cause":"records_lost""#));
+        cdc.run("verify --repair --yes");
+        assert_eq!(cdc.ids().len(), 10);
+    }
 }
 
 #[test]

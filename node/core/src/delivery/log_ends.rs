@@ -27,7 +27,38 @@ struct End {
     missed: Option<i64>,
 }
 
+/// What a position record keeps about a topic, for the shard's next owner.
+#[derive(Debug, Default)]
+pub struct StoredEnds {
+    /// By partition, an offset that the log has reached.
+    pub offsets: BTreeMap<u32, i64>,
+    /// Whether a truncation has yet to be reported.
+    pub is_truncated: bool,
+}
+
 impl LogEnds {
+    /// Returns what is known about the topic with this name and ID.
+    #[must_use]
+    pub fn stored(&self, name: &str, id: (i64, i64)) -> StoredEnds {
+        let Some(topic) = self.0.get(name).filter(|topic| topic.id == id) else {
+            return StoredEnds::default();
+        };
+        let ends = topic.partitions.iter();
+        let offsets = ends.map(|(partition, end)| (*partition, end.acknowledged.max(end.polled)));
+        StoredEnds { offsets: offsets.collect(), is_truncated: topic.truncations > topic.reported }
+    }
+
+    /// Adopts a result of [`Self::stored`], unless this owner already watches the topic.
+    pub fn restore(&mut self, name: &str, id: (i64, i64), stored: StoredEnds) {
+        let end = |(partition, acknowledged)| (partition, End { acknowledged, ..End::default() });
+        self.0.entry(name.to_owned()).or_insert_with(|| Topic {
+            id,
+            partitions: stored.offsets.into_iter().map(end).collect(),
+            truncations: stored.is_truncated.into(),
+            reported: 0,
+        });
+    }
+
     /// Watches these topics from now on. A recreated topic starts without known ends.
     pub fn watch(&mut self, pins: &[TopicPin]) {
         let mut before = std::mem::take(&mut self.0);
@@ -101,6 +132,19 @@ mod tests {
             ends.acknowledge("orders", 0, 50..200);
             assert_eq!(ends.unreported().len(), truncations);
         }
+    }
+
+    #[test]
+    fn next_owner_knows_the_ends_and_an_unreported_truncation() {
+        let next_owner = |previous: &LogEnds| {
+            let mut ends = LogEnds::default();
+            ends.restore("orders", (0, 1), previous.stored("orders", (0, 1)));
+            ends
+        };
+        let mut ends = next_owner(&written_up_to(100));
+        assert!(ends.unreported().is_empty());
+        ends.acknowledge("orders", 0, 50..200);
+        assert_eq!(next_owner(&ends).unreported().len(), 1);
     }
 
     #[test]

@@ -128,9 +128,7 @@ impl PipelineBuilder<'_> {
         let ShardContext { meter, kill, state } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
-        let monitor =
-            target.monitor(claim, &self.sink_topics(), policy(self.task), (meter, kill, ended))?;
-        Ok(TargetMonitor { log_ends: Some(state.log_ends()), ..monitor })
+        target.monitor(claim, &self.sink_topics(), policy(self.task), (meter, kill, ended))
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.
