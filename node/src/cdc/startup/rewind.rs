@@ -22,6 +22,7 @@ use super::target;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
 use crate::runtime::assignment::Assignment;
+use crate::runtime::monitor::SharedLogEnds;
 
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
 const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -35,7 +36,7 @@ pub(crate) async fn rewind(
     destination: WalRewindTarget,
     dry_run: bool,
 ) -> Result<pb::RewindDone, Fault> {
-    let mut target = target(spec, assignment, cluster, node)?;
+    let mut target = target(spec, assignment, cluster, node, SharedLogEnds::default())?;
     let latest = match spec.delivery {
         // A dry run must not fence the task's producer.
         Delivery::ExactlyOnce if dry_run => target.read_positions(assignment.hint).await?,

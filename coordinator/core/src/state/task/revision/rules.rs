@@ -4,7 +4,7 @@
 use tidewire_shared::TaskSpec;
 use tidewire_shared::key_path::is_within;
 #[cfg(test)]
-use tidewire_shared::spec::{KafkaTask, TablePattern};
+use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName, TablePattern};
 
 use super::difference::full_difference;
