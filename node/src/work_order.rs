@@ -158,7 +158,7 @@ async fn precheck(
         TaskSpec::KafkaToKafka(task) => {
             let known = copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
             let other_tasks =
-                copy::work_order::with_unskipped_topics(&task, other_tasks, cut_over).await;
+                copy::work_order::with_unskipped_topics(&task, other_tasks, cut_over).await?;
             copy::work_order::precheck(origin, &task, positions_in, known, other_tasks).await?
         }
     };

@@ -12,7 +12,7 @@ use tidewire_node_core::copy::offset_map::{add_details, invert, is_current, open
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};
-use tidewire_shared::{ClusterId, Fault, OffsetMap, TaskId};
+use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId};
 
 use super::clients::unless_refused;
 use crate::runtime::target::REQUEST_TIMEOUT;
@@ -200,20 +200,19 @@ impl MapStore {
 }
 
 /// Returns the inverted maps of the partitions that were cut over from a task's target to its source, by
-/// source partition.
+/// source partition. Fails with `SourceDenied` if the user may not read the source's positions topic.
 pub(super) fn returned_maps(
     source: &Settings,
     target_cluster: Option<&String>,
     topics: &TopicPairs,
 ) -> Result<BTreeMap<PartitionKey, OffsetMap>, Fault> {
-    let Some(positions) = unless_refused(Positions::existing(source, REQUEST_TIMEOUT))?.flatten()
-    else {
+    let Some(positions) = Positions::existing(source, REQUEST_TIMEOUT)? else {
         return Ok(BTreeMap::new());
     };
     let is_same = |pin: &pb::TopicPin, (name, id): &TopicIdentity| {
         pin.name == *name && !topic_ids_differ((pin.id_high, pin.id_low), *id)
     };
-    let inverted = |key: &str, record: pb::MapRecord| {
+    let returning = |key: &str, record: pb::MapRecord| {
         let (original, copy) = (record.source?, record.target?);
         let [ours, our_target] = topics.get(&copy.name)?;
         let is_same_cluster = match (original.id_high, original.id_low) {
@@ -223,15 +222,24 @@ pub(super) fn returned_maps(
         let map = record.map.filter(|_| {
             is_same_cluster && is_same(&copy, ours) && is_same(&original, our_target)
         })?;
-        Some(((copy.name, partition_of(key)?.1), invert(&map.try_into().ok()?)))
+        Some(((copy.name, partition_of(key)?.1), map))
     };
     let mut stored = BTreeMap::new();
-    let read = positions.maps().read(&[CUTOVER], |key, record| {
-        stored.insert(key.to_owned(), record.and_then(|it| inverted(key, it.map?)));
-    });
-    unless_refused(read)?;
+    positions.maps().read(&[CUTOVER], |key, record| {
+        stored.insert(key.to_owned(), record.and_then(|it| returning(key, it.map?)));
+    })?;
+    let mut maps = Vec::new();
+    for (at, map) in stored.into_values().flatten() {
+        let map = OffsetMap::try_from(map).map_err(|error| {
+            let object =
+                format!("cutover record for {}/{} in the source's positions topic", at.0, at.1);
+            Fault::new(FaultKind::SourceState, object, error).remedy(
+                "set start to the offsets after the records that were cut over from the target",
+            )
+        })?;
+        maps.push((at, invert(&map)));
+    }
     // If topics have moved several times, the last move counts.
-    let mut maps = Vec::from_iter(stored.into_values().flatten());
     maps.sort_by_key(|(_, map)| map.returned_until);
     Ok(maps.into_iter().collect())
 }

@@ -13,6 +13,7 @@ use tidewire_node_core::copy::{
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
+use super::clients::unless_refused;
 use super::state::CopyState;
 use crate::runtime::meter::Meter;
 
@@ -32,7 +33,7 @@ pub(crate) struct CopiedTopics {
 /// The settings of a topic and of its target, or the errors from reading them.
 pub(crate) struct TopicPair<'a> {
     pub(crate) copied: &'a CopiedTopic,
-    pub(crate) target_partitions: u32,
+    pub(crate) target_partitions: Option<u32>,
     pub(crate) source: Result<TopicSettings, Fault>,
     pub(crate) target: Result<TopicSettings, Fault>,
 }
@@ -47,16 +48,15 @@ impl CopiedTopics {
         let of_target = self.target.settings_of(&target_names, REQUEST_TIMEOUT)?;
         let identities = self.target.identify(&target_names, REQUEST_TIMEOUT)?;
         let all = self.topics.iter().zip(identities).zip(of_source.into_iter().zip(of_target));
-        let pairs = all.filter_map(|((copied, (_, identity)), ((_, source), (_, target)))| {
-            let target_partitions = identity.ok().flatten().map_or(0, |it| it.partitions);
-            Some(TopicPair {
-                copied,
-                target_partitions,
-                source: source.transpose()?,
-                target: target.transpose()?,
-            })
-        });
-        Ok(pairs.collect())
+        let mut pairs = Vec::new();
+        for ((copied, (_, identity)), ((_, source), (_, target))) in all {
+            // A refusal also shows in `target`.
+            let target_partitions = unless_refused(identity)?.flatten().map(|it| it.partitions);
+            if let (Some(source), Some(target)) = (source.transpose(), target.transpose()) {
+                pairs.push(TopicPair { copied, target_partitions, source, target });
+            }
+        }
+        Ok(pairs)
     }
 }
 
@@ -123,9 +123,17 @@ impl MetadataSync for ConfigSync {
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
         let has_backlog = self.meter.report().delay_ms > BACKLOG_DELAY_MS;
         let (mut changes, mut observed) = (Vec::new(), BTreeMap::new());
+        let mut outcome = Ok(());
         for ((name, (_, desired)), (_, present)) in target_names.iter().zip(desired).zip(present) {
-            // The topic monitors report missing topics.
-            let (Ok(Some(desired)), Ok(Some(present))) = (desired, present) else { continue };
+            let (desired, present) = match (desired, present) {
+                (Ok(Some(desired)), Ok(Some(present))) => (desired, present),
+                (Err(fault), _) | (_, Err(fault)) => {
+                    outcome = outcome.and(Err(fault));
+                    continue;
+                }
+                // The topic monitors report missing topics.
+                _ => continue,
+            };
             let desired = synced_configs(desired, &self.sync);
             let previous = self.previous.entry((*name).to_owned()).or_default();
             let mut differing = config_changes(&desired, Some(previous), &present);
@@ -145,7 +153,6 @@ impl MetadataSync for ConfigSync {
             true => Vec::new(),
             false => target.alter_configs(&changes, REQUEST_TIMEOUT)?,
         };
-        let mut outcome = Ok(());
         for (name, done) in done {
             if let Err(fault) = done {
                 // Keep old values so that a failed removal is retried, and add new keys because

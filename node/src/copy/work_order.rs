@@ -11,9 +11,9 @@ use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, TopicRule};
-use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, NodeName, ShardId, TaskSpec};
+use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, TaskSpec};
 
-use super::clients::{ClusterClient, source_settings};
+use super::clients::{ClusterClient, source_settings, unless_refused};
 use super::inspection::target_client;
 use super::maps::{identify, returned_maps};
 use super::positions::latest_positions;
@@ -24,16 +24,16 @@ use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 
-/// Returns the topics from which the task has already copied, or `None` on an error or timeout.
+/// Returns the topics from which the task has already copied, unless the leader sends no shards.
 pub(crate) async fn previous_targets(
     cluster: &ClusterId,
     task: &KafkaTask,
     first: &ShardId,
     shards: Vec<pb::ShardAtRest>,
-) -> Option<PreviousTargets> {
+) -> Result<Option<PreviousTargets>, Fault> {
     // Leaders of earlier releases do not send the shards.
     if shards.is_empty() {
-        return None;
+        return Ok(None);
     }
     let (task, first, cluster) = (task.clone(), first.clone(), cluster.clone());
     let previous = blocking(move || {
@@ -41,12 +41,8 @@ pub(crate) async fn previous_targets(
         let topics = positions.into_iter().flat_map(|position| position.topics);
         Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
     });
-    let previous = tokio::time::timeout(CONNECT_TIMEOUT, previous).await.ok()?;
-    previous
-        .inspect_err(
-            |fault| tracing::info!(%fault, "could not determine which topics have been copied"),
-        )
-        .ok()
+    let late = |_| Fault::new(FaultKind::TargetBusy, "stored positions", "were not read in time");
+    tokio::time::timeout(CONNECT_TIMEOUT, previous).await.map_err(late)?.map(Some)
 }
 
 /// Adds to each other task the rules of those cut-over topics whose records this task would copy back to
@@ -55,14 +51,14 @@ pub(crate) async fn with_unskipped_topics(
     task: &KafkaTask,
     mut other_tasks: Vec<OtherTask>,
     mut cut_over: Vec<Vec<TopicRule>>,
-) -> Vec<OtherTask> {
+) -> Result<Vec<OtherTask>, Fault> {
     cut_over.iter_mut().for_each(|rules| {
         rules.retain(|rule| task.topics.iter().any(|it| it.may_select(&rule.rename)))
     });
     let appends_all =
         task.existing_data == ExistingData::Append && task.start == KafkaStart::Earliest;
     if !appends_all || cut_over.iter().all(Vec::is_empty) {
-        return other_tasks;
+        return Ok(other_tasks);
     }
     let spec = task.clone();
     let maps = blocking(move || {
@@ -76,13 +72,14 @@ pub(crate) async fn with_unskipped_topics(
         )?;
         returned_maps(&source.settings, target.topics.cluster_id().as_ref(), &topics)
     });
-    let maps = maps.await.unwrap_or_default();
+    // The precheck's items explain the permanent errors.
+    let maps = unless_refused(maps.await)?.unwrap_or_default();
     for (other, rules) in other_tasks.iter_mut().zip(cut_over) {
         other
             .rules
             .extend(rules.into_iter().filter(|rule| !maps.contains_key(&(rule.rename.clone(), 0))));
     }
-    other_tasks
+    Ok(other_tasks)
 }
 
 /// Inspects the source and target clusters and evaluates the precheck items.
@@ -90,7 +87,7 @@ pub(crate) async fn precheck(
     origin: TaskOrigin<'_>,
     task: &KafkaTask,
     positions_in: Option<TopicId>,
-    previous: impl Future<Output = Option<PreviousTargets>>,
+    previous: impl Future<Output = Result<Option<PreviousTargets>, Fault>>,
     other_tasks: Vec<OtherTask>,
 ) -> Result<(Vec<CheckItem>, ClusterIds), Fault> {
     let spec = task.clone();
@@ -100,7 +97,8 @@ pub(crate) async fn precheck(
         Ok(inspect_copy(source, target, &spec))
     });
     let (previous, facts) = tokio::join!(previous, facts);
-    let (previous, facts, other_tasks) = (previous.as_ref(), &facts?, &other_tasks);
+    let (previous, facts, other_tasks) =
+        (previous.as_ref().map(Option::as_ref), &facts?, &other_tasks);
     let [source, target] = [&facts.source, &facts.target].map(|end| end.cluster_id().cloned());
     let clusters = ClusterIds { source, target };
     let input = CopyInput { task, positions_in, previous_targets: previous, other_tasks, facts };

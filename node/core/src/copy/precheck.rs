@@ -15,6 +15,7 @@ mod start;
 
 use std::collections::BTreeMap;
 
+use tidewire_shared::Fault;
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::KafkaTask;
 
@@ -38,8 +39,8 @@ pub struct CopyInput<'a> {
     /// The positions topic's ID, if the task has stored positions. Its start position and existing
     /// target data were then checked before its first start.
     pub positions_in: Option<TopicId>,
-    /// Topics that the task has already copied from; `None` if they could not be determined.
-    pub previous_targets: Option<&'a PreviousTargets>,
+    /// Topics that the task has already copied from; `None` if the leader has not named its shards.
+    pub previous_targets: Result<Option<&'a PreviousTargets>, &'a Fault>,
     /// The other tasks of the cluster.
     pub other_tasks: &'a [OtherTask],
     /// The collected facts.
@@ -50,7 +51,7 @@ pub struct CopyInput<'a> {
 struct CopyContext<'a> {
     task: &'a KafkaTask,
     positions_in: Option<TopicId>,
-    previous_targets: Option<&'a PreviousTargets>,
+    previous_targets: Result<Option<&'a PreviousTargets>, &'a Fault>,
     other_tasks: &'a [OtherTask],
     facts: &'a CopyPrecheck,
     /// The selected topics, sorted by source name.
@@ -151,7 +152,7 @@ impl CopyContext<'_> {
         self.positions_in.is_none()
             || self
                 .previous_targets
-                .is_some_and(|previous_targets| !previous_targets.contains_key(&copied.source.name))
+                .is_ok_and(|known| known.is_some_and(|it| !it.contains_key(&copied.source.name)))
     }
 
     /// Returns the topics that exist on the target, with their source and target facts.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::copy::SourceTopic;
 use tidewire_node_core::copy::facts::{Setting, TopicSettings};
-use tidewire_shared::Fault;
 use tidewire_shared::spec::TopicRule;
+use tidewire_shared::{Fault, RetryClass};
 
 use super::{TopicResults, Topics, count};
 use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
@@ -162,7 +162,7 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster is unreachable.
+    /// Fails if the cluster is unreachable, or cannot describe one of the topics at the moment.
     pub fn default_settings(
         &self,
         names: &[&str],
@@ -170,9 +170,16 @@ impl Topics {
     ) -> Result<TopicSettings, Fault> {
         let names: BTreeSet<_> =
             names.iter().copied().chain([crate::positions::TOPIC, "__consumer_offsets"]).collect();
-        let reported = self.settings_of(&Vec::from_iter(names), timeout)?;
-        let settings = reported.into_iter().filter_map(|(_, result)| result.ok()?);
-        Ok(settings.flatten().filter(|(_, setting)| !setting.is_override).collect())
+        let mut defaults = TopicSettings::new();
+        for (_, reported) in self.settings_of(&Vec::from_iter(names), timeout)? {
+            let settings = match reported {
+                // The user need not be allowed to describe these samples.
+                Err(fault) if fault.retry_class() == RetryClass::Permanent => None,
+                reported => reported?,
+            };
+            defaults.extend(settings.into_iter().flatten().filter(|(_, it)| !it.is_override));
+        }
+        Ok(defaults)
     }
 
     /// Returns an error for each topic to which the brokers say that the user may not write.

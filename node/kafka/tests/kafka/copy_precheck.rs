@@ -48,7 +48,7 @@ fn run_precheck(
     let input = CopyInput {
         task,
         positions_in,
-        previous_targets: None,
+        previous_targets: Ok(None),
         other_tasks: neighbours,
         facts: &gather_facts(task),
     };

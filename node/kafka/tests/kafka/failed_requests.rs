@@ -68,6 +68,15 @@ fn undescribed_group_does_not_count_as_empty() {
 }
 
 #[test]
+fn undescribed_sample_does_not_hide_the_default_settings() {
+    let (proxy, settings, topic) = proxied_topic();
+    let topics = Topics::new(&settings).expect("topics");
+    let defaults = || topics.default_settings(&[&topic], REQUEST_TIMEOUT);
+    assert!(defaults().expect("defaults").contains_key("retention.bytes"));
+    assert_transient(proxy.injector().failing(&["DescribeConfigs"], Failure::Error, defaults));
+}
+
+#[test]
 fn unsampled_topic_does_not_count_as_empty() {
     let (proxy, settings, topic) = proxied_topic();
     let codec = |timeout| codec_of(&settings, &[&topic], timeout)?.remove(&topic).transpose();

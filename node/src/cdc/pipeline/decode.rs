@@ -87,7 +87,7 @@ impl DecodeStage {
         // The server describes a table again after its publication entry changes. If the entry was
         // narrowed externally, restart so that startup reports it before incomplete rows are
         // delivered.
-        if let Ok(Some(fault)) = self.objects.detect_external_filter(sql, &oids).await {
+        if let Some(fault) = self.objects.detect_external_filter(sql, &oids).await? {
             return Err(fault);
         }
         for oid in oids {

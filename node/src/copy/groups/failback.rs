@@ -27,7 +27,7 @@ use crate::runtime::work_order::first_shard;
 use crate::task_log::TaskLog;
 
 /// The source offset for each consumed target offset, by source partition.
-type Translations = BTreeMap<PartitionKey, BTreeMap<i64, Translation>>;
+type Translations = BTreeMap<PartitionKey, Result<BTreeMap<i64, Translation>, Fault>>;
 
 /// Runs one round for all groups that the reverse task selects. Blocks.
 pub(crate) fn run(
@@ -108,10 +108,7 @@ fn translate(
     clusters.run(&mut lookups, &|| started.elapsed() > READ_TIMEOUT, |translator, _, offset| {
         translator.translate(offset)
     });
-    Ok(lookups
-        .into_iter()
-        .filter_map(|it| Some(((it.to_topic.to_owned(), it.from.1), it.results.ok()?)))
-        .collect())
+    Ok(lookups.into_iter().map(|it| ((it.to_topic.to_owned(), it.from.1), it.results)).collect())
 }
 
 /// Advances a group on the source, and updates its histories. Returns a warning, if any.
@@ -127,11 +124,15 @@ fn return_group(
         let Some((consumed, target)) = offsets.consumed().zip(offsets.target.clone()) else {
             continue;
         };
-        let Some(&Translation { offset, precision, .. }) =
-            translations.get(at).and_then(|it| it.get(&consumed))
-        else {
-            continue;
+        let translation = match translations.get(at) {
+            Some(Ok(translations)) => translations.get(&consumed),
+            Some(Err(fault)) => {
+                warning = error_text(fault).or(warning);
+                None
+            }
+            None => None,
         };
+        let Some(&Translation { offset, precision, .. }) = translation else { continue };
         let (current, topic) = (offsets.source.as_ref().map(|it| it.offset), &at.0);
         if precision == Precision::Inexact {
             warning = Some(format!(

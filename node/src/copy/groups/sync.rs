@@ -39,6 +39,8 @@ pub(in crate::copy) struct GroupSync {
     renewed: Option<Instant>,
     /// The last round's translations, so that a group that stays in a thinned span causes no more reads.
     translated: BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>,
+    /// The message about the partitions that the round could not translate.
+    untranslated: Option<String>,
     /// The last message about each group, and under `None` the last error that concerned all.
     logged: BTreeMap<Option<String>, String>,
 }
@@ -60,6 +62,7 @@ impl GroupSync {
             other_types: None,
             renewed: None,
             translated,
+            untranslated: None,
             logged,
         }
     }
@@ -121,11 +124,9 @@ impl GroupSync {
         }
         clusters
             .run(&mut lookups, is_cancelled, |translator, _, offset| translator.translate(offset));
-        if let Some(fault) =
-            distribute(groups, &lookups, |offsets, result| offsets.translation = Some(*result))
-        {
-            tracing::debug!(%fault, "could not translate all offsets");
-        }
+        let fault =
+            distribute(groups, &lookups, |offsets, result| offsets.translation = Some(*result));
+        self.untranslated = fault.as_ref().and_then(error_text);
         let settled = lookups.into_iter().filter_map(|lookup| {
             let (basis, end) = (basis(&lookup), lookup.map.points.last()?.source);
             let results = lookup.results.ok()?.into_iter().filter(|(offset, _)| *offset < end);
@@ -187,7 +188,10 @@ impl GroupSync {
     /// Logs the messages of a round that the previous round did not have.
     pub(in crate::copy) fn report(&mut self, result: Result<BTreeMap<String, String>, Fault>) {
         let messages: BTreeMap<_, _> = match result {
-            Ok(messages) => messages.into_iter().map(|(group, text)| (Some(group), text)).collect(),
+            Ok(messages) => {
+                let of_groups = messages.into_iter().map(|(group, text)| (Some(group), text));
+                of_groups.chain(self.untranslated.take().map(|text| (None, text))).collect()
+            }
             Err(fault) => self
                 .logged
                 .clone()

@@ -2,7 +2,7 @@
 
 use tidewire_node_core::copy::offset_map::{Detail, append, move_source};
 use tidewire_shared::spec::ExistingData;
-use tidewire_shared::{Fault, KafkaPosition, PartitionPosition};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition};
 
 use super::KafkaStartup;
 use crate::copy::maps::{MapStore, identify, returned_maps};
@@ -35,11 +35,22 @@ impl KafkaStartup<'_> {
             .topics_of_shard()
             .map(|it| ((it.source.name.clone(), it.source.id), it.target.clone()));
         let topics = topics.collect();
-        let mut maps = blocking(move || {
+        let maps = blocking(move || {
             let topics = identify(&target, topics)?;
             returned_maps(&source, target.cluster_id().as_ref(), &topics)
-        })
-        .await?;
+        });
+        let mut maps = match maps.await {
+            // Most copies are no copies back, and need not read that topic.
+            Err(fault) if fault.kind == FaultKind::SourceDenied => {
+                self.log_lines.push(format!(
+                    "cannot tell whether a topic was cut over from the target, so such records would be \
+                     copied back: {}: {}",
+                    fault.object, fault.message
+                ));
+                return Ok(position);
+            }
+            maps => maps?,
+        };
         maps.retain(|(topic, partition), _| is_new(&position, topic, *partition));
         if maps.is_empty() {
             return Ok(position);

@@ -128,12 +128,16 @@ impl TargetTopics<'_> {
         let brokers = self.target.count_brokers(REQUEST_TIMEOUT)?.max(1);
         let mut plans = Vec::with_capacity(missing.len());
         for (topic, (_, configs)) in missing.iter().zip(configs) {
+            // If the source topic has just been deleted, the next attempt reports it.
+            let configs = configs?.ok_or_else(|| {
+                let object = format!("source topic {}", topic.source.name);
+                Fault::new(FaultKind::SourceBusy, object, "is unknown to one of the brokers")
+            })?;
             plans.push(NewTopic {
                 name: topic.target.clone(),
                 partitions: topic.source.partitions,
                 replicas: Some(replication_factor(self.task, &topic.source, brokers)),
-                // If the source topic has just been deleted, the next check reports it.
-                configs: new_topic_configs(self.task, &configs?.unwrap_or_default(), &defaults),
+                configs: new_topic_configs(self.task, &configs, &defaults),
             });
         }
         let wanted = plans.clone();

@@ -46,7 +46,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
 pub fn setting_warnings(
     task: &KafkaTask,
     copied: &CopiedTopic,
-    target_partitions: u32,
+    target_partitions: Option<u32>,
     source: Result<TopicSettings, Fault>,
     target: Result<TopicSettings, Fault>,
 ) -> Vec<TopicProblem> {
@@ -61,7 +61,7 @@ pub fn setting_warnings(
         TopicProblem { topic: copied.source.name.clone(), partition: None, blocked: false, fault }
     };
     let mut problems = record_problems(task, &copied.target, Some(&original), &copy);
-    if target_partitions > copied.source.partitions {
+    if let Some(target_partitions) = target_partitions.filter(|it| *it > copied.source.partitions) {
         problems.push(Problem::warn(
             format!(
                 "{} has {target_partitions} partitions but the source has {}: producers that move to it will \

@@ -42,6 +42,11 @@ fn filter_non_empty<'a>(
 
 /// Checks records that predate the task against `existingData`.
 pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
+    if let (Some(_), Err(fault)) = (context.positions_in, context.previous_targets) {
+        // The task checks a new topic again before it writes to it.
+        let found = format!("cannot tell which topics are new to the task: {}", fault.object);
+        return Finding { result: CheckResult::Warn, found, ..Finding::from_fault(fault) };
+    }
     let new = context.pairs().filter(|(copied, _, _)| context.is_new(copied));
     let error = new.flat_map(|(_, _, copy)| &copy.offsets).find_map(|it| it.as_ref().err());
     if let Some(fault) = error {

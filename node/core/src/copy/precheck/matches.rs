@@ -133,7 +133,7 @@ fn name_collisions(copies: &[CopiedTopic]) -> Option<Finding> {
 /// Reports previously copied topics whose target name has changed.
 fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
     let before = |copied: &CopiedTopic| {
-        let before = context.previous_targets?.get(&copied.source.name)?.as_ref()?;
+        let before = context.previous_targets.ok()??.get(&copied.source.name)?.as_ref()?;
         let from_begin = format!("{}=earliest", copied.source.name);
         let description =
             format!("{} to {before} so far, now to {}", copied.source.name, copied.target);

@@ -31,7 +31,7 @@ struct Setup {
     task: KafkaTask,
     facts: CopyPrecheck,
     positions_in: Option<TopicId>,
-    previous_targets: Option<PreviousTargets>,
+    previous_targets: Result<Option<PreviousTargets>, Fault>,
     other_tasks: Vec<OtherTask>,
 }
 
@@ -41,7 +41,7 @@ impl Default for Setup {
             task: kafka_task(),
             facts: facts(),
             positions_in: None,
-            previous_targets: None,
+            previous_targets: Ok(None),
             other_tasks: Vec::new(),
         }
     }
@@ -52,7 +52,7 @@ impl Precheck for Setup {
         check_copy(&CopyInput {
             task: &self.task,
             positions_in: self.positions_in,
-            previous_targets: self.previous_targets.as_ref(),
+            previous_targets: self.previous_targets.as_ref().map(Option::as_ref),
             other_tasks: &self.other_tasks,
             facts: &self.facts,
         })

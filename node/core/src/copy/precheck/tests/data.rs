@@ -49,17 +49,22 @@ fn existing_data_is_checked_only_for_added_topics(check: &Check) {
     let copied = |it: &mut Setup, topic: Option<&str>| {
         it.started();
         fill(it, Stop);
-        it.previous_targets = topic.map(|name| [(name.to_owned(), None)].into());
+        it.previous_targets = Ok(topic.map(|name| [(name.to_owned(), None)].into()));
     };
     check.passes(|it| copied(it, None));
     check.passes(|it| copied(it, Some("orders")));
     check.only("topic_data", Fail, |it| copied(it, Some("clicks"))).finds("dr.orders");
+    check.only("topic_data", Warn, |it| {
+        it.started();
+        it.previous_targets =
+            Err(Fault::new(FaultKind::TargetBusy, "stored positions", "are late"));
+    });
 }
 
 fn changed_target_name_fails(check: &Check) {
     let copied_to = |it: &mut Setup, target: &str| {
         it.started();
-        it.previous_targets = Some([("orders".to_owned(), Some(target.to_owned()))].into());
+        it.previous_targets = Ok(Some([("orders".to_owned(), Some(target.to_owned()))].into()));
     };
     check.passes(|it| copied_to(it, "dr.orders"));
     let item = check.only("topics_match", Overridable, |it| copied_to(it, "backup"));
