@@ -1,9 +1,10 @@
-//! A Kafka proxy that fails or rewrites requests, delays EndTxn, and refuses new connections.
+//! A Kafka proxy that fails or rewrites requests, delays EndTxn, limits bandwidth and refuses new connections.
 //!
 //! EndTxn commits or aborts a transaction. librdkafka resends it after a timeout or a lost
 //! connection, and a delayed request could end the *next* transaction. The injected failures
 //! provoke this. The proxy never forwards a request twice.
 
+mod bandwidth;
 mod error_reply;
 mod request;
 mod tls;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, ensure};
 use kafka_protocol::messages::{ApiKey, EndTxnRequest};
 
+pub use self::bandwidth::Bandwidth;
 use self::request::Header;
 use crate::request_faults::{Failure, Injector, Received};
 use crate::servers::{Kafka, KafkaOptions, free_listener};
@@ -117,6 +119,8 @@ impl Rewrite {
 struct Shared {
     plan: Mutex<Plan>,
     injector: Injector,
+    to_brokers: Bandwidth,
+    from_brokers: Bandwidth,
     tls: OnceLock<Arc<rustls::ServerConfig>>,
     refuses: AtomicBool,
     closed: AtomicBool,
@@ -173,6 +177,18 @@ impl KafkaProxy {
     #[must_use]
     pub fn injector(&self) -> &Injector {
         &self.shared.injector
+    }
+
+    /// Returns the bandwidth that all requests share.
+    #[must_use]
+    pub fn request_bandwidth(&self) -> &Bandwidth {
+        &self.shared.to_brokers
+    }
+
+    /// Returns the bandwidth that all responses share.
+    #[must_use]
+    pub fn response_bandwidth(&self) -> &Bandwidth {
+        &self.shared.from_brokers
     }
 
     /// Reserves a port for each broker.
@@ -331,14 +347,14 @@ struct Link {
 }
 
 impl Link {
-    fn run(client: &TcpStream, broker: &TcpStream, shared: &Shared) -> Result<()> {
+    fn run(client: &TcpStream, broker: &TcpStream, shared: &Arc<Shared>) -> Result<()> {
         client.set_nodelay(true)?;
         broker.set_nodelay(true)?;
         let link = Arc::new(Self::default());
         let (from, to) = (broker.try_clone()?, client.try_clone()?);
         let back = Arc::clone(&link);
-        let injector = shared.injector.clone();
-        thread::spawn(move || back.forward_responses(from, &to, &injector));
+        let of_proxy = Arc::clone(shared);
+        thread::spawn(move || back.forward_responses(from, &to, &of_proxy));
         link.forward_requests(client, broker, shared)
     }
 
@@ -368,7 +384,7 @@ impl Link {
             let pending = Pending { header, received, rewrites, drops_response };
             self.pending().insert(header.correlation_id, pending);
             let Some((fault, event)) = due else {
-                broker.write_all(&frame)?;
+                shared.to_brokers.write(broker, &frame)?;
                 continue;
             };
             match fault {
@@ -402,18 +418,14 @@ impl Link {
 
     /// Forwards responses until the broker disconnects. Keeps reading after the client has gone, so
     /// that the broker still processes a delayed request.
-    fn forward_responses(
-        &self,
-        mut broker: TcpStream,
-        mut client: &TcpStream,
-        injector: &Injector,
-    ) {
+    fn forward_responses(&self, mut broker: TcpStream, client: &TcpStream, shared: &Shared) {
         let mut frame = Vec::new();
         while read_frame(&mut broker, &mut frame).is_ok() {
             self.responses.fetch_add(1, Ordering::Release);
             let pending = frame.get(4..8).and_then(|id| self.pending().remove(id));
-            if pending.is_none_or(|pending| pending.apply(&mut frame, injector)) {
-                drop(client.write_all(&frame));
+            if pending.is_none_or(|pending| pending.apply(&mut frame, &shared.injector)) {
+                // A client that has gone uses no more bandwidth.
+                drop(shared.from_brokers.write(client, &frame));
             } else {
                 drop(client.shutdown(Shutdown::Both));
             }

@@ -1,7 +1,7 @@
 //! The operations on a broker that need librdkafka.
 
-use tidewire_kafka::Settings;
 use tidewire_kafka::topics::{GroupOffset, Topics};
+use tidewire_kafka::{Headers, Idempotence, PlainProducer, Record, Settings};
 use tidewire_testbed::wait;
 
 use super::Broker;
@@ -21,10 +21,26 @@ impl Broker {
         .unwrap();
     }
 
+    /// Writes values in batches of up to a megabyte, where the Java producer has 64 KiB.
+    pub fn send_in_large_batches(&self, topic: &str, partition: u32, values: &[Vec<u8>]) {
+        let mut producer = PlainProducer::create(&self.settings(), Idempotence::On).unwrap();
+        let topic = producer.topic(topic, None);
+        for value in values {
+            let (value, headers) = (Some(value.as_slice()), Headers::None);
+            let record =
+                Record { partition, key: None, value, headers, timestamp: None, tag: None };
+            producer.send_record(topic, &record).unwrap();
+        }
+        producer.flush(wait::TIMEOUT, || Ok(())).unwrap();
+    }
+
     /// Returns an admin client, for what the Java one does not offer.
     #[must_use]
     pub fn client(&self) -> Topics {
-        Topics::new(&Settings::for_inspection(&[self.bootstrap()], &Default::default()).unwrap())
-            .unwrap()
+        Topics::new(&self.settings()).unwrap()
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::for_inspection(&[self.bootstrap()], &Default::default()).unwrap()
     }
 }

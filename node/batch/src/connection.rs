@@ -31,7 +31,7 @@ use crate::Fallback;
 pub(crate) use api::Api;
 pub(crate) use socket::Address;
 
-/// Time limit for a response that the broker has no reason to delay.
+/// How long a broker may be silent before a response that it has no reason to delay, and inside any.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle connection is replaced before a load balancer would drop it silently.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -179,6 +179,10 @@ impl Peer {
         self.connector.fault(&self.address, code, text)
     }
 
+    fn no_response(&self) -> Fault {
+        self.connector.no_response(&self.address)
+    }
+
     fn unsupported(&self, message: impl Display) -> Fault {
         let object = format!("{} broker {}", self.connector.settings.side().as_str(), self.address);
         self.connector.fallback.unsupported(object, message)
@@ -247,7 +251,7 @@ impl Connection {
         self.exchange(request, self.version::<R>(versions)?, RESPONSE_TIMEOUT).await
     }
 
-    /// Sends a request once the broker's throttle time has passed, and waits for at most `limit`.
+    /// Sends a request once the broker's throttle time has passed. The response must begin within `limit`.
     pub(crate) async fn exchange<R: Api>(
         &mut self,
         request: &R,
@@ -256,15 +260,15 @@ impl Connection {
     ) -> Result<R::Response, Fault> {
         pause_until(self.throttled_until).await;
         let sent_at = Instant::now();
-        let exchange = async {
+        let begun = timeout(limit, async {
             self.requests.send(request, version).await?;
-            self.responses.receive::<R>(version).await
-        };
-        let response = timeout(limit, exchange).await;
-        let Peer { connector, address } = self.peer();
-        let response = response.map_err(|_| connector.no_response(address))??;
+            self.responses.readable().await;
+            Ok::<_, Fault>(())
+        });
+        begun.await.map_err(|_| self.peer().no_response())??;
+        let response = self.responses.receive::<R>(version).await?;
         let micros = u64::try_from(sent_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-        connector.round_trip_micros.fetch_min(micros, Ordering::Relaxed);
+        self.peer().connector.round_trip_micros.fetch_min(micros, Ordering::Relaxed);
         self.throttled_until = Instant::now() + R::throttle_time(&response);
         Ok(response)
     }
@@ -272,7 +276,7 @@ impl Connection {
     /// Whether an idle connection can take another request.
     pub(crate) fn is_usable(&mut self) -> bool {
         !self.requests.is_expired_at(self.throttled_until.max(Instant::now()))
-            && self.responses.closed().now_or_never().is_none()
+            && self.responses.readable().now_or_never().is_none()
     }
 
     fn peer(&self) -> &Peer {
@@ -348,15 +352,18 @@ pub(crate) struct Responses {
 }
 
 impl Responses {
-    /// Completes when the broker closes a connection that has no request in flight. Can be cancelled.
-    pub(crate) async fn closed(&mut self) {
+    /// Completes when a response begins or the connection closes. Can be cancelled.
+    pub(crate) async fn readable(&mut self) {
         drop(self.reader.fill_buf().await);
     }
 
+    /// Reads a response that has begun. It may take any time, as long as its bytes keep arriving.
     pub(crate) async fn receive<R: Api>(&mut self, version: i16) -> Result<R::Response, Fault> {
         self.correlation = next_correlation(self.correlation);
         let io_fault = |error| self.peer.io_fault(&error);
-        let size = self.reader.read_u32().await.map_err(io_fault)?;
+        let silence = |_| self.peer.no_response();
+        let size = timeout(RESPONSE_TIMEOUT, self.reader.read_u32()).await;
+        let size = size.map_err(silence)?.map_err(io_fault)?;
         if u64::from(size) > self.peer.connector.settings.max_response_bytes() {
             return Err(self
                 .peer
@@ -365,7 +372,8 @@ impl Responses {
         let mut frame = Vec::with_capacity(PREALLOCATED_BYTES.min(size as usize));
         let mut rest = (&mut self.reader).take(size.into());
         while rest.limit() > 0 {
-            if rest.read_buf(&mut frame).await.map_err(io_fault)? == 0 {
+            let read = timeout(RESPONSE_TIMEOUT, rest.read_buf(&mut frame)).await;
+            if read.map_err(silence)?.map_err(io_fault)? == 0 {
                 return Err(io_fault(io::ErrorKind::UnexpectedEof.into()));
             }
         }

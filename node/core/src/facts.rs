@@ -17,12 +17,23 @@ pub struct TopicFacts {
     pub cleanup_policy: String,
     /// `max.message.bytes`; `u64::MAX` if the brokers do not report it.
     pub max_message_bytes: u64,
+    /// `segment.bytes`; `u64::MAX` if the brokers do not report it.
+    pub segment_bytes: u64,
     /// `min.insync.replicas`; 0, which Kafka does not allow, if the brokers do not report it.
     pub min_insync_replicas: u32,
     /// Replicas of partition 0.
     pub replication_factor: u32,
     /// `unclean.leader.election.enable`: whether an out-of-sync replica can become leader.
     pub unclean_elections: bool,
+}
+
+/// The `max.message.bytes` assumed for a topic that reports none. No release defaults to less.
+pub const ASSUMED_MESSAGE_BYTES: u64 = 1_000_000;
+
+/// Returns the largest batch that a topic with these settings accepts. `u64::MAX` is unknown.
+pub(crate) fn max_batch_bytes(max_message_bytes: u64, segment_bytes: u64) -> u64 {
+    let is_known = max_message_bytes != u64::MAX;
+    segment_bytes.min(if is_known { max_message_bytes } else { ASSUMED_MESSAGE_BYTES })
 }
 
 /// Whether two topic IDs prove that a topic was recreated. Brokers before 2.8 report `(0, 0)`.
@@ -43,6 +54,12 @@ pub struct PartitionHealth {
 }
 
 impl TopicFacts {
+    /// Returns the size of the largest batch that the topic accepts. It must also fit into one segment.
+    #[must_use]
+    pub fn max_batch_bytes(&self) -> u64 {
+        max_batch_bytes(self.max_message_bytes, self.segment_bytes)
+    }
+
     /// Whether the brokers predate 0.11, which added DescribeConfigs, idempotent producers and
     /// headers.
     #[must_use]

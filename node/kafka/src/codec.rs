@@ -103,7 +103,7 @@ fn sample_codecs(
         }
     }
     while readers.iter().any(|reader| !reader.pending.is_empty()) && Instant::now() < deadline {
-        queue.consume(POLL_MESSAGES, Duration::from_millis(50), |message| {
+        queue.consume(POLL_MESSAGES, usize::MAX, Duration::from_millis(50), |message| {
             let reader = message.topic_index().and_then(|index| readers.get_mut(index));
             let Some((code, reader)) = message.event_code().zip(reader) else { return };
             let partition = message.partition();

@@ -26,9 +26,6 @@ const MIN_MESSAGE_BYTES: u64 = 1_000;
 /// The brokers' default `max.message.bytes` since Kafka 2.5.
 const DEFAULT_TOPIC_LIMIT: u64 = 1_048_588;
 
-/// The `max.message.bytes` assumed for a topic that reports none. No release defaults to less.
-const ASSUMED_TOPIC_LIMIT: u64 = 1_000_000;
-
 /// Round-trip time from which request sizes limit throughput, because librdkafka keeps one batch
 /// per partition and one fetch per broker in flight.
 pub(crate) const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -222,11 +219,9 @@ impl Settings {
         self.record_bytes
     }
 
-    /// Sizes the batches of future producers for topics with these `max.message.bytes`, of which
-    /// `u64::MAX` is unknown, on brokers that are `round_trip` away. Returns whether the size has
-    /// changed.
+    /// Sizes the batches of future producers for topics that accept batches of these sizes, on brokers
+    /// that are `round_trip` away. Returns whether the size has changed.
     pub fn fit_batches(&mut self, limits: impl Iterator<Item = u64>, round_trip: Duration) -> bool {
-        let limits = limits.map(|it| if it == u64::MAX { ASSUMED_TOPIC_LIMIT } else { it });
         let Some(limit) = limits.min() else { return false };
         let before = self.batch_bytes();
         self.max_batch_bytes = self.max_batch_bytes.min(largest_batch(limit));
@@ -282,7 +277,7 @@ pub enum Idempotence {
     Off,
 }
 
-/// Returns the largest batch, before compression, that a topic with this `max.message.bytes` always
+/// Returns the largest batch, before compression, that a topic with this limit always
 /// accepts. librdkafka sends a batch uncompressed if compression would enlarge it; the margin is
 /// for brokers that recompress with the topic's own codec.
 fn largest_batch(limit: u64) -> u64 {
@@ -385,7 +380,6 @@ mod tests {
         assert_eq!(fitted(&[8 << 20], 1), None);
         assert_eq!(fitted(&[8 << 20], 60), Some(FAR_BATCH_BYTES));
         assert_eq!(fitted(&[8 << 20, 262_144], 60), Some(253_824));
-        assert_eq!(fitted(&[8 << 20, u64::MAX], 60), Some(968_622));
     }
 
     #[test]

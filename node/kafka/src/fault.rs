@@ -7,7 +7,10 @@ use tidewire_node_core::record_batch::BatchError;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::side::Side;
-use crate::text::{broker_of, is_certificate_alert, normalize_message, parse_connection_error};
+use crate::text::{
+    broker_of, is_certificate_alert, is_connection_rate_limit, normalize_message,
+    parse_connection_error,
+};
 
 /// An error of a broker or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,16 @@ impl KafkaError {
     pub(crate) fn no_offset() -> Self {
         let text = "its leader did not answer the request for its offsets".to_owned();
         Self { code: Code::BrokerTransportFailure, text }
+    }
+
+    /// Returns a transient error if the reason for a failed login is a limit on new connections.
+    #[must_use]
+    pub fn connection_rate_limit(reason: &str) -> Option<Self> {
+        is_connection_rate_limit(reason).then(|| Self {
+            code: Code::BrokerNotAvailable,
+            text: "a login exceeded the broker's connection rate limit (Too many connects)"
+                .to_owned(),
+        })
     }
 
     /// Whether the error reports an unknown topic or partition.
@@ -229,7 +242,31 @@ pub(crate) fn kind_of(code: Code) -> FaultKind {
     }
 }
 
+/// Returns the remedy if the code means that a topic rejects a record.
+fn record_remedy_of(code: Code) -> Option<&'static str> {
+    Some(match code {
+        Code::MessageSizeTooLarge => {
+            "raise max.message.bytes of the topic to more than limits.recordBytes"
+        }
+        Code::MessageBatchTooLarge => {
+            "raise segment.bytes of the topic to at least its max.message.bytes"
+        }
+        Code::InvalidTimestamp => {
+            "a record's timestamp is outside the range that the topic accepts: raise its \
+             message.timestamp.before.max.ms and message.timestamp.after.max.ms (before Kafka \
+             3.6: message.timestamp.difference.max.ms)"
+        }
+        Code::InvalidRecord => {
+            "a compacted topic rejects records without a key: set its cleanup.policy to delete"
+        }
+        _ => return None,
+    })
+}
+
 fn remedy_of(code: Code, side: Side) -> Remedy {
+    if let Some(remedy) = record_remedy_of(code) {
+        return remedy.into();
+    }
     let [brokers, security, properties] =
         ["brokers", "security", "properties"].map(|key| side.key(key));
     let remedy = match code {
@@ -256,16 +293,8 @@ fn remedy_of(code: Code, side: Side) -> Remedy {
         Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownTopicId => {
             "create the topic"
         }
-        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => {
-            "raise max.message.bytes of the topic to more than limits.recordBytes"
-        }
-        Code::InvalidTimestamp => {
-            "a record's timestamp is outside the range that the topic accepts: raise its \
-             message.timestamp.before.max.ms and message.timestamp.after.max.ms (before Kafka \
-             3.6: message.timestamp.difference.max.ms)"
-        }
-        Code::InvalidRecord => {
-            "a compacted topic rejects records without a key: set its cleanup.policy to delete"
+        Code::BrokerNotAvailable => {
+            "wait for the retry; if the broker keeps refusing connections, use fewer shards or raise its limits"
         }
         Code::AllBrokersDown | Code::BrokerTransportFailure | Code::Resolve => &format!(
             "check that {brokers} are running and reachable from the node, and that \

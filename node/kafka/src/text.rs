@@ -48,6 +48,11 @@ pub(crate) fn is_certificate_alert(text: &str) -> bool {
         .any(|detail| text.contains("alert") && text.contains(detail))
 }
 
+/// Whether a failed login is Amazon MSK's connection rate limit, which has no error code of its own.
+pub(crate) fn is_connection_rate_limit(text: &str) -> bool {
+    text.contains("Too many connects")
+}
+
 /// Extracts `host:port` from a librdkafka message of the form `ssl://host:port/bootstrap: text`.
 pub(crate) fn broker_of(text: &str) -> &str {
     let name = text.split_once("://").map_or(text, |(_, rest)| rest);

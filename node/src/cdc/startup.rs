@@ -130,7 +130,7 @@ impl RouteStartup for PostgresStartup<'_> {
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
         }
-        let limits = described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes);
+        let limits = described.iter().flat_map(|(_, facts)| facts).map(TopicFacts::max_batch_bytes);
         if self.target.fit_batches(limits) {
             return Ok(Fact::ProducerLost);
         }

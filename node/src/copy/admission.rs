@@ -193,7 +193,10 @@ impl Admission {
             return Ok(false);
         }
         for (_, config) in self.target.all_configs(&[&topic.copied.target], REQUEST_TIMEOUT)? {
-            topic.limits = TargetLimits::new(&config?.unwrap_or_default());
+            // A broker that does not know the topic yet says nothing about its limits.
+            if let Some(config) = config? {
+                topic.limits = TargetLimits::new(&config);
+            }
         }
         Ok(true)
     }
@@ -203,7 +206,7 @@ impl Admission {
         let topic = &self.topics[index];
         let settings = topic.limits.relaxed(violation);
         let Some(&(name, _)) = settings.first() else { return Ok(false) };
-        if topic.fixed.contains(name) || !may_relax(name, &self.sync) {
+        if topic.fixed.contains(name) || !settings.iter().all(|(it, _)| may_relax(it, &self.sync)) {
             return Ok(false);
         }
         let changes = settings.into_iter().map(|(name, value)| (name.to_owned(), Some(value)));

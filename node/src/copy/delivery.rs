@@ -38,6 +38,7 @@ pub(super) struct Checks {
 }
 
 /// A batch from the reader thread.
+#[derive(Default)]
 pub(crate) struct CopyBatch {
     /// The fetched records, or `None` if the batch only updates end offsets.
     pub(crate) fetched: Option<Polled>,
@@ -46,6 +47,8 @@ pub(crate) struct CopyBatch {
     pub(crate) metadata_requests: u64,
     /// The latest known end offsets, by slot. Filled only periodically.
     pub(crate) end_offsets: Vec<(usize, i64)>,
+    /// The error of a source batch at which the reader has stopped.
+    pub(crate) unreadable: Option<Fault>,
 }
 
 /// Writes Kafka source records to their target topics.
@@ -60,7 +63,7 @@ pub(crate) struct CopyWriter {
     checks: Checks,
     /// When the tombstone watch was last updated, in Unix milliseconds.
     watched_ms: i64,
-    /// The error of a bad record. It ends the pipeline once the earlier records are committed.
+    /// The error of a bad record or batch. It ends the pipeline once the earlier records are committed.
     stopped_by: Option<Fault>,
     /// The metadata request count up to which the source topic IDs have been verified.
     verified: u64,
@@ -232,6 +235,7 @@ impl RouteWriter for CopyWriter {
             Some(Polled::Batches(steps)) => self.copy_batches(steps, writer, &mut outcome)?,
             None => {}
         }
+        self.stopped_by = self.stopped_by.take().or(batch.unreadable);
         if let Some(fault) = &self.stopped_by {
             outcome.commit_now = self.progress.is_dirty();
             return if outcome.commit_now { Ok(outcome) } else { Err(fault.clone()) };

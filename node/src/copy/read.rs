@@ -8,6 +8,7 @@ mod source;
 
 use std::time::{Duration, Instant};
 
+use futures::executor::block_on;
 use tidewire_kafka::Unreachable;
 use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_shared::{Fault, FaultKind};
@@ -25,8 +26,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pipeline fails, and the task shows as retrying, once the source or one of its brokers has
 /// been unreachable for this long.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to check for an unresponsive broker. librdkafka abandons the pending request soon
-/// after [`UNREACHABLE_TIMEOUT`].
+/// How often to check for an unresponsive broker.
 const BROKER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer gap between checks means that the reader itself was paused, not merely slowed by
 /// backpressure.
@@ -55,8 +55,14 @@ impl Reader {
     /// Runs until the pipeline stops. Any error trips the kill switch.
     pub(crate) fn run(mut self, mut next: ReadAhead) {
         let _guard = self.kill.guard("read");
-        if let Err(fault) = self.read(&mut next) {
-            self.kill.trip(self.root_cause(fault));
+        match self.read(&mut next) {
+            Ok(()) => {}
+            // The delivery thread reports it, once the records before the batch are committed.
+            Err(fault) if fault.kind == FaultKind::Decode => {
+                next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() });
+                block_on(self.kill.tripped());
+            }
+            Err(fault) => self.kill.trip(self.root_cause(fault)),
         }
     }
 
@@ -77,7 +83,7 @@ impl Reader {
         let mut last_report = Instant::now();
         let mut timer = BrokerCheckTimer { last_check: last_report };
         while !self.kill.is_tripped() && next.wait_for_capacity() {
-            let fetched = self.source.poll(POLL_TIMEOUT)?;
+            let fetched = self.source.poll(self.meter.size_limit().reduced(), POLL_TIMEOUT)?;
             let due = timer.is_due(Instant::now());
             if due || fetched.is_none() {
                 let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
@@ -95,7 +101,7 @@ impl Reader {
                 Vec::new()
             };
             let metadata_requests = self.source.metadata_requests();
-            let batch = CopyBatch { fetched, metadata_requests, end_offsets };
+            let batch = CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None };
             // The delivery thread has exited and has already reported its reason.
             if !next.send(batch) {
                 break;

@@ -17,7 +17,7 @@ use tidewire_node_core::copy::{
     verify_source,
 };
 use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, Verdict};
-use tidewire_node_core::facts::TopicFacts;
+use tidewire_node_core::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
 use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId};
 
@@ -91,7 +91,7 @@ impl<'a> KafkaStartup<'a> {
         Ok(self.clients.insert(clients).clone())
     }
 
-    /// Returns the `max.message.bytes` of the task's dead-letter topic, or `u64::MAX` if unknown.
+    /// Returns the largest batch that the task's dead-letter topic accepts, if it has one.
     async fn dead_letter_limit(&mut self) -> Result<Option<u64>, Fault> {
         let BadCopyRecord::DeadLetterTopic(name) = self.task.on_bad_record.clone() else {
             return Ok(None);
@@ -100,7 +100,7 @@ impl<'a> KafkaStartup<'a> {
         let described = blocking(move || topics.describe(&[&name], REQUEST_TIMEOUT)).await?;
         let facts = described.into_iter().next().map_or(Ok(None), |(_, facts)| facts);
         let facts = unless_refused(facts)?.flatten();
-        Ok(Some(facts.map_or(u64::MAX, |facts| facts.max_message_bytes)))
+        Ok(Some(facts.map_or(ASSUMED_MESSAGE_BYTES, |facts| facts.max_batch_bytes())))
     }
 
     /// Fetches the offset bounds of the shard's source partitions.
@@ -363,7 +363,7 @@ impl RouteStartup for KafkaStartup<'_> {
             existing.filter(|it| it.replication_factor > 1).map(|it| it.name.clone()).collect();
         self.log_lines.extend(log_lines);
         let dead_letter_limit = self.dead_letter_limit().await?;
-        let limits = described.iter().flat_map(|(_, facts)| facts).map(|it| it.max_message_bytes);
+        let limits = described.iter().flat_map(|(_, facts)| facts).map(TopicFacts::max_batch_bytes);
         if self.target.fit_batches(limits.chain(dead_letter_limit)) {
             return Ok(Fact::ProducerLost);
         }

@@ -253,6 +253,7 @@ impl Writer {
         self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);
         self.allowance.adjust(bytes, self.timing);
+        route_writer.meter().set_size_limit(self.allowance);
         self.last_commit = Instant::now();
         Ok(at)
     }
@@ -275,7 +276,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             open: None,
             last_commit: now,
             timing: Timing::default(),
-            allowance: TransactionSizeLimit::default(),
+            allowance: route_writer.meter().size_limit(),
             memory: memory::share(),
         };
         Self { route_writer, writer, throttle }
@@ -317,6 +318,10 @@ impl<C: RouteWriter> DeliveryLoop<C> {
                 break Err(fault);
             }
         };
+        if let Some(open) = &self.writer.open {
+            self.writer.allowance.abandon(open.since.elapsed());
+            self.route_writer.meter().set_size_limit(self.writer.allowance);
+        }
         self.writer.sink.abandon();
         self.route_writer.abandoned(&self.writer.sink);
         result

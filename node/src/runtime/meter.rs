@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_metrics::Latency;
 use tidewire_node_core::delivery::obstacles::{Obstacles, Side};
+use tidewire_node_core::delivery::pacing::TransactionSizeLimit;
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, TableActivity, TaskName};
 
@@ -51,6 +52,8 @@ struct State {
     obstacles: Obstacles,
     /// By OID. Unlike the tables of the report, it outlasts a restart of the pipeline.
     table_activity: BTreeMap<u32, TableActivity>,
+    /// It also outlasts a restart, because a transaction that is too large causes one.
+    size_limit: TransactionSizeLimit,
 }
 
 /// The start of the current window for measuring records per second.
@@ -97,6 +100,7 @@ impl Meter {
             waiting_since: None,
             obstacles: Obstacles::default(),
             table_activity: BTreeMap::new(),
+            size_limit: TransactionSizeLimit::default(),
         };
         Self { state: Arc::new(Mutex::new(state)), log, task, commit_latency: Latency::default() }
     }
@@ -118,6 +122,15 @@ impl Meter {
     /// Returns the durations of the shard's commits.
     pub(crate) fn commit_latency(&self) -> &Latency {
         &self.commit_latency
+    }
+
+    /// Returns the size of the transactions that the target has been able to commit.
+    pub(crate) fn size_limit(&self) -> TransactionSizeLimit {
+        self.state().size_limit
+    }
+
+    pub(crate) fn set_size_limit(&self, limit: TransactionSizeLimit) {
+        self.state().size_limit = limit;
     }
 
     /// Returns a snapshot of the report with the current delay, rate and obstacle.

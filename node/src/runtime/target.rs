@@ -127,7 +127,7 @@ impl TargetSide {
         Ok(())
     }
 
-    /// Sizes batches for the `max.message.bytes` of the topics that the shard writes to. Returns
+    /// Sizes batches for the size limits of the topics that the shard writes to. Returns
     /// whether the transactional producer must be replaced, because it has another batch size.
     pub(crate) fn fit_batches(&mut self, limits: impl Iterator<Item = u64>) -> bool {
         let round_trip = self.producer.as_ref().map(|it| it.queue().round_trip());

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt as _;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::KafkaOptions;
@@ -118,6 +119,43 @@ fn partition_whose_fetches_fail_waits_alone_on_both_data_paths() {
         task.wait_healthy();
         let log = task.run("logs");
         assert!(!log.contains("trying again"), "{log}");
+        task.pause();
+        task.run("delete --yes");
+    }
+}
+
+/// Overwrites the start of the body of a partition's last batch, which is at this position of its log.
+fn damage_batch(kafka: &Broker, topic: &str, position: u64, keeps_checksum_valid: bool) {
+    const CHECKSUM: std::ops::Range<usize> = 17..21;
+    const BODY: usize = 61;
+    let path = kafka.log_file(topic, 0);
+    let mut batch = fs::read(&path).unwrap().split_off(position.try_into().unwrap());
+    batch[BODY + 2..BODY + 14].fill(0xff);
+    if keeps_checksum_valid {
+        let checksum = crc32c::crc32c(&batch[CHECKSUM.end..]);
+        batch[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+    }
+    File::options().write(true).open(path).unwrap().write_all_at(&batch, position).unwrap();
+}
+
+#[test]
+fn records_before_an_unreadable_batch_are_committed() {
+    let task = CopyTask::new(1);
+    let mut gzip = Writer::start(&task.source, "gzip", None).unwrap();
+    for path in ["batch", "librdkafka"] {
+        let topics = [(format!("{path}-checksum"), false), (format!("{path}-body"), true)];
+        for (topic, keeps_checksum_valid) in &topics {
+            fill(&task.source, topic, 1, 5);
+            let position = fs::metadata(task.source.log_file(topic, 0)).unwrap().len();
+            gzip.send(topic, &[record_in(0, "unreadable")]).unwrap();
+            damage_batch(&task.source, topic, position, *keeps_checksum_valid);
+        }
+        let lines = format!("shards: 2\ndataPath: {path}\ntopics: [{{match: ['{path}-*']}}]");
+        task.cluster.apply(task.document(&lines), "--start");
+        for (topic, _) in &topics {
+            task.wait_for_problem(&format!("--to {topic}/0=OFFSET"));
+            assert_eq!(task.target.values(topic).len(), 5, "{topic}");
+        }
         task.pause();
         task.run("delete --yes");
     }

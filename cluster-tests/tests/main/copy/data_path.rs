@@ -54,6 +54,27 @@ fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
 }
 
 #[test]
+fn batches_fit_the_segments_of_the_target_on_both_data_paths() {
+    let target = acl_broker();
+    // Kafka 4 allows no smaller segment.
+    let limits = [("max.message.bytes", "8000000"), ("segment.bytes", "1048576")];
+    for path in ["batch", "librdkafka"] {
+        let name = &format!("segments-{path}");
+        kafka().create_topic(name, 1, &limits[..1]).unwrap();
+        target.create_topic(name, 1, &limits).unwrap();
+        kafka().send(name, &Vec::from_iter((10_000..10_400).map(noise)));
+        kafka().send(name, &[noise(2 << 20)]);
+        let document = shared_document(name, target).with(&format!(
+            "dataPath: {path}\ntarget.properties: {{batch.size: 4000000}}\nsyncConfigs.enabled: false"
+        ));
+        let task = start_shared(name, document);
+        task.wait_for_problem("segment.bytes 1048576");
+        assert_eq!(target.records(name).len(), 400);
+        task.run("delete");
+    }
+}
+
+#[test]
 fn path_changes_under_load_without_a_lost_or_repeated_record() {
     let change_paths = |task: &mut CopyTask| {
         for (lines, path) in [

@@ -22,6 +22,7 @@ mod old_brokers;
 mod options;
 mod reshard;
 mod rewind;
+mod slow_links;
 mod status;
 mod streams;
 mod topic_changes;

@@ -1,4 +1,5 @@
-//! Logs in with PLAIN, SCRAM or OAUTHBEARER. No error quotes the broker, whose text can repeat a secret.
+//! Logs in with PLAIN, SCRAM or OAUTHBEARER. A broker's text can repeat a secret, so only that of
+//! Amazon MSK is quoted.
 
 mod scram;
 
@@ -7,12 +8,15 @@ use std::time::Duration;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
-use tidewire_kafka::{Code, Settings};
+use tidewire_kafka::{Code, KafkaError, Settings};
 use tidewire_shared::spec::{Sasl, SaslMechanism, TokenSource};
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 use super::Connection;
 use scram::{Hash, Scram};
+
+/// The pause that Amazon MSK requires after a login has exceeded its connection rate limit.
+const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// What one connection presents.
 pub(super) enum Credential<'a> {
@@ -83,8 +87,23 @@ async fn select(connection: &mut Connection, mechanism: &'static str) -> Result<
 }
 
 async fn step(connection: &mut Connection, message: String) -> Reply {
+    Ok(Some(authenticate(connection, message).await?).filter(|it| it.error_code == 0))
+}
+
+/// Sends one message of the exchange. Fails if the broker refuses it for a transient reason.
+async fn authenticate(
+    connection: &mut Connection,
+    message: String,
+) -> Result<SaslAuthenticateResponse, Fault> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-    Ok(Some(connection.call(&request, &[1]).await?).filter(|it| it.error_code == 0))
+    let response = connection.call(&request, &[1]).await?;
+    if let Some(error) =
+        response.error_message.as_deref().and_then(KafkaError::connection_rate_limit)
+    {
+        tokio::time::sleep(RATE_LIMIT_BACKOFF).await;
+        return Err(connection.peer().fault(error.code, error.text));
+    }
+    Ok(response)
 }
 
 async fn scram(connection: &mut Connection, hash: Hash, user: &str, password: &Secret) -> Reply {
@@ -107,12 +126,19 @@ async fn bearer(connection: &mut Connection, source: &TokenSource, token: &Secre
         }
         TokenSource::AwsIam(_) => String::new(),
     };
-    let reply =
-        step(connection, format!("n,,\x01auth=Bearer {}\x01{extensions}\x01", token.expose()))
-            .await?;
-    let accepted = reply.filter(|it| it.auth_bytes.is_empty());
-    if accepted.is_none() {
-        tidewire_login::report_rejection(source);
+    let message = format!("n,,\x01auth=Bearer {}\x01{extensions}\x01", token.expose());
+    let response = authenticate(connection, message).await?;
+    if response.error_code == 0 && response.auth_bytes.is_empty() {
+        return Ok(Some(response));
     }
-    Ok(accepted)
+    tidewire_login::report_rejection(source);
+    match (source, response.error_message) {
+        // It has the ID of the request, and tells a missing permission from an expired token.
+        (TokenSource::AwsIam(_), Some(reason)) if !reason.is_empty() => {
+            let reason = reason.replace(token.expose(), "TOKEN");
+            let text = format_args!("SASL authentication failed: {}", reason.escape_debug());
+            Err(connection.peer().fault(Code::SaslAuthenticationFailed, text))
+        }
+        _ => Ok(None),
+    }
 }

@@ -163,7 +163,7 @@ impl<'a> Link<'a> {
         loop {
             let next = tokio::select! {
                 next = awaited.recv() => next,
-                () = responses.closed() => awaited.try_recv().ok(),
+                () = responses.readable() => awaited.try_recv().ok(),
             };
             let Some(batches) = next else { return Ok(()) };
             let response = self.response(&mut responses).await?;
@@ -183,13 +183,12 @@ impl<'a> Link<'a> {
 
     /// Waits for the next response. The producer's caller has the timeout, which then names this broker.
     async fn response(&self, responses: &mut Responses) -> Result<ProduceResponse, Fault> {
-        let mut response = std::pin::pin!(responses.receive::<ProduceRequest>(self.version));
         let throttle_time = self.throttled_until.borrow().duration_since(Instant::now());
-        if let Ok(response) = timeout(throttle_time + RESPONSE_TIMEOUT, &mut response).await {
-            return response;
+        if timeout(throttle_time + RESPONSE_TIMEOUT, responses.readable()).await.is_err() {
+            self.shared.lock().retry_after(self.shared.connector.no_response(&self.address));
+            responses.readable().await;
         }
-        self.shared.lock().retry_after(self.shared.connector.no_response(&self.address));
-        response.await
+        responses.receive::<ProduceRequest>(self.version).await
     }
 
     fn apply(&self, batches: &Batches, response: &ProduceResponse) -> Result<(), Fault> {

@@ -89,7 +89,7 @@ pub fn release_response(steps: &mut Steps, response_bytes: usize) {
 }
 
 /// Divides steps into groups, because a task can commit or be throttled only between them. The limits are
-/// for one second of a task's rates, and count the bytes of keys and values.
+/// for one group, and count the bytes of keys and values.
 #[must_use]
 pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
     let (mut groups, mut group, mut stored, mut records, mut bytes) =

@@ -9,6 +9,7 @@ use super::layout::SourceTopic;
 
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const MAX_BYTES: &str = "max.message.bytes";
+pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
 pub(super) const BEFORE: &str = "message.timestamp.before.max.ms";
 pub(super) const DIFFERENCE: &str = "message.timestamp.difference.max.ms";

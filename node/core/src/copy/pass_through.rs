@@ -83,7 +83,7 @@ impl PassRules<'_> {
         let is_passable = part.offsets == source.offsets()
             && !(is_small && (self.has_sent || !part.is_alone))
             && self.codec.is_none_or(|demanded| demanded == codec)
-            && stored <= self.limits.max_bytes()
+            && self.limits.accepts_batch(stored)
             && self.accepts(true, source.max_timestamp());
         let Some(batch) = is_passable.then(|| source.to_outgoing()).flatten() else {
             return Ok(None);

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, POLICY, compacts};
+use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, POLICY, SEGMENT_BYTES, compacts};
+use crate::facts::max_batch_bytes;
 
 /// The size of a batch with one record, less its key, value and headers, at most.
 const BATCH_OVERHEAD: u64 = 100;
@@ -34,7 +35,8 @@ pub enum Violation {
 /// The settings of a target topic that decide which records it accepts. Unreported ones allow all.
 #[derive(Clone, Debug)]
 pub struct TargetLimits {
-    max_bytes: u64,
+    message_bytes: u64,
+    segment_bytes: u64,
     policy: String,
     is_compacted: bool,
     /// The limits for future and past timestamps, and the one for both of Kafka before 4.0.
@@ -56,9 +58,11 @@ impl TargetLimits {
                 .and_then(|it| it.parse().ok())
                 .unwrap_or(i64::MAX)
         };
+        let size = |name| config.get(name).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
         let policy = config.get(POLICY).cloned().unwrap_or_default();
         Self {
-            max_bytes: config.get(MAX_BYTES).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX),
+            message_bytes: size(MAX_BYTES),
+            segment_bytes: size(SEGMENT_BYTES),
             is_compacted: compacts(&policy),
             policy,
             after_ms: time_limit(AFTER),
@@ -67,10 +71,22 @@ impl TargetLimits {
         }
     }
 
-    /// Returns `max.message.bytes`.
+    /// Returns the size above which the topic is known to reject a batch.
     #[must_use]
     pub fn max_bytes(&self) -> u64 {
-        self.max_bytes
+        self.message_bytes.min(self.segment_bytes)
+    }
+
+    /// Whether the topic can be expected to accept a batch of this size.
+    #[must_use]
+    pub fn accepts_batch(&self, bytes: u64) -> bool {
+        bytes <= max_batch_bytes(self.message_bytes, self.segment_bytes)
+    }
+
+    /// Returns the settings that are too low for a record of this size, with their values.
+    fn exceeded_by(&self, bytes: u64) -> impl Iterator<Item = (&'static str, u64)> {
+        let limits = [(MAX_BYTES, self.message_bytes), (SEGMENT_BYTES, self.segment_bytes)];
+        limits.into_iter().filter(move |(_, limit)| bytes + BATCH_OVERHEAD > *limit)
     }
 
     /// Whether the header of a batch does not tell if the topic accepts its records.
@@ -93,8 +109,7 @@ impl TargetLimits {
         } else if ahead_ms.saturating_neg() > self.before_ms.min(self.difference_ms) {
             Some(Violation::TooOld)
         } else {
-            (record.bytes + BATCH_OVERHEAD > self.max_bytes)
-                .then_some(Violation::TooLarge(record.bytes))
+            self.exceeded_by(record.bytes).next().map(|_| Violation::TooLarge(record.bytes))
         }
     }
 
@@ -119,7 +134,8 @@ impl TargetLimits {
             Violation::TooOld => unlimited((BEFORE, self.before_ms)),
             // Compression can enlarge a record, and the next one may be a little larger.
             Violation::TooLarge(bytes) => {
-                vec![(MAX_BYTES, (bytes + bytes / 8 + BATCH_OVERHEAD).to_string())]
+                let needed = bytes + bytes / 8 + BATCH_OVERHEAD;
+                self.exceeded_by(bytes).map(|(name, _)| (name, needed.to_string())).collect()
             }
         }
     }
@@ -138,7 +154,9 @@ impl TargetLimits {
             Violation::TooNew => time("future", self.after_ms),
             Violation::TooOld => time("past", self.before_ms),
             Violation::TooLarge(bytes) => {
-                format!("has {bytes} bytes, but topic {topic} has {MAX_BYTES} {}", self.max_bytes)
+                let limits = self.exceeded_by(bytes).map(|(name, limit)| format!("{name} {limit}"));
+                let limits = Vec::from_iter(limits).join(" and ");
+                format!("has {bytes} bytes, but topic {topic} has {limits}")
             }
         }
     }
@@ -154,10 +172,10 @@ mod tests {
         #[test]
         fn relaxed_topic_accepts_the_record_and_deletes_no_more(
             policy in prop::sample::select(&["delete", "compact", "compact,delete"][..]),
-            limits in prop::array::uniform4(prop::option::of(1..2_000_i64)),
+            limits in prop::array::uniform5(prop::option::of(1..2_000_i64)),
             (bytes, has_key, timestamp) in (0..3_000_u64, any::<bool>(), -2..9_000_i64),
         ) {
-            let named = [MAX_BYTES, AFTER, BEFORE, DIFFERENCE].into_iter().zip(limits);
+            let named = [MAX_BYTES, SEGMENT_BYTES, AFTER, BEFORE, DIFFERENCE].into_iter().zip(limits);
             let mut config: BTreeMap<_, _> = named.filter_map(|(name, it)| Some((name.to_owned(), it?.to_string()))).collect();
             config.insert(POLICY.to_owned(), policy.to_owned());
             let record = RecordShape { bytes, has_key, timestamp };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewire_shared::Lsn;
 
-/// Size limit of a producer's first transaction. Small enough to commit in time at 40 kB/s.
+/// Size limit of an owner's first transaction. Small enough to commit in time at 40 kB/s.
 const INITIAL_BYTES: u64 = 1 << 20;
 /// Upper and lower bounds of the adaptive size limit.
 const MAX_BYTES: u64 = 64 << 20;
@@ -70,6 +70,21 @@ impl TransactionSizeLimit {
     #[must_use]
     pub fn can_extend(self, written: u64, waiting: u64) -> bool {
         waiting <= self.0.max(written.saturating_sub(waiting))
+    }
+
+    /// Returns the limit if the target has been too slow for the usual one. The source must then be read in
+    /// smaller batches too, because a transaction ends only between two of them.
+    #[must_use]
+    pub fn reduced(self) -> Option<u64> {
+        (self.0 < INITIAL_BYTES).then_some(self.0)
+    }
+
+    /// Adjusts the limit after a transaction that was given up at this age. If it was too slow, the target's
+    /// rate is unknown, so the limit starts again from its lower bound.
+    pub fn abandon(&mut self, age: Duration) {
+        if age > MAX_COMMIT_INTERVAL {
+            self.0 = MIN_BYTES;
+        }
     }
 
     /// Adjusts the limit after a commit of `bytes` that took `timing.last_commit`.
@@ -224,6 +239,19 @@ mod tests {
             let flush = written.saturating_sub(rate * 10) / rate;
             assert!(flush <= 12, "{flush} s at {rate} bytes/s");
         }
+    }
+
+    #[test]
+    fn only_a_slow_failure_reduces_the_limit_and_quick_commits_restore_it() {
+        let mut limit = TransactionSizeLimit::default();
+        limit.abandon(ms(300));
+        assert_eq!(limit.reduced(), None);
+        limit.abandon(ms(25_000));
+        assert_eq!(limit.reduced(), Some(MIN_BYTES));
+        for _ in 0..4 {
+            limit.adjust(limit.0, took(40));
+        }
+        assert_eq!(limit.reduced(), None);
     }
 
     #[test]

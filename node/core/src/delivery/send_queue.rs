@@ -13,8 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-/// A request takes no further partition once it has this size, because brokers read it into memory.
-const REQUEST_BYTES: usize = 1 << 20;
+/// Only a request with a single batch may be larger. Azure Event Hubs closes the connection above
+/// 1,046,528 bytes.
+const REQUEST_BYTES: usize = 1_000_000;
+/// What a batch adds to a request besides its own size, at most: its topic's name and some lengths.
+const ENTRY_BYTES: usize = 270;
 
 /// A partition of one of a producer's topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -144,13 +147,17 @@ impl<B: SealedBatch> SendQueue<B> {
     /// Returns the batches of a broker's next request, sorted by partition.
     pub fn next_request(&mut self, broker: i32) -> Vec<(Destination, B)> {
         let (mut request, mut bytes) = (Vec::new(), 0);
-        while bytes < REQUEST_BYTES
-            && let Some(to) = self.ready.get_mut(&broker).and_then(VecDeque::pop_front)
+        while let Some(ready) = self.ready.get_mut(&broker)
+            && let Some(&to) = ready.front()
             && let Some(window) = self.windows.get_mut(&to)
         {
             let batch = window.batches[window.sent].clone();
+            bytes += batch.size() + ENTRY_BYTES;
+            if bytes > REQUEST_BYTES && !request.is_empty() {
+                break;
+            }
+            ready.pop_front();
             (window.sent, window.is_listed) = (window.sent + 1, false);
-            bytes += batch.size();
             request.push((to, batch));
         }
         request.iter().for_each(|(to, _)| self.update(*to));
@@ -250,6 +257,28 @@ impl<B: SealedBatch> SendQueue<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl SealedBatch for usize {
+        fn size(&self) -> usize {
+            *self
+        }
+
+        fn count(&self) -> u32 {
+            1
+        }
+    }
+
+    #[test]
+    fn only_a_single_batch_makes_a_request_too_large_for_event_hubs() {
+        let mut queue = SendQueue::default();
+        for (partition, size) in (0..).zip([400_000, 400_000, 400_000, 1_000_000, 3_000_000, 10]) {
+            let to = Destination { topic: 0, partition };
+            queue.push(to, size);
+            queue.route(to, 1);
+        }
+        let requests = [(); 6].map(|()| queue.next_request(1).len());
+        assert_eq!(requests, [2, 1, 1, 1, 1, 0]);
+    }
 
     #[test]
     fn sequence_numbers_wrap_around_to_zero() {

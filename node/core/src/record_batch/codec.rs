@@ -11,6 +11,8 @@ use super::BatchError;
 /// Bounds decompression. It leaves room for the largest record that a task may write.
 pub(super) const MAX_BODY_BYTES: usize = 272 << 20;
 
+/// The start of each member of a gzip stream.
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The Java client writes Snappy in blocks, after this text and two version numbers. librdkafka writes a
 /// single block without framing.
 const SNAPPY_JAVA_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -74,7 +76,16 @@ impl Codec {
         let mut out = Vec::new();
         match self {
             Self::None => return Ok(Cow::Borrowed(body)),
-            Self::Gzip => read_bounded(flate2::bufread::MultiGzDecoder::new(body), &mut out)?,
+            // Like brokers and consumers, this ignores what follows the last member.
+            Self::Gzip => {
+                let mut rest = body;
+                loop {
+                    read_bounded(flate2::bufread::GzDecoder::new(&mut rest), &mut out)?;
+                    if !rest.starts_with(GZIP_MAGIC) {
+                        break;
+                    }
+                }
+            }
             Self::Lz4 => read_bounded(FrameDecoder::new(body), &mut out)?,
             Self::Zstd => {
                 read_bounded(zstd::Decoder::with_buffer(body).map_err(malformed)?, &mut out)?
@@ -95,8 +106,8 @@ impl Codec {
 }
 
 fn read_bounded(decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
-    let size = decoder.take(MAX_BODY_BYTES as u64 + 1).read_to_end(out).map_err(malformed)?;
-    if size > MAX_BODY_BYTES { Err(BatchError::TooLarge) } else { Ok(()) }
+    decoder.take((MAX_BODY_BYTES - out.len()) as u64 + 1).read_to_end(out).map_err(malformed)?;
+    if out.len() > MAX_BODY_BYTES { Err(BatchError::TooLarge) } else { Ok(()) }
 }
 
 fn read_snappy_block(block: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {

@@ -208,6 +208,7 @@ fn batch_that_the_target_or_the_task_would_reject_is_not_passed() {
     }));
     for setting in [
         ("max.message.bytes", "40000"),
+        ("segment.bytes", "40000"),
         ("cleanup.policy", "compact"),
         ("message.timestamp.before.max.ms", "10"),
         ("message.timestamp.after.max.ms", "10"),
@@ -253,6 +254,17 @@ fn rate_limits_divide_batches() {
 fn large_response_is_divided_between_batches() {
     let groups = divide(vec![(0, Step::Records(Stored::large().part())); 14], None, None);
     assert_eq!(groups.len(), 3);
+}
+
+#[test]
+fn gzip_has_any_number_of_members_and_may_be_padded() {
+    let mut body = Vec::new();
+    for member in [b"one", b"two"] {
+        Codec::Gzip.compress(member, &mut body).unwrap();
+    }
+    assert_eq!(Codec::Gzip.decompress(&body[..body.len() - 1]), Err(BatchError::Malformed));
+    body.extend([0; 20]);
+    assert_eq!(Codec::Gzip.decompress(&body).unwrap(), &b"onetwo"[..]);
 }
 
 #[test]

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidewire_shared::spec::SaslMechanism;
+
 use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, Settings, TRANSACTION_TIMEOUT_MS};
 use crate::limits::SourceLimits;
 
@@ -13,6 +15,12 @@ const MIN_QUEUE_KIB: u64 = 32 * 1024;
 /// consumer disconnects from the unresponsive broker and fetches from the new partition leaders. It
 /// is much shorter than the producer's timeout because repeating a fetch is harmless.
 const READ_TIMEOUT_MS: u64 = 10_000;
+
+/// The longest `socket.timeout.ms`.
+const LONGEST_TIMEOUT_MS: u64 = 300_000;
+
+/// The reconnect backoff that Amazon MSK requires with IAM, because it limits the rate of logins.
+const MSK_BACKOFF_MS: u64 = 1_000;
 
 /// Maximum reconnect backoff of consumers and admin clients.
 const RECONNECT_MS: u64 = 2_000;
@@ -51,6 +59,9 @@ impl Settings {
     pub(crate) fn base(&self) -> Properties {
         let mut properties = Properties::default();
         properties.set("client.id", "tidewire");
+        if self.sasl().is_some_and(|it| it.mechanism() == SaslMechanism::AwsMskIam) {
+            properties.set("reconnect.backoff.ms", MSK_BACKOFF_MS.to_string());
+        }
         for (key, value) in &self.properties {
             if !PRODUCER_ONLY.contains(&key.as_str()) && !CONSUMER_ONLY.contains(&key.as_str()) {
                 properties.set(key, value.as_str());
@@ -129,8 +140,8 @@ impl Settings {
         properties
     }
 
-    /// Returns the properties of a copy task's consumer. It uses librdkafka's simple consumer API,
-    /// which needs no consumer group or group ACL.
+    /// Returns the properties of a consumer of records. It uses librdkafka's simple consumer API, which
+    /// needs no consumer group or group ACL.
     pub(crate) fn source_reader(&self, limits: &SourceLimits) -> Properties {
         let mut properties = Properties::default();
         properties.set("fetch.min.bytes", "1");
@@ -157,6 +168,14 @@ impl Settings {
         properties.set("topic.metadata.propagation.max.ms", "5000");
         properties.set("receive.message.max.bytes", self.max_response_bytes().to_string());
         properties.set("message.max.bytes", MIN_MESSAGE_BYTES.to_string());
+        properties
+    }
+
+    /// Returns the properties of a copy task's consumer. librdkafka's timeout covers a whole response,
+    /// which a slow link can exceed. The task replaces the consumer instead if a broker is silent.
+    pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> Properties {
+        let mut properties = self.source_reader(limits);
+        properties.set("socket.timeout.ms", LONGEST_TIMEOUT_MS.to_string());
         properties
     }
 

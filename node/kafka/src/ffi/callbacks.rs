@@ -141,6 +141,9 @@ pub(super) unsafe extern "C" fn on_error(
         return;
     }
     if matches!(code, Code::Authentication | Code::SaslAuthenticationFailed) {
+        if let Some(error) = KafkaError::connection_rate_limit(&text) {
+            return state.record_error(error);
+        }
         state.login.report_rejection();
     }
     state.record_error(KafkaError { code, text });
@@ -230,7 +233,7 @@ mod tests {
         let state = CallbackState::new("k1:9092", Login::Fixed);
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
-            state.requests.sent(api_key);
+            state.requests.sent(api_key, None);
             state.requests.received(api_key, true);
         };
         let unresolved = || state.unresolved_error().map(|(_, error)| error.code);

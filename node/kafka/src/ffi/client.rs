@@ -87,16 +87,22 @@ impl Client {
         self.unresponsive(response_timeout)
     }
 
-    /// Returns since when any one broker has been unresponsive, if for longer than
+    /// Returns since when any one broker has sent nothing of an awaited response, if for longer than
     /// `response_timeout`.
     pub(crate) fn unresponsive(&self, response_timeout: Duration) -> Option<(Instant, KafkaError)> {
         let since = self
             .state
             .requests
-            .waiting_since()
+            .silent_since()
             .filter(|since| since.elapsed() > response_timeout)?;
         let text = "a broker is not responding to requests".to_owned();
         Some((since, KafkaError { code: Code::BrokerTransportFailure, text }))
+    }
+
+    /// Returns whether the brokers are connected, and no response has taken longer than `limit` so far.
+    pub(crate) fn is_responding_within(&self, limit: Duration) -> bool {
+        let is_late = self.state.requests.waiting_since().is_some_and(|it| it.elapsed() > limit);
+        !is_late && self.state.unresolved_error().is_none()
     }
 
     /// Returns and clears the report of a consumed topic that no longer exists.

@@ -55,19 +55,31 @@ impl ConsumerQueue {
         unsafe { sys::rd_kafka_consume_stop(topic.ptr(), partition) };
     }
 
-    /// Consumes up to `limit` messages, waiting only if the queue is empty.
+    /// Consumes up to `max_messages` with about `max_bytes`, waiting only if the queue is empty.
     ///
-    /// A single librdkafka call would wait for all `limit` messages.
+    /// A single librdkafka call has no size limit, and would wait for all its messages. Each call therefore
+    /// takes at most as many as the earlier ones, and as many as fit if they have the same average size.
     pub(crate) fn consume(
         &mut self,
-        limit: usize,
+        max_messages: usize,
+        max_bytes: usize,
         timeout: Duration,
         mut on_message: impl FnMut(Message),
     ) {
-        if self.consume_batch(limit, Duration::ZERO, &mut on_message) == 0
-            && self.consume_batch(1, timeout, &mut on_message) == 1
-        {
-            self.consume_batch(limit.saturating_sub(1), Duration::ZERO, &mut on_message);
+        let (mut messages, mut bytes) = (0, 0);
+        let (mut limit, mut timeout) = (1, timeout);
+        while limit > 0 {
+            let count = self.consume_batch(limit, timeout, &mut |message: Message| {
+                bytes += message.size();
+                on_message(message);
+            });
+            if count < limit {
+                return;
+            }
+            messages += count;
+            let fitting = max_bytes.saturating_sub(bytes) / bytes.div_ceil(messages).max(1);
+            limit = messages.min(fitting).min(max_messages.saturating_sub(messages));
+            timeout = Duration::ZERO;
         }
     }
 

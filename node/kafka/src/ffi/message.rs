@@ -87,6 +87,14 @@ impl Message {
         bytes(self.raw().payload, self.raw().len)
     }
 
+    /// Returns the size of the key and value, or 0 for an event.
+    pub(crate) fn size(&self) -> usize {
+        match self.event_code() {
+            Some(_) => 0,
+            None => self.key().map_or(0, <[u8]>::len) + self.value().map_or(0, <[u8]>::len),
+        }
+    }
+
     pub(crate) fn leader_epoch(&self) -> Option<i32> {
         // SAFETY: a live message of a consumer.
         let epoch = unsafe { sys::rd_kafka_message_leader_epoch(self.native.as_ptr()) };

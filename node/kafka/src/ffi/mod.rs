@@ -25,6 +25,7 @@ mod partitions;
 mod record;
 mod request;
 mod request_tracker;
+mod socket;
 mod sys;
 mod topic;
 mod transaction;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::mem::ManuallyDrop;
 use std::net::{Shutdown, TcpStream};
-use std::os::fd::FromRawFd;
+use std::os::fd::{FromRawFd, RawFd};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
@@ -16,7 +16,7 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_node_core::drill::Isolation;
 
 use super::callbacks::callback_state;
-use super::{lock, sys};
+use super::{lock, socket, sys};
 
 /// Kafka protocol API keys.
 pub(super) const METADATA: i16 = 3;
@@ -49,6 +49,20 @@ struct Broker {
     round_trip: Option<Duration>,
     /// When the latest request was sent.
     last_request: Option<Instant>,
+    /// The connection of the latest request.
+    socket: Option<RawFd>,
+}
+
+impl Broker {
+    fn waiting_since(&self) -> Option<Instant> {
+        self.awaited_since.filter(|_| self.in_flight > 0)
+    }
+
+    fn silent_since(&self) -> Option<Instant> {
+        let waiting_since = self.waiting_since()?;
+        let silence = self.socket.and_then(socket::silence);
+        silence.and_then(|it| Instant::now().checked_sub(it)).max(Some(waiting_since))
+    }
 }
 
 impl RequestTracker {
@@ -73,9 +87,12 @@ impl RequestTracker {
 
     /// Returns when the longest current wait for a response began.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
-        let brokers = self.brokers();
-        let waiting = brokers.values().filter(|broker| broker.in_flight > 0);
-        waiting.filter_map(|broker| broker.awaited_since).min()
+        self.brokers().values().filter_map(Broker::waiting_since).min()
+    }
+
+    /// Like [`Self::waiting_since`], but any part of a response restarts the wait.
+    pub(super) fn silent_since(&self) -> Option<Instant> {
+        self.brokers().values().filter_map(Broker::silent_since).min()
     }
 
     /// Returns the network round-trip time to the nearest broker.
@@ -87,7 +104,7 @@ impl RequestTracker {
         lock(&self.brokers)
     }
 
-    pub(super) fn sent(&self, api_key: i16) {
+    pub(super) fn sent(&self, api_key: i16, socket: Option<RawFd>) {
         if api_key == END_TXN {
             self.end_requests.fetch_add(1, Ordering::AcqRel);
         } else if api_key == METADATA {
@@ -96,6 +113,7 @@ impl RequestTracker {
         let mut brokers = self.brokers();
         let broker = brokers.entry(thread::current().id()).or_default();
         broker.last_request = Some(Instant::now());
+        broker.socket = socket;
         if broker.in_flight == 0 {
             broker.awaited_since = broker.last_request;
         }
@@ -163,7 +181,7 @@ unsafe extern "C" fn on_request_sent(
 ) -> Resp {
     // SAFETY: `opaque` is the address given at installation.
     let state = unsafe { callback_state(opaque) };
-    state.requests.sent(api_key);
+    state.requests.sent(api_key, Some(socket));
     // A new connection gets no further than its ApiVersions request.
     if socket >= 0 && Isolation::cuts(&state.bootstrap) {
         // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
@@ -205,16 +223,16 @@ mod tests {
     #[test]
     fn wait_starts_with_first_in_flight_request() {
         let tracker = RequestTracker::default();
-        tracker.sent(METADATA);
+        tracker.sent(METADATA, None);
         let since = tracker.waiting_since().expect("a request is in flight");
-        tracker.sent(END_TXN);
+        tracker.sent(END_TXN, None);
         assert_eq!(tracker.waiting_since(), Some(since));
         assert_eq!(tracker.last_response(), None);
         tracker.received(METADATA, false);
         tracker.received(METADATA, false);
         assert_eq!((tracker.waiting_since(), tracker.last_response()), (None, None));
-        on_other_thread(|| tracker.sent(METADATA));
-        tracker.sent(METADATA);
+        on_other_thread(|| tracker.sent(METADATA, None));
+        tracker.sent(METADATA, None);
         tracker.received(METADATA, true);
         assert!(tracker.waiting_since().is_some() && tracker.last_response().is_some());
         assert_eq!((tracker.take_end_requests(), tracker.metadata_requests()), (1, 3));
@@ -224,10 +242,10 @@ mod tests {
     #[test]
     fn round_trip_counts_only_successful_responses() {
         let tracker = RequestTracker::default();
-        tracker.sent(METADATA);
+        tracker.sent(METADATA, None);
         tracker.received(METADATA, false);
         assert_eq!(tracker.round_trip(), None);
-        tracker.sent(METADATA);
+        tracker.sent(METADATA, None);
         tracker.received(METADATA, true);
         assert!(tracker.round_trip().is_some());
     }
@@ -235,8 +253,8 @@ mod tests {
     #[test]
     fn response_restarts_wait_for_remaining_requests() {
         let tracker = RequestTracker::default();
-        tracker.sent(METADATA);
-        tracker.sent(METADATA);
+        tracker.sent(METADATA, None);
+        tracker.sent(METADATA, None);
         let first = tracker.waiting_since();
         tracker.received(METADATA, true);
         assert!(tracker.waiting_since() > first);

@@ -166,11 +166,7 @@ pub fn check_record_size(topic: &str, record: &Record<'_>, limit: u64) -> Result
 /// Returns the error for a record rejected by a broker or by librdkafka.
 #[must_use]
 pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaError) -> Fault {
-    let is_size_error = matches!(
-        error.code,
-        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize
-    );
-    if is_size_error {
+    if matches!(error.code, Code::MessageSizeTooLarge | Code::InvalidMessageSize) {
         const BOUND: &str = "with batch overhead, it exceeds the topic's max.message.bytes";
         // The limit applies to whole batches, so only a large record is the likely cause.
         return match size >= DEFAULT_LIMIT_BYTES / 2 {

@@ -13,12 +13,12 @@ use super::leaders::{Leaders, remaining};
 use super::slots::{PartitionRef, Slots};
 use super::watch::PartitionWatch;
 use super::{SourceLimits, SourcePartition, Unreachable, fetch_error, object};
-use crate::config::Settings;
+use crate::config::{Properties, Settings};
 use crate::fault::KafkaError;
 use crate::ffi::{ConsumerQueue, Kind, Message, Partitions};
 use crate::side::Side;
 
-/// Response delay, in addition to the fetch wait, after which a broker counts as unresponsive.
+/// Silence, in addition to the fetch wait, after which a broker counts as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Response delay, in addition to the fetch wait, after which the known end offsets may be stale.
@@ -27,9 +27,6 @@ const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Caps [`SourceLimits::fetch_wait`]. librdkafka leaves a partition out of a fetch while the queue is
 /// full. If the other partitions are idle, that partition then stalls for the whole wait.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
-
-/// Lower bound for the per-batch record limit, regardless of record size.
-const MIN_BATCH_RECORDS: usize = 16;
 
 /// A blocking consumer for partitions of one cluster, used by one thread at a time.
 #[derive(Debug)]
@@ -42,11 +39,9 @@ pub struct Consumer {
     limits: SourceLimits,
     /// The error that ended the stream. It is returned after the records that preceded it.
     error: Option<Fault>,
-    /// Record limit for the next batch, derived from the record sizes in the previous one.
-    records: usize,
     /// The next unused slot number.
     next_slot: usize,
-    /// Present after [`Self::for_copying`].
+    /// Present in a consumer [for copying](Self::for_copying).
     watch: Option<PartitionWatch>,
 }
 
@@ -56,29 +51,37 @@ impl Consumer {
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn open(settings: &Settings, mut limits: SourceLimits) -> Result<Self, Fault> {
+    pub fn open(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
+        Self::with_properties(settings, limits, Settings::source_reader)
+    }
+
+    /// Like [`Self::open`], for a consumer that retries the partitions that a broker temporarily refuses,
+    /// while the others continue. It fails with `SourceHistory` if a former leader returns with a longer
+    /// log, which librdkafka's validation accepts. It waits minutes for a response, so the caller must
+    /// replace it while it is [unresponsive](Self::unresponsive).
+    pub fn for_copying(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
+        let mut consumer = Self::with_properties(settings, limits, Settings::copy_reader)?;
+        consumer.watch = Some(PartitionWatch::default());
+        Ok(consumer)
+    }
+
+    fn with_properties(
+        settings: &Settings,
+        mut limits: SourceLimits,
+        properties: fn(&Settings, &SourceLimits) -> Properties,
+    ) -> Result<Self, Fault> {
         limits.fetch_wait =
             settings.fetch_wait().unwrap_or_else(|| limits.fetch_wait.min(MAX_FETCH_WAIT));
-        let client = settings.client(Kind::Consumer, &settings.source_reader(&limits))?;
+        let client = settings.client(Kind::Consumer, &properties(settings, &limits))?;
         Ok(Self {
             slots: Slots::default(),
             queue: ConsumerQueue::new(&client),
             settings: settings.clone(),
             limits,
             error: None,
-            records: limits.batch_records.max(1),
             next_slot: 0,
             watch: None,
         })
-    }
-
-    /// Makes a consumer without partitions retry those that a broker temporarily refuses, while the
-    /// others continue. It also fails with `SourceHistory` if a former leader returns with a longer log,
-    /// which librdkafka's validation accepts.
-    #[must_use]
-    pub fn for_copying(mut self) -> Self {
-        self.watch = Some(PartitionWatch::default());
-        self
     }
 
     /// Adds partitions to the assignment and returns their slots: consecutive indexes that are
@@ -136,6 +139,15 @@ impl Consumer {
     /// error ends the consumer: the partition's earlier records are returned before it, and no
     /// records after it.
     pub fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+        self.next_up_to(usize::MAX, timeout)
+    }
+
+    /// Like [`Self::next`], for a batch that also ends at about `max_bytes` of keys and values.
+    pub fn next_up_to(
+        &mut self,
+        max_bytes: usize,
+        timeout: Duration,
+    ) -> Result<Option<Fetched>, Fault> {
         if let Some(fault) = &self.error {
             return Err(fault.clone());
         }
@@ -143,7 +155,9 @@ impl Consumer {
         client.poll(Duration::ZERO);
         let mut messages = Vec::new();
         let slots = &self.slots;
-        self.queue.consume(self.records, timeout, |mut message| {
+        let (max_records, max_bytes) =
+            (self.limits.batch_records, self.limits.batch_bytes.min(max_bytes));
+        self.queue.consume(max_records, max_bytes, timeout, |mut message| {
             // A message of a partition that was removed meanwhile has no slot.
             if let Some(slot) = slots.of(&message) {
                 message.slot = slot;
@@ -171,7 +185,7 @@ impl Consumer {
         match (&self.error, messages.is_empty()) {
             (Some(fault), true) => Err(fault.clone()),
             (None, true) => Ok(None),
-            (_, false) => Ok(Some(self.batch(messages))),
+            (_, false) => Ok(Some(Fetched::new(messages, client))),
         }
     }
 
@@ -215,11 +229,11 @@ impl Consumer {
     /// consumer has caught up. Like [`Self::unreachable`], call it when no records arrive.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        self.queue.client().unreachable(FRESHNESS_TIMEOUT + self.limits.fetch_wait).is_none()
+        self.queue.client().is_responding_within(FRESHNESS_TIMEOUT + self.limits.fetch_wait)
             && self.refusal().is_none()
     }
 
-    /// Returns since when any one broker has had an overdue response. Disconnects are ignored: with
+    /// Returns since when any one broker has been silent for too long. Disconnects are ignored: with
     /// a full queue, the consumer may send no request that would show a recovery.
     #[must_use]
     pub fn unresponsive(&self) -> Option<Unreachable> {
@@ -251,16 +265,6 @@ impl Consumer {
     #[must_use]
     pub fn metadata_requests(&self) -> u64 {
         self.queue.client().metadata_requests()
-    }
-
-    fn batch(&mut self, messages: Vec<Message>) -> Fetched {
-        let fetched = Fetched::new(messages, Arc::clone(self.queue.client()));
-
-        let size = fetched.bytes().div_ceil(fetched.len().max(1)).max(1);
-        let max_records = self.limits.batch_records.max(1);
-        self.records =
-            (self.limits.batch_bytes / size).clamp(MIN_BATCH_RECORDS.min(max_records), max_records);
-        fetched
     }
 
     /// Registers the partitions' topics with the client.

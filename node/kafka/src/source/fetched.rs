@@ -80,7 +80,7 @@ const RECORD_OVERHEAD_BYTES: u64 = 300;
 
 impl Fetched {
     pub(super) fn new(messages: Vec<Message>, client: Arc<Client>) -> Self {
-        let bytes = messages.iter().map(size).sum();
+        let bytes = messages.iter().map(Message::size).sum();
         Self { messages, bytes, _client: client }
     }
 
@@ -125,7 +125,7 @@ impl Fetched {
     /// Visits the items in order, and frees those that `keep` declines.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(Item<'_>) -> bool) {
         self.messages.retain(|message| keep(Item::of(message)));
-        self.bytes = self.messages.iter().map(size).sum();
+        self.bytes = self.messages.iter().map(Message::size).sum();
     }
 }
 
@@ -152,16 +152,4 @@ impl<'a> Iterator for Items<'a> {
     fn size_hint(&self) -> (usize, Option<usize>) {
         self.0.size_hint()
     }
-}
-
-/// Returns the size of the key and value, or 0 for an event.
-fn size(message: &Message) -> usize {
-    match message.event_code() {
-        Some(_) => 0,
-        None => length(message.key()) + length(message.value()),
-    }
-}
-
-fn length(bytes: Option<&[u8]>) -> usize {
-    bytes.map_or(0, <[u8]>::len)
 }

@@ -435,6 +435,7 @@ fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
         partitions: count(topic.partitions),
         cleanup_policy: config.get("cleanup.policy").cloned().unwrap_or_default(),
         max_message_bytes: number(config, "max.message.bytes").unwrap_or(u64::MAX),
+        segment_bytes: number(config, "segment.bytes").unwrap_or(u64::MAX),
         min_insync_replicas: number(config, "min.insync.replicas").unwrap_or(0),
         replication_factor: count(topic.replicas_of_first),
         unclean_elections: config.get(UNCLEAN).is_some_and(|value| value == "true"),

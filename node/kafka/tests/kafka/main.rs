@@ -13,6 +13,7 @@ mod failed_requests;
 mod groups;
 mod late_requests;
 mod manage;
+mod msk_logins;
 mod old_brokers;
 mod old_source;
 mod partition_reader;

@@ -9,7 +9,7 @@ use tidewire_kafka::{
 use tidewire_node_core::copy::batch_read::{BatchPart, Step, Steps};
 use tidewire_node_core::copy::pass_through::PassedBatch;
 use tidewire_node_core::record_batch::{BatchError, BatchRecord};
-use tidewire_shared::{Fault, PartitionPosition};
+use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 
 use super::{CopyWriter, unknown_slot};
 use crate::copy::admission::Decision;
@@ -50,7 +50,10 @@ impl CopyWriter {
         for &(slot, ref step) in steps {
             match *step {
                 _ if self.stopped_by.is_some() => break,
-                Step::Records(ref part) => self.copy_batch(slot, part, writer, outcome)?,
+                Step::Records(ref part) => match self.copy_batch(slot, part, writer, outcome) {
+                    Err(fault) if fault.kind == FaultKind::Decode => self.stopped_by = Some(fault),
+                    copied => copied?,
+                },
                 Step::Skip(PartitionPosition { next, leader_epoch }) => {
                     self.admit(slot, next..next)?;
                     self.progress.accept(slot, next, leader_epoch)?;

@@ -36,14 +36,22 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Returns `None` if nothing arrives within `timeout`.
-    pub(super) fn poll(&mut self, timeout: Duration) -> Result<Option<Polled>, Fault> {
+    /// Returns records up to about `max_bytes`, or `None` if nothing arrives within `timeout`.
+    pub(super) fn poll(
+        &mut self,
+        max_bytes: Option<u64>,
+        timeout: Duration,
+    ) -> Result<Option<Polled>, Fault> {
         match self {
-            Self::Librdkafka(consumer) => Ok(consumer.next(timeout)?.map(Polled::Records)),
+            Self::Librdkafka(consumer) => {
+                let max_bytes = max_bytes.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+                Ok(consumer.next_up_to(max_bytes, timeout)?.map(Polled::Records))
+            }
             Self::Batch { fetcher, limits, pending } => {
                 if pending.len() == 0 {
                     let [records, bytes] = [limits.rows_per_second, limits.bytes_per_second.0]
                         .map(|it| (it > 0).then_some(it));
+                    let bytes = bytes.into_iter().chain(max_bytes).min();
                     *pending = divide(fetcher.next(timeout)?, records, bytes).into_iter();
                 }
                 Ok(pending.next().filter(|steps| !steps.is_empty()).map(Polled::Batches))

@@ -294,7 +294,7 @@ impl PipelineBuilder<'_> {
             });
         }
         blocking(move || {
-            let mut consumer = Consumer::open(&settings, limits)?.for_copying();
+            let mut consumer = Consumer::for_copying(&settings, limits)?;
             if !partitions.is_empty() {
                 consumer.assign(&partitions, REQUEST_TIMEOUT)?;
             }

@@ -215,6 +215,7 @@ fn topic() -> TopicFacts {
         partitions: 4,
         cleanup_policy: "delete".into(),
         max_message_bytes: 1_048_588,
+        segment_bytes: 1 << 30,
         min_insync_replicas: 1,
         replication_factor: 1,
         unclean_elections: false,

@@ -83,6 +83,7 @@ impl Setup {
             partitions: 16,
             cleanup_policy: "compact".to_owned(),
             max_message_bytes: 1 << 20,
+            segment_bytes: 1 << 30,
             min_insync_replicas: 1,
             replication_factor: 1,
             unclean_elections: false,

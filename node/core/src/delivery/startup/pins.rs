@@ -297,6 +297,7 @@ mod tests {
             partitions,
             cleanup_policy: "delete".into(),
             max_message_bytes: 1 << 20,
+            segment_bytes: 1 << 30,
             min_insync_replicas: 1,
             replication_factor: 1,
             unclean_elections: false,

@@ -1,0 +1,126 @@
+//! Tests the failed logins of Amazon MSK against a mock, on both data paths.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
+};
+use kafka_protocol::protocol::Encodable as _;
+use tidewire_batch::{BatchProducer, Fallback};
+use tidewire_kafka::{Settings, Transactional, TransactionalProducer};
+use tidewire_shared::spec::{
+    AwsIam, KafkaSecurity, KafkaTarget, Sasl, SecurityProtocol, TokenSource,
+};
+use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
+
+type Create = fn(&Settings) -> Box<dyn Transactional>;
+
+const SASL_AUTHENTICATION_FAILED: i16 = 58;
+
+/// Answers the requests that precede a login, and refuses the login.
+fn serve(mut client: TcpStream, reason: &'static str, logins: &AtomicU32) -> io::Result<()> {
+    use ApiKey::{ApiVersions, InitProducerId, Metadata, SaslAuthenticate, SaslHandshake};
+    loop {
+        let mut size = [0; 4];
+        client.read_exact(&mut size)?;
+        let mut request = vec![0; u32::from_be_bytes(size) as usize];
+        client.read_exact(&mut request)?;
+        let [key, version] = [0, 2].map(|at| i16::from_be_bytes([request[at], request[at + 1]]));
+        let mut response = request[4..8].to_vec();
+        let encoded = match ApiKey::try_from(key).expect("an API") {
+            ApiVersions => {
+                let apis = [
+                    (ApiVersions, 3),
+                    (InitProducerId, 3),
+                    (Metadata, 9),
+                    (SaslHandshake, 1),
+                    (SaslAuthenticate, 1),
+                ];
+                let apis = apis.map(|(key, newest)| {
+                    ApiVersion::default().with_api_key(key as i16).with_max_version(newest)
+                });
+                ApiVersionsResponse::default()
+                    .with_api_keys(apis.into())
+                    .encode(&mut response, version)
+            }
+            SaslHandshake => SaslHandshakeResponse::default()
+                .with_mechanisms(vec!["OAUTHBEARER".into()])
+                .encode(&mut response, version),
+            _ => {
+                logins.fetch_add(1, Ordering::Relaxed);
+                SaslAuthenticateResponse::default()
+                    .with_error_code(SASL_AUTHENTICATION_FAILED)
+                    .with_error_message(Some(reason.into()))
+                    .encode(&mut response, version)
+            }
+        };
+        encoded.expect("encoded");
+        let size = u32::try_from(response.len()).expect("a size").to_be_bytes();
+        client.write_all(&[&size[..], &response].concat())?;
+    }
+}
+
+/// Starts a broker that refuses each login. Returns the settings for it, and its count of logins.
+fn refusing_broker(reason: &'static str) -> (Settings, Arc<AtomicU32>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let brokers = vec![listener.local_addr().expect("an address").to_string()];
+    let logins = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&logins);
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let counter = Arc::clone(&counter);
+            thread::spawn(move || serve(client, reason, &counter));
+        }
+    });
+    let identity = AwsIam {
+        region: "eu-west-1".to_owned(),
+        role: None,
+        access_key_id: Some(SecretRef::Value("MADEUPKEY".to_owned())),
+        secret_access_key: Some(SecretRef::Value("made-up-secret".to_owned())),
+        session_token: None,
+    };
+    let security = KafkaSecurity {
+        protocol: SecurityProtocol::SaslPlaintext,
+        sasl: Some(Sasl::Token(Box::new(TokenSource::AwsIam(identity)))),
+        ..KafkaSecurity::default()
+    };
+    let target = KafkaTarget { brokers, security, ..KafkaTarget::default() };
+    (Settings::new(&target, ByteSize(1 << 20)).expect("settings"), logins)
+}
+
+/// Returns the error of each path's producer, and how many logins it tried per second.
+fn refusals(reason: &'static str) -> [(Fault, f64); 2] {
+    let producers: [Create; 2] = [
+        |it| Box::new(TransactionalProducer::create(it, "id").expect("a producer")),
+        |it| Box::new(BatchProducer::create(it, "id", &Fallback::default()).expect("a producer")),
+    ];
+    producers.map(|producer| {
+        let ((settings, logins), started) = (refusing_broker(reason), Instant::now());
+        let fault = producer(&settings).init(Duration::from_secs(4)).expect_err("refused");
+        let logins = f64::from(logins.load(Ordering::Relaxed));
+        (fault, logins / started.elapsed().as_secs_f64())
+    })
+}
+
+#[test]
+fn connection_rate_limit_is_no_wrong_login_and_is_retried_slowly() {
+    for (fault, logins_per_second) in refusals("[c4c1210b]: Too many connects") {
+        assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
+        assert!(fault.message.contains("Too many connects"), "{fault:?}");
+        assert!(logins_per_second < 1.5, "{logins_per_second}");
+    }
+}
+
+#[test]
+fn refused_login_has_the_reason_of_the_broker() {
+    for (fault, _) in refusals("[7d0ab893]: Access denied") {
+        assert_eq!(fault.kind, FaultKind::TargetLogin, "{fault:?}");
+        assert!(fault.message.contains("[7d0ab893]: Access denied"), "{fault:?}");
+    }
+}
