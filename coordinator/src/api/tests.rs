@@ -131,7 +131,7 @@ async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
 }
 
 #[tokio::test]
-async fn stored_task_with_a_bad_rewrite_affects_no_other_and_can_be_deleted() {
+async fn stored_task_with_a_bad_rewrite_may_share_any_topic_and_can_be_deleted() {
     let directory = tempfile::tempdir().expect("directory");
     let leader = leader_at(directory.path(), version::NEWEST).await;
     let create = |spec| control::apply_command(&leader.handle().state(), spec).expect("command");
@@ -148,7 +148,7 @@ async fn stored_task_with_a_bad_rewrite_affects_no_other_and_can_be_deleted() {
 
         commit(&leader, create(bad.clone())).await;
         let state = leader.handle().state();
-        assert!(other_topics(&state, state.task_named(good.name()).expect("stored")).is_empty());
+        assert_eq!(other_topics(&state, state.task_named(good.name()).expect("stored")), ["*"]);
         assert!(target_topic_rules(&bad).is_err());
         let request = pb::TaskRequest { name: name.into(), ..Default::default() };
         control::delete(leader.clone(), request).await.expect("deleted");

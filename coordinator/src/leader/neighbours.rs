@@ -62,13 +62,19 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     neighbour.rules = rules.collect();
 }
 
-/// Returns the topics of other tasks that may write to the same topics in the target cluster.
+/// Returns the topics of other tasks that may write to the same topics in the target cluster. While
+/// the topics of any task cannot be determined, all count as shared.
 pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
     let may_share_cluster = |other: &Neighbour| {
         let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
         own.zip(other).is_none_or(|(own, other)| own == other)
     };
+    let is_unknown = |spec: &TaskSpec| spec.as_postgres().is_some_and(|it| topics(it).is_err());
+    let mut active = state.tasks().filter(|it| it.desired() != Desired::Deleted);
+    if active.any(|it| is_unknown(it.spec())) {
+        return vec!["*".to_owned()];
+    }
     let others = neighbours(state, Some(task.id()), task.spec());
     others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
 }
@@ -168,7 +174,7 @@ fn neighbour(spec: &TaskSpec) -> Neighbour {
 /// Returns the names and patterns of a task's topics at the target.
 fn target_topics(spec: &TaskSpec) -> Vec<String> {
     match spec {
-        // A task whose rewrites fail cannot write. Its own precheck reports that, and no other is affected.
+        // A task whose rewrites fail must not block the precheck of any other.
         TaskSpec::PostgresToKafka(task) => Vec::from_iter(topics(task).unwrap_or_default()),
         TaskSpec::KafkaToKafka(task) => task.topics.iter().flat_map(copy_topics).collect(),
     }

@@ -41,6 +41,14 @@ impl Side {
         }
     }
 
+    /// Returns the error kind for requests that the brokers do not allow.
+    pub(crate) fn denied(self) -> FaultKind {
+        match self {
+            Self::Source => FaultKind::SourceDenied,
+            Self::Target | Self::Connection => FaultKind::TargetDenied,
+        }
+    }
+
     /// Returns the error kind for temporary unavailability.
     pub(crate) fn busy(self) -> FaultKind {
         match self {

@@ -35,9 +35,11 @@ pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
     let credentials = credentials::get(settings)?;
     if changes_principal(settings, std::env::var_os(POD_IDENTITY_VARIABLE).is_some()) {
         POD_IDENTITY_WARNING.call_once(|| {
-tracing::warn!("EKS Pod Identity changes its session name at each renewal, and MSK then refuses \
-                 to reauthenticate open connections; set awsIam.role to a role that the pod may assume");
-});
+            tracing::warn!(
+                "EKS Pod Identity changes its session name at each renewal, and MSK then refuses to \
+                 reauthenticate open connections; set awsIam.role to a role that the pod may assume"
+            );
+        });
     }
     MSK_TOKENS.get((settings.clone(), credentials.clone()), || {
         Signer { credentials, region: &settings.region, time: SystemTime::now() }.msk()

@@ -110,10 +110,17 @@ impl Part {
                 Remedy::run(
                     format!("set {section}.{password}, and check the store"),
                     "keytool -list -keystore FILE",
-                )
-                ,),
-Problem::Encoding => ("is not a PKCS#12 store in DER: it uses BER, is damaged, or is another kind of file".to_owned(), convert.or("convert a single DER certificate or key to PEM")),
-Problem::Algorithm => ("is a PKCS#12 store with an unsupported MAC or cipher, such as PBMAC1".to_owned(), convert),
+                ),
+            ),
+            Problem::Encoding => (
+                "is not a PKCS#12 store in DER: it uses BER, is damaged, or is another kind of file"
+                    .to_owned(),
+                convert.or("convert a single DER certificate or key to PEM"),
+            ),
+            Problem::Algorithm => (
+                "is a PKCS#12 store with an unsupported MAC or cipher, such as PBMAC1".to_owned(),
+                convert,
+            ),
             Problem::NoCertificate => (
                 "is a store without certificates".to_owned(),
                 Remedy::run(

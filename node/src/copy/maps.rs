@@ -206,7 +206,7 @@ pub(super) fn returned_maps(
     target_cluster: Option<&String>,
     topics: &TopicPairs,
 ) -> Result<BTreeMap<PartitionKey, OffsetMap>, Fault> {
-    let Some(positions) = Positions::existing(source, REQUEST_TIMEOUT)? else {
+    let Some(positions) = Positions::existing(source, REQUEST_TIMEOUT).map_err(of_source)? else {
         return Ok(BTreeMap::new());
     };
     let is_same = |pin: &pb::TopicPin, (name, id): &TopicIdentity| {
@@ -225,9 +225,10 @@ pub(super) fn returned_maps(
         Some(((copy.name, partition_of(key)?.1), map))
     };
     let mut stored = BTreeMap::new();
-    positions.maps().read(&[CUTOVER], |key, record| {
+    let read = positions.maps().read(&[CUTOVER], |key, record| {
         stored.insert(key.to_owned(), record.and_then(|it| returning(key, it.map?)));
-    })?;
+    });
+    read.map_err(of_source)?;
     let mut maps = Vec::new();
     for (at, map) in stored.into_values().flatten() {
         let map = OffsetMap::try_from(map).map_err(|error| {
@@ -242,6 +243,15 @@ pub(super) fn returned_maps(
     // If topics have moved several times, the last move counts.
     maps.sort_by_key(|(_, map)| map.returned_until);
     Ok(maps.into_iter().collect())
+}
+
+/// Corrects an error of the positions topic, whose client assumes that it is in the target cluster.
+fn of_source(fault: Fault) -> Fault {
+    let kind = match fault.kind {
+        FaultKind::TargetDenied => FaultKind::SourceDenied,
+        kind => kind,
+    };
+    Fault { kind, object: format!("{} in the source cluster", fault.object), ..fault }
 }
 
 fn partition_of(key: &str) -> Option<PartitionKey> {

@@ -43,13 +43,20 @@ pub(crate) struct State {
 
 impl State {
     /// Adds the evidence of truncated logs to a position. Returns whether it must be committed.
-    pub(super) fn record_truncations(&self, position: &mut KafkaPosition) -> bool {
+    pub(super) fn record_truncations(
+        &mut self,
+        position: &mut KafkaPosition,
+        layout: &Layout,
+    ) -> bool {
         for ((topic, partition), map) in &self.truncated_maps {
             if let Some(recorded) = position.topics.get_mut(topic) {
                 recorded.maps.insert(*partition, map.clone());
             }
         }
-        self.blocks.mark_diverged(position) || !self.truncated_maps.is_empty()
+        let has_truncations = !self.truncated_maps.is_empty();
+        // The map of a partition that continues is about to grow.
+        self.truncated_maps.retain(|at, _| !layout.copies(&at.0, at.1));
+        self.blocks.mark_diverged(position) || has_truncations
     }
 }
 

@@ -152,10 +152,11 @@ impl Shared {
     ) -> Result<(), Fault> {
         let error_code = match answer {
             Ok(offset) => {
-                let offsets =
-                    state.queue.accept(to, offset).map_err(|error| state.order_fault(to, error))?;
-                self.queued_bytes.fetch_sub(batch.size() as u64, Ordering::Relaxed);
+                // Also if the queue refuses them, because reused offsets are the evidence of a truncation.
+                let offsets = offset..offset.saturating_add(batch.count.into());
                 state.acknowledged.extend(batch.label.tag.map(|tag| (tag, offsets)));
+                state.queue.accept(to, offset).map_err(|error| state.order_fault(to, error))?;
+                self.queued_bytes.fetch_sub(batch.size() as u64, Ordering::Relaxed);
                 state.marked_offset = batch
                     .label
                     .marked

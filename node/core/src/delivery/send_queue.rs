@@ -11,7 +11,6 @@
 //! The caller fails the transaction if a request gets no response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 
 /// Only a request with a single batch may be larger. Azure Event Hubs closes the connection above
 /// 1,046,528 bytes.
@@ -165,11 +164,11 @@ impl<B: SealedBatch> SendQueue<B> {
         request
     }
 
-    /// Handles the acceptance of a partition's oldest unanswered batch, and returns its offsets.
+    /// Handles the acceptance of a partition's oldest unanswered batch.
     ///
     /// # Errors
     /// The transaction must not commit after an error.
-    pub fn accept(&mut self, to: Destination, offset: i64) -> Result<Range<i64>, OrderError> {
+    pub fn accept(&mut self, to: Destination, offset: i64) -> Result<(), OrderError> {
         let end = self.ends.get(&to).copied().unwrap_or(0);
         let window = self.unanswered(to)?;
         if window.refused > 0 {
@@ -180,11 +179,10 @@ impl<B: SealedBatch> SendQueue<B> {
         }
         let count = window.batches.pop_front().ok_or(OrderError::NotSent)?.count();
         window.sent -= 1;
-        let offsets = offset..offset.saturating_add(count.into());
         self.records -= count;
-        self.ends.insert(to, offsets.end);
+        self.ends.insert(to, offset.saturating_add(count.into()));
         self.update(to);
-        Ok(offsets)
+        Ok(())
     }
 
     /// Handles the refusal of a partition's oldest unanswered batch.

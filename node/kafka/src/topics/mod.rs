@@ -420,6 +420,8 @@ impl Topics {
                 "grant the task's user Describe, DescribeConfigs and any other required ACLs \
                      on the topic",
             ),
+            // The same request would be refused again.
+            Code::InvalidRequest => Fault { kind: self.settings.side().denied(), ..fault },
             _ => fault,
         }
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_batch::{Fallback, Fetcher};
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{SourcePartition, Transactional};
+use tidewire_kafka::{Headers, Record, SourcePartition, Transactional};
 use tidewire_node_core::copy::batch_read::Step;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
@@ -15,7 +15,7 @@ use crate::broker::{
     PRODUCERS, REQUEST_TIMEOUT, batch_producer, broker, fresh_topic, proxied_broker, settings,
     unique_name, values,
 };
-use crate::source::{POLL_TIMEOUT, fast_limits, from, source};
+use crate::source::{POLL_TIMEOUT, fast_limits, from, source, source_at};
 use crate::source_faults::topic_with_records;
 
 const PRODUCE: i16 = 0;
@@ -83,6 +83,24 @@ fn refused_batch_is_resent_before_the_later_ones() {
         assert!(resent > if half[0] == "0" { 0 } else { 5 }, "{resent} batches were sent again");
     }
     assert_eq!(values(kafka, &topic), expected);
+}
+
+#[test]
+fn reused_offsets_fail_the_transaction_and_are_reported() {
+    let (topic, proxy) = (fresh_topic(broker(), 1), KafkaProxy::in_front_of(broker()).unwrap());
+    let settings = source_at(&proxy.bootstrap().unwrap());
+    let mut producer = batch_producer(&settings, &unique_name("id"));
+    assert_eq!(commit(&mut producer, &topic, &["a", "b", "c"]), Ok(()));
+    // The error code and the base offset of the batch after the commit marker, and its append time.
+    let answer = |offset: i64| [&[0; 2][..], &offset.to_be_bytes(), &[0xff; 8]].concat();
+    proxy.rewrite_responses(PRODUCE, &answer(4), &answer(1));
+    let (handle, headers) = (producer.topic(&topic), Headers::None);
+    let record =
+        Record { partition: 0, key: None, value: None, headers, timestamp: None, tag: Some(7) };
+    producer.begin().unwrap();
+    producer.send_record(&handle, &record).unwrap();
+    assert!(producer.commit(REQUEST_TIMEOUT).outcome.is_err());
+    assert_eq!(producer.queue().take_acknowledged(), [(7, 1..2)]);
 }
 
 #[test]

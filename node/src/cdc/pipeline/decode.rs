@@ -110,6 +110,7 @@ impl Stage for DecodeStage {
                 Bytes::new()
             }
         };
+        self.decoder.limit_batches(self.context.meter.size_limit().reduced());
         loop {
             let fed = match self.decoder.feed(&bytes, &mut self.batch) {
                 Err(DecodeError { new_topic: Some(topic), .. })

@@ -225,8 +225,7 @@ impl PipelineBuilder<'_> {
         };
         let (rows, bytes) = Throttle::new(&self.task.limits, 1).batch_limits();
         options.batch_changes = size(options.batch_changes, rows);
-        let reduced = self.context.meter.size_limit().reduced();
-        options.batch_bytes = size(size(options.batch_bytes, bytes), reduced);
+        options.batch_bytes = size(options.batch_bytes, bytes);
         Decoder::new(options)
     }
 

@@ -62,7 +62,8 @@ impl PipelineBuilder<'_> {
         let kill = KillSwitch::new();
         let codecs = self.codecs().await?;
         let mut topics = self.sink_topics(&codecs);
-        let has_diverged = self.state.lock().record_truncations(&mut self.start.claim.position);
+        let has_diverged =
+            self.state.lock().record_truncations(&mut self.start.claim.position, &self.layout);
         let (maps, has_new_maps) = self.maps().await?;
         let recent = RecentMaps::new(maps.values().map(|it| it.map.clone()).collect());
         let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;

@@ -19,8 +19,8 @@ use crate::topic_name::MAX_LENGTH;
 
 /// Limits the memory of each automaton of a compiled expression.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
-/// Limits the time of one match.
-const BACKTRACKS_MAX: usize = 100_000;
+/// Limits the time of one match. Stored tasks rely on this value, which release 0.3.0 has too.
+const BACKTRACKS_MAX: usize = 1_000_000;
 /// Errors quote this many characters of an expression.
 const QUOTED_MAX: usize = 200;
 const NAME_CHARACTERS: &str = "xabcdefghijklmnopqrstuvwyz0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ._-";

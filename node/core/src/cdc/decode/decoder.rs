@@ -70,6 +70,8 @@ const MAX_TABLES_AHEAD: usize = 500;
 #[derive(Debug)]
 pub struct Decoder {
     options: Options,
+    /// The size at which a batch is full. At most that of the options.
+    batch_bytes: usize,
     relations: Relations,
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
@@ -163,6 +165,7 @@ impl Decoder {
     pub fn new(mut options: Options) -> Self {
         Self {
             relations: Relations::new(&mut options),
+            batch_bytes: options.batch_bytes,
             described: None,
             warnings: Vec::new(),
             pending: None,
@@ -269,10 +272,15 @@ impl Decoder {
         self.options.hold && !batch.is_empty() && self.open.as_ref().is_some_and(holdable)
     }
 
+    /// Makes batches smaller than the options allow, or restores their size.
+    pub fn limit_batches(&mut self, bytes: Option<u64>) {
+        let bytes = bytes.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+        self.batch_bytes = self.options.batch_bytes.min(bytes);
+    }
+
     #[inline]
     fn is_full(&self, batch: &ChangeBatch) -> bool {
-        batch.changes.len() >= self.options.batch_changes
-            || batch.bytes.len() >= self.options.batch_bytes
+        batch.changes.len() >= self.options.batch_changes || batch.bytes.len() >= self.batch_bytes
     }
 
     fn write_end(&mut self, batch: &mut ChangeBatch) {

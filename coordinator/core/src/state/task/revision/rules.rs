@@ -135,8 +135,8 @@ fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
             .any(|table| changes_table_partitioning(old, new, table))
 }
 
-/// Like [`ObjectRule::find`], but skips a pattern that cannot be evaluated, as release 0.3.0 does. This runs
-/// when the log is applied, where all releases must agree. Nodes report the failure.
+/// Like [`ObjectRule::find`], but skips a pattern that cannot be evaluated, as release 0.3.0 does at the
+/// backtrack limit. This runs when the log is applied, where it cannot fail. Nodes report the failure.
 fn known_rule<'r>(rules: &'r [ObjectRule], table: &TableName) -> Option<&'r ObjectRule> {
     let matches =
         |patterns: &[TablePattern]| patterns.iter().any(|it| it.matches(table) == Ok(true));
