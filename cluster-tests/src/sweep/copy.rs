@@ -27,6 +27,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-verify", verify).on_own_cluster(),
     GROUPS,
     Scenario::new("copy-cutover", cutover),
+    Scenario::new("copy-cutover-unused", cutover_of_unused_topic),
     Scenario::new("copy-takeover", takeover),
 ];
 
@@ -46,10 +47,13 @@ struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     fn new(run: &'a Run<'a>, expected: impl IntoIterator<Item = i64>) -> Result<Self> {
+        fill(&run.lane.servers.source, run.name, FIRST)?;
+        Ok(Self { end: FIRST.end, expected: expected.into_iter().collect(), ..Self::empty(run) })
+    }
+
+    fn empty(run: &'a Run<'a>) -> Self {
         let servers = &run.lane.servers;
-        fill(&servers.source, run.name, FIRST)?;
-        let expected = expected.into_iter().collect();
-        Ok(Self { run, source: &servers.source, target: &servers.target, end: FIRST.end, expected })
+        Self { run, source: &servers.source, target: &servers.target, end: 0, expected: Vec::new() }
     }
 
     /// Returns a task that has copied the first records.
@@ -263,6 +267,20 @@ fn cutover(run: &Run<'_>) -> Result<()> {
         run.task("cutover")?;
         fixture.check()?;
         fixture.check_group_is_at(6)
+    })
+}
+
+/// The topic gets its first records just before the cutover, so an end offset of 0 would be plausible.
+fn cutover_of_unused_topic(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::empty(run);
+    fixture.source.create_topic(run.name, 1, &[])?;
+    run.repeat(|| run.start(fixture.document("")?).and_then(|()| run.catch_up()))?;
+    run.step(|| {
+        if fixture.expected.is_empty() {
+            fixture.write_more();
+        }
+        run.task("cutover")?;
+        fixture.check()
     })
 }
 

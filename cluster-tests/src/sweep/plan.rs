@@ -70,8 +70,8 @@ pub(super) fn batches(cases: &[Case], size: usize) -> Vec<Vec<Case>> {
 
 fn faults(recording: &Recording, step: StepKind) -> BTreeSet<RequestFault> {
     let mut faults = BTreeSet::new();
-    // In a first start, the precheck sends many reads, and the task then sends them again.
-    let max_reads = if step == StepKind::Other { 1 } else { 2 };
+    // In a first start, the prechecks of `apply` and `start` send many reads, and the task sends them again.
+    let max_reads = if step == StepKind::Other { 1 } else { 3 };
     for (request, count) in &recording.requests {
         let kind = request.kind.as_str();
         let limit = match request {

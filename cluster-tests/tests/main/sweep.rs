@@ -9,9 +9,9 @@ const JOBS: usize = 4;
 
 /// Failures that are easy to take for an answer, or for a permanent error.
 const MISLEADING: [&str; 5] = [
-    "copy-cutover: Source LostReply at every Fetch+ListOffsets",
+    "copy-cutover-unused: Source LostReply at every Fetch+ListOffsets",
     "copy-verify: Source LostReply at every Fetch+ListOffsets",
-    "copy-start-timestamp-rewrite: Source LostReply at #2 ListOffsets timestamp",
+    "copy-start-timestamp-rewrite: Source LostReply at #3 ListOffsets timestamp",
     "copy-resume: Source LostReply at #1 ListOffsets end",
     "cdc-resume: Postgres Error at #1 START_REPLICATION",
 ];
@@ -26,7 +26,9 @@ fn run(sweep: &mut Sweep, cases: &[Case]) -> usize {
 #[test]
 fn misleading_failures_change_no_result() -> Result<()> {
     let mut scenarios = sweep::scenarios();
-    scenarios.retain(|scenario| MISLEADING.iter().any(|it| it.starts_with(scenario.name)));
+    scenarios.retain(|scenario| {
+        MISLEADING.iter().any(|it| it.starts_with(&format!("{}:", scenario.name)))
+    });
     let mut sweep = Sweep::start(binary()?, JOBS)?;
     let mut cases = sweep.record(&scenarios)?;
     cases.retain(|case| MISLEADING.iter().any(|it| case.to_string().starts_with(it)));
