@@ -206,7 +206,7 @@ impl Admission {
         let topic = &self.topics[index];
         let settings = topic.limits.relaxed(violation);
         let Some(&(name, _)) = settings.first() else { return Ok(false) };
-        if topic.fixed.contains(name) || !settings.iter().all(|(it, _)| may_relax(it, &self.sync)) {
+        if topic.fixed.contains(name) || !may_relax(name, &self.sync) {
             return Ok(false);
         }
         let changes = settings.into_iter().map(|(name, value)| (name.to_owned(), Some(value)));

@@ -135,7 +135,11 @@ impl TargetLimits {
             // Compression can enlarge a record, and the next one may be a little larger.
             Violation::TooLarge(bytes) => {
                 let needed = bytes + bytes / 8 + BATCH_OVERHEAD;
-                self.exceeded_by(bytes).map(|(name, _)| (name, needed.to_string())).collect()
+                // One at a time, because the task may be allowed to change only one of them.
+                self.exceeded_by(bytes)
+                    .take(1)
+                    .map(|(name, _)| (name, needed.to_string()))
+                    .collect()
             }
         }
     }
@@ -179,8 +183,8 @@ mod tests {
             let mut config: BTreeMap<_, _> = named.filter_map(|(name, it)| Some((name.to_owned(), it?.to_string()))).collect();
             config.insert(POLICY.to_owned(), policy.to_owned());
             let record = RecordShape { bytes, has_key, timestamp };
-            // A record can violate the key, time and size limits.
-            for _ in 0..3 {
+            // A record can violate the key and time limits, and both size limits.
+            for _ in 0..4 {
                 let limits = TargetLimits::new(&config);
                 let changes = limits.check(record, 4_000).map(|it| limits.relaxed(it)).unwrap_or_default();
                 config.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
