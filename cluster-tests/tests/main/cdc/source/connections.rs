@@ -78,7 +78,8 @@ fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
     // Delivery implies that all sessions are open, and they survive a password change.
     deliver(&mut task, 1..=1);
     task.sql("ALTER ROLE rotated PASSWORD 'two'");
-    deliver(&mut task, 2..=2);
+    task.insert(2..=2);
+    until("the row is delivered", || kafka().records("rotated").len() == 2);
     task.kill_walsender();
     assert_eq!(task.wait_for_error("Retrying", &["rotated", "28P01"])["health"], "degraded");
     task.insert(3..=3);
@@ -119,11 +120,11 @@ fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {
 
 #[test]
 fn wait_for_caught_up_does_not_rely_on_the_report_while_the_source_refuses_connections() {
-    let mut task = with_own_role("unreadable_end", TABLE).start();
+    let mut task = with_own_role("endless", TABLE).start();
     deliver(&mut task, 1..=3);
     task.wait_for(|status| status["caughtUp"] == true);
-    task.sql("ALTER ROLE unreadable_end CONNECTION LIMIT 0");
+    task.sql("ALTER ROLE endless CONNECTION LIMIT 0");
     task.exits("wait --for caught-up --timeout 8s", 6, &["53300"]);
-    task.sql("ALTER ROLE unreadable_end CONNECTION LIMIT -1");
+    task.sql("ALTER ROLE endless CONNECTION LIMIT -1");
     task.catch_up();
 }
