@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::table_catalog::{
-    ColumnDefinition, LayoutColumn, RecordLayout, TableDefinition, TypeFacts, UniqueKey,
+    ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition, TypeFacts,
+    UniqueKey,
 };
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure};
 
@@ -12,8 +13,9 @@ use crate::position::v1 as pb;
 
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
-    sent_columns, drift, repair,
+    sent_columns, drift, repair, hidden, former_partitions,
 });
+map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::table_catalog::{
-    ColumnDefinition, LayoutColumn, RecordLayout, TableDefinition, TypeFacts, UniqueKey,
+    ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition, TypeFacts,
+    UniqueKey,
 };
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, InTransaction, KafkaPosition, Lsn,
@@ -196,6 +197,7 @@ fn catalog_record_is_read_whole() {
         sent_columns: names("id"),
         drift: vec![Drift { cause: DriftCause::PartitionRemoved, message: "lost t_1".into() }],
         repair: Some(Repair { running: true, outdated: true, written: 3, deleted: 4, failure }),
+        ..CatalogEntry::default()
     };
     let record = PositionRecord {
         table: Some(v1::CatalogRecord::new(16_400, &entry)),
@@ -260,4 +262,20 @@ fn target_end_offsets_are_read_whole() {
     record.topics[0].end_offsets = [(3, 101)].into();
     record.topics[0].is_truncated = true;
     read("0.4.0/position-end-offsets.binpb", &record);
+}
+
+#[test]
+fn hidden_columns_are_read_whole() {
+    let hidden = HiddenColumn { number: 3, table: "public.t".into(), name: "email".into() };
+    let entry = CatalogEntry {
+        hidden: vec![hidden],
+        former_partitions: vec![16_410],
+        ..Default::default()
+    };
+    let record = PositionRecord {
+        table: Some(v1::CatalogRecord::new(16_400, &entry)),
+        ..PositionRecord::default()
+    };
+    let stored = read("0.4.0/position-hidden-columns.binpb", &record).table.and_then(|it| it.entry);
+    assert_eq!(CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
 }

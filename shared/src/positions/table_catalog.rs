@@ -29,12 +29,29 @@ pub struct CatalogEntry {
     pub dropped_columns: BTreeSet<String>,
     /// Whether a streamed truncate explains that the files differ from those in `definition`.
     pub is_truncated: bool,
-    /// The columns that the server last sent, if the task excludes some. They reveal a rename.
+    /// The columns that the server last sent, if the task hides some. They reveal a rename in a table that
+    /// has since been dropped.
     pub sent_columns: Vec<String>,
+    /// The columns that are masked or excluded, sorted by number.
+    pub hidden: Vec<HiddenColumn>,
+    /// The latest partitions that the table has lost while it had hidden columns, oldest first.
+    pub former_partitions: Vec<u32>,
     /// Why the topic may not match the table. Each cause occurs at most once.
     pub drift: Vec<Drift>,
     /// The running or the last repair.
     pub repair: Option<Repair>,
+}
+
+/// A masked or excluded column. Whatever it is called later, it stays hidden while the document hides the
+/// names here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct HiddenColumn {
+    /// `pg_attribute.attnum`.
+    pub number: u32,
+    /// The qualified name of its table, or of the table whose partition that was.
+    pub table: String,
+    /// The last name under which the document hid it.
+    pub name: String,
 }
 
 /// A table in the source's catalog.

@@ -127,3 +127,8 @@ pub(super) fn assert_apply_fails(
     let file = task.cluster.file(document);
     task.cluster.exits(&format!("task apply -f {file} --timeout 2m {flags}"), 5, fragments);
 }
+
+/// Returns the values of a topic on the shared broker as one text. Tombstones add nothing.
+pub(super) fn json_text(topic: &str) -> String {
+    kafka().records(topic).iter().filter(|it| it.value.is_some()).map(Record::text).collect()
+}

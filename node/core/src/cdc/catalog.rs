@@ -6,6 +6,7 @@
 //! stream becomes *drift*.
 
 mod compare;
+pub(crate) mod hidden;
 mod layout;
 mod observation;
 

@@ -33,6 +33,8 @@ pub struct TableRule {
     pub masks: Vec<Mask>,
     /// What its rows are.
     pub purpose: Purpose,
+    /// All entries of `objects`, because another one may have selected the table under an earlier name.
+    objects: Arc<[ObjectRule]>,
 }
 
 impl TableRule {
@@ -42,9 +44,10 @@ impl TableRule {
     fn new(
         rule: &ObjectRule,
         topic: u16,
-        database: &str,
+        tables: &TaskTables,
         table: &TableName,
     ) -> Result<Self, Fault> {
+        let database = &tables.database;
         let condition = Some(rule.filter.as_str()).filter(|text| !text.is_empty());
         let filter = condition.map(Condition::parse).transpose().map_err(|message| {
             Fault::new(
@@ -70,6 +73,7 @@ impl TableRule {
             rename: rule.rename.clone(),
             columns: rule.columns.clone(),
             filter,
+            objects: Arc::clone(&tables.rules),
         })
     }
 
@@ -94,6 +98,22 @@ impl TableRule {
         try_find(&self.masks, |mask| mask.selects(&self.table, column))
     }
 
+    /// Whether `column` is masked or explicitly excluded. A failed expression does not show that it is not.
+    #[must_use]
+    pub fn hides(&self, column: &str) -> bool {
+        hides(&self.columns, &self.masks, &self.table, column)
+    }
+
+    /// Like [`Self::hides`], if the table were called `table`.
+    #[must_use]
+    pub fn hides_in(&self, table: &TableName, column: &str) -> bool {
+        let other = || match ObjectRule::find(&self.objects, table) {
+            Ok(rule) => rule.is_some_and(|it| hides(&it.columns, &it.masks, table, column)),
+            Err(_) => true,
+        };
+        hides(&self.columns, &self.masks, table, column) || (*table != self.table && other())
+    }
+
     /// Whether `column` is replicated or decides which rows are. A column for which an expression fails
     /// counts as needed; the decoder reports the failure.
     #[must_use]
@@ -103,10 +123,15 @@ impl TableRule {
     }
 }
 
+fn hides(columns: &ColumnChoice, masks: &[Mask], table: &TableName, column: &str) -> bool {
+    columns.excludes(table, column) != Ok(false)
+        || masks.iter().any(|mask| mask.selects(table, column) != Ok(false))
+}
+
 /// A task's tables and their target topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskTables {
-    rules: Vec<ObjectRule>,
+    rules: Arc<[ObjectRule]>,
     database: String,
     tables: BTreeMap<TableName, Arc<TableRule>>,
     topics: Vec<String>,
@@ -158,7 +183,7 @@ impl TaskTables {
             .remedy("list the table only once"));
         }
         let mut result =
-            Self { rules: rules.to_vec(), database: database.to_owned(), ..Self::default() };
+            Self { rules: rules.into(), database: database.to_owned(), ..Self::default() };
         for table in objects::resolve(rules, database, listed)? {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
@@ -166,7 +191,7 @@ impl TaskTables {
                 true => result.topic_index(&table.topic)?,
                 false => TableRule::NO_TOPIC,
             };
-            let rule = TableRule::new(rule, topic, database, &table.name)?;
+            let rule = TableRule::new(rule, topic, &result, &table.name)?;
             result.tables.insert(table.name, Arc::new(rule));
         }
         Ok(result)
@@ -290,12 +315,9 @@ impl TaskTables {
             .position(|name| *name == topic)
             .and_then(|index| u16::try_from(index).ok());
         match existing.or_else(|| rule.routes_rows().then_some(TableRule::NO_TOPIC)) {
-            Some(index) => Ok(TableMatch::Included(Arc::new(TableRule::new(
-                rule,
-                index,
-                &self.database,
-                table,
-            )?))),
+            Some(index) => {
+                Ok(TableMatch::Included(Arc::new(TableRule::new(rule, index, self, table)?)))
+            }
             None if self.missing_topics.contains(&topic) => Ok(TableMatch::MissingTopic(topic)),
             None => Ok(TableMatch::NewTopic(topic)),
         }

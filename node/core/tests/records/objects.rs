@@ -202,18 +202,26 @@ fn columns_setting_selects_output_columns() {
     assert_eq!(choose(&[], &[])[0], json!({"id": "1", "amount": "5", "note": "a"}));
 }
 
-/// Changes the table's columns to `names` while `exclude` is configured, and returns any decode
-/// error.
-fn error_after_column_change(exclude: &[&str], names: &[&str]) -> Option<String> {
+/// Changes the table's columns to `names`, in which `-` is a dropped one, while `exclude` is configured.
+/// Returns any decode error. Unless `exists`, the table is dropped before the change is decoded.
+fn error_after_column_change(exclude: &[&str], names: &[&str], exists: bool) -> Option<String> {
     let exclude = exclude.iter().map(|name| (*name).to_owned()).collect();
     let rule =
         ObjectRule { columns: ColumnChoice { exclude, ..ColumnChoice::default() }, ..plain() };
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
     let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
-    decoder.feed(&open_transaction('d').bytes, &mut Default::default()).expect("as before");
-    let columns: Vec<_> = names.iter().map(|name| described(*name == "id", name, 25)).collect();
-    decoder.provide(OID, Some(orders('d')));
+    let mut stream = open_transaction('d');
+    stream.insert(OID, &row("1", "5", "a"));
+    decoder.feed(&stream.bytes, &mut Default::default()).expect("as before");
+
+    let live = names.iter().filter(|name| **name != "-");
+    let columns: Vec<_> = live.map(|name| described(*name == "id", name, 25)).collect();
+    let table = TableFacts {
+        dropped_columns: (1..=names.len()).filter(|number| names[number - 1] == "-").collect(),
+        ..facts(OID, name("public", "orders"), &columns, vec![primary_key(&["id"])])
+    };
+    decoder.provide(OID, exists.then_some(table));
     let mut stream = Stream::default();
     stream.relation(OID, ("public", "orders"), 'd', &columns);
     let error = decoder.feed(&stream.bytes, &mut Default::default()).err()?;
@@ -223,20 +231,29 @@ fn error_after_column_change(exclude: &[&str], names: &[&str]) -> Option<String>
 
 #[test]
 fn excluded_column_does_not_leak_after_rename() {
-    for now in [&["id", "price", "note"][..], &["id", "price", "note", "more"], &["id", "price"]] {
-        let expected = "excluded column amount appears to have been renamed to price";
-        assert_eq!(
-            error_after_column_change(&["amount"], now).as_deref(),
-            Some(expected),
-            "{now:?}"
-        );
-        assert_eq!(error_after_column_change(&["amount", "price"], now), None, "{now:?}");
+    let expected = "masked or excluded column amount appears to have been renamed to price";
+    for exists in [true, false] {
+        let error = |exclude, now| error_after_column_change(exclude, now, exists);
+        for now in
+            [&["id", "price", "note"][..], &["id", "price", "note", "more"], &["id", "price", "-"]]
+        {
+            assert_eq!(error(&["amount"], now).as_deref(), Some(expected), "{now:?}");
+            assert_eq!(error(&["amount", "price"], now), None, "{now:?}");
+        }
+        for now in [&["id", "-", "note"][..], &["id", "-", "note", "more"], &["id", "-", "-"]] {
+            assert_eq!(error(&["amount"], now), None, "{now:?}");
+        }
+        assert!(error(&["note"], &["id", "amount", "remark"]).is_some());
     }
-    // The excluded column is dropped, with or without a new column at the end.
-    for now in [&["id", "note"][..], &["id", "note", "more"], &["id"]] {
-        assert_eq!(error_after_column_change(&["amount"], now), None, "{now:?}");
-    }
-    assert!(error_after_column_change(&["note"], &["id", "amount", "remark"]).is_some());
+}
+
+#[test]
+fn column_numbers_tell_renames_from_new_columns() {
+    let is_refused = |exclude, now| error_after_column_change(exclude, now, true).is_some();
+    assert!(is_refused(&["amount"], &["id", "legacy", "note", "amount"]));
+    assert!(is_refused(&["amount"], &["id", "note", "amount"]), "the names were swapped");
+    assert!(is_refused(&["note"], &["id", "-", "amount"]), "it took the name of a dropped column");
+    assert!(!is_refused(&["note"], &["id", "amount", "-", "remark"]));
 }
 
 #[test]

@@ -11,7 +11,9 @@ use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_shared::CatalogEntry;
 use tidewire_shared::spec::{FormatKind, SnapshotMarker};
+use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 
 use crate::encode::config;
@@ -420,11 +422,15 @@ fn identities_of_snapshot_rows_rise_between_those_of_transactions() {
 fn excluded_column_is_not_delivered_under_a_new_name() {
     let mut rules = rules(&[("public", "t", "t")]);
     rules[0].columns.exclude = vec!["doc".to_owned()];
-    let mut decoder =
-        Decoder::new(Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO));
-    let (mut task, mut batch) = (Task::new(), ChangeBatch::new());
-    decoder.decode_chunk(&task.chunk(&["1 1 a"]), &mut batch).expect("decodes");
+    let (tables, mut task) = (TaskTables::new(&rules).expect("rules"), Task::new());
+    let hidden = vec![HiddenColumn { number: 3, table: "public.t".into(), name: "doc".into() }];
+    let entry = CatalogEntry { hidden, ..CatalogEntry::default() };
+    let catalog = [(task.table.oid, entry.into())].into();
+    Decoder::check_shape(&tables, &catalog, &task.chunk(&["1 1 a"])).expect("as before");
     task.table.columns[2].name = "renamed".to_owned();
-    let error = decoder.decode_chunk(&task.chunk(&["2 2 b"]), &mut batch).expect_err("refused");
+    let chunk = task.chunk(&["2 2 b"]);
+    let error = Decoder::check_shape(&tables, &catalog, &chunk).expect_err("refused");
     assert!(error.message.contains("doc appears to have been renamed"), "{error}");
+    let revealing = TaskTables::new(&self::rules(&[("public", "t", "t")])).expect("rules");
+    Decoder::check_shape(&revealing, &catalog, &chunk).expect("the document has changed");
 }

@@ -189,7 +189,7 @@ impl<'a> CatalogMonitor<'a> {
                 let description =
                     match self.monitor.objects.tables().match_table(name)? {
                         TableMatch::Included(rule) => Description::Table(Box::new(
-                            ObservedTable::new(table, storage, &rule, money_scale),
+                            ObservedTable::new(table, storage, rule, money_scale),
                         )),
                         TableMatch::NewTopic(_) | TableMatch::MissingTopic(_) => {
                             Description::Unresolved

@@ -222,9 +222,9 @@ impl ReadLoop<'_> {
     /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
     fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
         let catalog = std::sync::Arc::clone(&self.link.view().tables.catalog);
-        Decoder::check_shape(self.snapshots.objects.tables(), catalog, chunk).map_err(|error| {
-            Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() }
-        })?;
+        Decoder::check_shape(self.snapshots.objects.tables(), &catalog, chunk).map_err(
+            |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
+        )?;
         self.retry_at.remove(&chunk.shape.facts.oid);
         self.throttle.spend(
             self.started.elapsed(),

@@ -133,11 +133,10 @@ impl TableName {
     pub const DEFAULT_SCHEMA: &str = "public";
 
     /// Whether one of `expressions` matches `SCHEMA.TABLE.COLUMN`.
-    pub(super) fn has_match(
-        &self,
-        column: &str,
-        expressions: &[NameRegex],
-    ) -> Result<bool, MatchError> {
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn has_match(&self, column: &str, expressions: &[NameRegex]) -> Result<bool, MatchError> {
         try_any(expressions, |it| it.matches(&format!("{self}.{column}")))
     }
 }
@@ -335,12 +334,20 @@ impl ColumnChoice {
     /// # Errors
     /// If an expression cannot be evaluated.
     pub fn selects(&self, table: &TableName, column: &str) -> Result<bool, MatchError> {
-        let is_listed = |names: &[String], expressions| -> Result<bool, MatchError> {
-            Ok(names.iter().any(|name| name == column) || table.has_match(column, expressions)?)
-        };
         let includes_all = self.include.is_empty() && self.include_matching.is_empty();
-        Ok((includes_all || is_listed(&self.include, &self.include_matching)?)
-            && !is_listed(&self.exclude, &self.exclude_matching)?)
+        let is_included = includes_all
+            || self.include.iter().any(|name| name == column)
+            || table.has_match(column, &self.include_matching)?;
+        Ok(is_included && !self.excludes(table, column)?)
+    }
+
+    /// Whether `exclude` or `excludeMatching` names a column of `table`.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn excludes(&self, table: &TableName, column: &str) -> Result<bool, MatchError> {
+        Ok(self.exclude.iter().any(|name| name == column)
+            || table.has_match(column, &self.exclude_matching)?)
     }
 }
 

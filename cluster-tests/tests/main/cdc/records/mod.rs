@@ -4,6 +4,7 @@ mod avro;
 mod dead_letters;
 mod dts_sdk;
 mod expressions;
+mod hidden_columns;
 mod json_formats;
 mod partitioning;
 mod transforms;

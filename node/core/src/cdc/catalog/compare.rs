@@ -1,11 +1,15 @@
 //! Decides which differences between a catalog entry and the source are drift.
 
-use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
+use std::collections::BTreeSet;
+
+use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{CatalogEntry, Drift, DriftCause};
 
 use super::{ObservedTable, Probe, RowAge};
 use crate::cdc::visibility::precedes;
 
+/// How many former partitions are remembered. A detached one joins the task long before this many follow.
+const FORMER_PARTITIONS_MAX: usize = 256;
 /// `text` and `varchar`, between which a column can change without a new representation.
 const STRING_TYPES: [u32; 2] = [25, 1043];
 
@@ -13,7 +17,7 @@ impl ObservedTable {
     /// Returns the drift that has occurred since `entry` was written. The task delivers `money`
     /// with `money_scale` decimal places.
     pub(crate) fn drift(&self, entry: &CatalogEntry, money_scale: u32) -> Vec<Drift> {
-        if !self.operations.insert {
+        if !self.rule.operations.insert {
             return Vec::new();
         }
         let column = entry
@@ -22,7 +26,7 @@ impl ObservedTable {
             .filter(|_| entry.has_records)
             .and_then(|before| self.column_change(entry, before));
         // A topic without deletes is not meant to lose rows when its table does.
-        let loses_rows = self.operations.delete;
+        let loses_rows = self.rule.operations.delete;
         let rewrite = self.rewrite(entry).filter(|_| loses_rows || column.is_some());
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
@@ -52,9 +56,18 @@ impl ObservedTable {
             .collect()
     }
 
-    /// Brings `entry` up to date.
-    pub(crate) fn update(self, entry: &mut CatalogEntry) {
+    /// Brings `entry` up to date. `hidden` is the result of [`Self::hidden_columns`].
+    pub(crate) fn update(self, entry: &mut CatalogEntry, hidden: Vec<HiddenColumn>) {
         let before = entry.definition.take().unwrap_or_default();
+        entry.hidden = hidden;
+        if !entry.hidden.is_empty() {
+            let former = &mut entry.former_partitions;
+            let partitions = BTreeSet::from_iter(before.files.keys().chain(&entry.occupied));
+            former.extend(
+                partitions.into_iter().filter(|it| !self.definition.files.contains_key(it)),
+            );
+            former.drain(..former.len().saturating_sub(FORMER_PARTITIONS_MAX));
+        }
         let is_dropped = |old: &ColumnDefinition| {
             old.is_delivered && self.definition.columns.iter().all(|column| column.name != old.name)
         };
@@ -99,7 +112,9 @@ impl ObservedTable {
             Some(RowAge::Empty) => false,
             Some(RowAge::Older) => true,
             // Rows of a subtransaction look newer than the attachment, but were not streamed.
-            Some(RowAge::Newer) => !entry.occupied.contains(&partition) && !self.has_filter,
+            Some(RowAge::Newer) => {
+                !entry.occupied.contains(&partition) && self.rule.filter.is_none()
+            }
             None => self.storage.occupied.contains(&partition),
         })
     }

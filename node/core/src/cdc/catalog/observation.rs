@@ -1,11 +1,12 @@
 //! The definitions that the source had at one moment, and the evidence about their rows.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use tidewire_shared::spec::Operations;
-use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
-use tidewire_shared::{CatalogEntry, Lsn};
+use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::{Catalog, CatalogEntry, Lsn};
 
+use super::hidden::{HiddenColumns, NumberedColumn};
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
 use crate::cdc::facts::{ColumnFacts, StorageFacts, TableFacts, UniqueKey};
@@ -44,9 +45,9 @@ pub struct ObservedTable {
     pub(super) keys: Vec<UniqueKey>,
     pub(super) storage: StorageFacts,
     pub(super) is_partitioned: bool,
-    pub(super) operations: Operations,
-    /// Whether the stream omits some of its inserts.
-    pub(super) has_filter: bool,
+    pub(super) rule: Arc<TableRule>,
+    /// The columns that the rule hides under their present names.
+    hidden: Vec<HiddenColumn>,
     /// The columns in which a rewrite may have stored a value for every row.
     pub(super) defaulted_columns: Vec<String>,
     /// The results of [`Self::probes`], by relation. One that could not be read is absent.
@@ -80,7 +81,7 @@ impl ObservedTable {
     pub fn new(
         table: TableFacts,
         storage: StorageFacts,
-        rule: &TableRule,
+        rule: Arc<TableRule>,
         money_scale: u32,
     ) -> Self {
         // No row is delivered while an expression fails for one of its columns.
@@ -97,10 +98,13 @@ impl ObservedTable {
         });
         let has_money = table.columns.iter().any(|it| is_delivered(it) && is_money(&it.base));
         let defaulted = table.columns.iter().filter(|it| it.default.is_some() || it.not_null);
+        let columns = Vec::from_iter(columns);
+        let hidden =
+            HiddenColumns::new(&Catalog::new(), table.oid, &rule, &numbered(&columns)).all();
         Self {
             definition: TableDefinition {
                 name: table.name.to_string(),
-                columns: columns.collect(),
+                columns,
                 files: storage.files.clone(),
                 attached_by: storage.attached_by.clone(),
                 money_scale: has_money.then_some(money_scale),
@@ -114,8 +118,8 @@ impl ObservedTable {
                 .collect(),
             storage,
             is_partitioned: table.kind == 'p',
-            operations: rule.operations,
-            has_filter: rule.filter.is_some(),
+            rule,
+            hidden,
             row_ages: BTreeMap::new(),
         }
     }
@@ -125,8 +129,17 @@ impl ObservedTable {
     pub fn matches(&self, entry: &CatalogEntry) -> bool {
         entry.definition.as_ref() == Some(&self.definition)
             && entry.keys == self.keys
+            && self.hidden.iter().all(|column| entry.hidden.contains(column))
             && !entry.is_truncated
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
+    }
+
+    /// Returns the hidden columns of this table, which has this OID, without those that were dropped.
+    pub(crate) fn hidden_columns(&self, catalog: &Catalog, oid: u32) -> Vec<HiddenColumn> {
+        let columns = &self.definition.columns;
+        let mut hidden = HiddenColumns::new(catalog, oid, &self.rule, &numbered(columns)).all();
+        hidden.retain(|hidden| columns.iter().any(|it| it.number == hidden.number));
+        hidden
     }
 
     /// Returns the relations whose rows decide whether a difference from `entry` is drift.
@@ -144,4 +157,8 @@ impl ObservedTable {
         });
         probes.collect()
     }
+}
+
+fn numbered(columns: &[ColumnDefinition]) -> Vec<NumberedColumn<'_>> {
+    columns.iter().map(|it| NumberedColumn { name: &it.name, numbers: vec![it.number] }).collect()
 }

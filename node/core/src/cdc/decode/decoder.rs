@@ -488,7 +488,8 @@ impl Decoder {
         });
         let message = renamed.as_ref().unwrap_or(message);
         let xid = self.open.as_ref().map_or(0, |open| open.transaction.xid);
-        if !self.relations.describe(message, &self.options, (at, xid), looked_up)? {
+        let catalog = self.merger.catalog();
+        if !self.relations.describe(message, &self.options, catalog, (at, xid), looked_up)? {
             let need = TableLookup {
                 oid: message.oid,
                 schema: message.schema.to_owned(),

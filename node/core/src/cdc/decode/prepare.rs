@@ -1,9 +1,11 @@
 //! Builds a [`Relation`] from a Relation message, the table's rule and what is known of its catalog.
 
 mod alignment;
+mod exposure;
 mod keys;
 mod types;
 
+pub(super) use exposure::Exposure;
 pub(super) use keys::{KeyEvidence, Keys};
 pub use types::StreamType;
 pub(super) use types::Types;

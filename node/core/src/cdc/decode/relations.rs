@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Catalog, Lsn, Remedy};
+use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::{Catalog, Lsn};
 
-use super::error::APPLY_WITH_OLD_COLUMNS;
-use super::prepare::{self, KeyEvidence, Keys, StreamType, Types};
+use super::prepare::{self, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
-use super::selection::{Selection, renamed_exclusion};
+use super::selection::Selection;
 use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, Operation};
@@ -51,8 +51,6 @@ pub(super) struct SkippedTable {
     pub(super) has_topic: bool,
     /// Whether a skipped change has been reported.
     pub(super) is_reported: bool,
-    /// The [`IncludedTable::sent_columns`] from before it was skipped.
-    sent_columns: Vec<String>,
 }
 
 /// A table that the task replicates.
@@ -70,6 +68,8 @@ pub(super) struct IncludedTable {
     pub(super) money_columns: Vec<usize>,
     /// Whether an output column has a mask.
     pub(super) has_masks: bool,
+    /// The masked and excluded columns, until the catalog gets them with the first row.
+    pub(super) hidden: Box<[HiddenColumn]>,
     /// The table's index in the last batch that contained it. It is validated before use, so
     /// batches need no ID.
     batch_index: u32,
@@ -210,11 +210,6 @@ impl Relations {
         relations
     }
 
-    /// Knows only the task's catalog.
-    pub(super) fn with_catalog(stored: Arc<Catalog>) -> Self {
-        Self { stored, ..Self::default() }
-    }
-
     /// The column types of `message` that no lookup has described yet.
     pub(super) fn unresolved_types(
         &self,
@@ -242,6 +237,7 @@ impl Relations {
         &mut self,
         message: &RelationMessage<'_>,
         options: &Options,
+        catalog: &Catalog,
         (lsn, xid): (Lsn, u32),
         looked_up: bool,
     ) -> Result<bool, DecodeError> {
@@ -278,19 +274,19 @@ impl Relations {
             return Ok(false);
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
-        match self.check_exclusions(message, &rule, None, lsn) {
+        let table = facts.as_ref();
+        let hidden = match (Exposure { message, rule: &rule, facts: table, catalog }).check(lsn) {
             Err(error) if !options.tables.names_explicitly(&name) => {
                 self.skip(message, format!("changes were not replicated: {}", error.message), true);
                 return Ok(true);
             }
-            result => result?,
-        }
-        let table = facts.as_ref();
+            hidden => hidden?,
+        };
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
         let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
         let history_is_older = is_stored || options.catalog_lsn <= lsn;
         let evidence = KeyEvidence { message, table, history, history_is_older };
-        let prepare = |xid| self.prepare(message, &rule, table, evidence.keys(xid));
+        let prepare = |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden);
         let mut included = match prepare(xid) {
             Ok(included) => included,
             Err(reason) if options.tables.names_explicitly(&name) => {
@@ -319,23 +315,22 @@ impl Relations {
     }
 
     /// Prepares a table for rows that were read together with its `facts`, after all transactions
-    /// before `xid`. `earlier` is its previous description. Returns `None` if the task does not
-    /// replicate it.
+    /// before `xid`. Returns `None` if the task does not replicate it.
     pub(super) fn describe_current(
         &mut self,
         message: &RelationMessage<'_>,
         facts: &TableFacts,
         tables: &TaskTables,
-        earlier: Option<&IncludedTable>,
+        catalog: &Catalog,
         (lsn, xid): (Lsn, u32),
     ) -> Result<Option<IncludedTable>, DecodeError> {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
-        self.check_exclusions(message, rule, earlier, lsn)?;
+        let hidden = Exposure { message, rule, facts: Some(facts), catalog }.check(lsn)?;
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
         let evidence = KeyEvidence { message, table, history: &[], history_is_older: true };
-        let prepared = self.prepare(message, rule, table, evidence.keys(xid));
+        let prepared = self.prepare(message, rule, table, evidence.keys(xid), &hidden);
         prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }
 
@@ -345,6 +340,7 @@ impl Relations {
         rule: &TableRule,
         table: Option<&TableFacts>,
         keys: Keys,
+        hidden: &[HiddenColumn],
     ) -> Result<IncludedTable, String> {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
             let (relation, selection) = prepare::relation(message, rule, table, &self.types, keys)?;
@@ -359,6 +355,7 @@ impl Relations {
             Ok(IncludedTable {
                 money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
                 is_recorded: false,
+                hidden: hidden.into(),
                 has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
                 relation,
                 selection,
@@ -376,42 +373,9 @@ impl Relations {
     }
 
     fn skip(&mut self, relation: &RelationMessage<'_>, message: String, has_topic: bool) {
-        let (name, sent_columns) = (relation.table_name(), self.sent_columns(relation.oid));
-        let table = SkippedTable { name, message, has_topic, is_reported: false, sent_columns };
+        let name = relation.table_name();
+        let table = SkippedTable { name, message, has_topic, is_reported: false };
         self.put(relation.oid, RelationEntry::Skipped(table));
-    }
-
-    /// The columns of the table as it was last replicated, in this stream or else in the catalog.
-    fn sent_columns(&mut self, oid: u32) -> Vec<String> {
-        match self.get(oid) {
-            Some(RelationEntry::IncludedTable(table)) => table.sent_columns(),
-            Some(RelationEntry::Skipped(table)) => table.sent_columns.clone(),
-            _ => self.stored.get(&oid).map(|entry| entry.sent_columns.clone()).unwrap_or_default(),
-        }
-    }
-
-    /// Fails if an excluded or masked column was renamed and would now be replicated in full. Compares with
-    /// [`Self::sent_columns`] and, if given, with `earlier`.
-    fn check_exclusions(
-        &mut self,
-        message: &RelationMessage<'_>,
-        rule: &TableRule,
-        earlier: Option<&IncludedTable>,
-        lsn: Lsn,
-    ) -> Result<(), DecodeError> {
-        let mut known = std::iter::once(self.sent_columns(message.oid))
-            .chain(earlier.map(IncludedTable::sent_columns));
-        let renamed = known.find_map(|sent| renamed_exclusion(&sent, message, rule));
-        let Some((before, now)) = renamed else { return Ok(()) };
-        let (hidden, hide, setting) = match rule.includes_column(&before) == Ok(true) {
-            true => ("masked", "mask", "masks"),
-            false => ("excluded", "exclude", "columns.exclude"),
-        };
-        let reason = format!("{hidden} column {before} appears to have been renamed to {now}");
-        let keep_hidden = format!("{hide} {now} as well as {before}, and apply the document");
-        let remedy = Remedy::run(keep_hidden, APPLY_WITH_OLD_COLUMNS)
-            .or(Remedy::apply(format!("remove {before} from {setting} to replicate its values")));
-        Err(DecodeError::configuration(lsn, &message.table_name(), reason).remedy(remedy))
     }
 
     /// Stores a table's entry. An identical existing entry is kept, so that encoders can reuse its

@@ -8,9 +8,7 @@ use super::rows::Images;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, OldRow, Operation, RowDefect};
 use crate::cdc::filter::{BoundCondition, Condition, FilterColumn};
-use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::RelationColumn;
-use crate::cdc::table_rules::TableRule;
 
 /// The column selection and row filter of one table.
 #[derive(Clone, Debug, PartialEq)]
@@ -150,30 +148,4 @@ impl Selection {
         }
         columns.truncate(at);
     }
-}
-
-/// Detects an excluded or masked column that has another name in `message`, and would now be exposed.
-/// Columns keep their order, so a rename appears as a new name in the position of a missing one.
-/// `sent` has the earlier names. Returns the old and new name.
-pub(super) fn renamed_exclusion<'a>(
-    sent: &[String],
-    message: &RelationMessage<'a>,
-    rule: &TableRule,
-) -> Option<(String, &'a str)> {
-    let is_new = |name: &str| !sent.iter().any(|column| column == name);
-    // No row is delivered while an expression fails for one of its columns.
-    let is_exposed =
-        |name: &str| rule.includes_column(name) == Ok(true) && rule.mask(name) == Ok(None);
-    let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());
-    missing.find_map(|missing| {
-        let at = sent.iter().position(|column| column == missing)?;
-        let (before, after) = sent.split_at(at);
-        let from = before.iter().rev().find_map(|column| message.position(column));
-        let to = after.iter().find_map(|column| message.position(column));
-        let existing = message
-            .columns
-            .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-        let now = existing.iter().find(|it| is_new(it.name) && is_exposed(it.name))?;
-        Some((missing.clone(), now.name))
-    })
 }

@@ -63,11 +63,25 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         )
         .overridable();
     }
+    let unused = selection::without_effect(input, facts);
+    if !unused.is_empty() {
+        return Finding::warn(
+            lines(&unused),
+            "these expressions have no effect, so a column that they should hide is delivered",
+            "make each expression match the whole of SCHEMA.TABLE.COLUMN, such as .*\\.card_number, \
+             unless it is meant for future columns",
+        );
+    }
+    generated(input, facts).unwrap_or_else(|| Finding::pass(encoding))
+}
+
+/// Warns about generated columns that the server does not send.
+fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let generated = columns(input, facts, |table, rule, column| {
         !is_published(facts, table, included(rule), column)
     });
     if generated.is_empty() {
-        return Finding::pass(encoding);
+        return None;
     }
     let remedy = match facts.server.version_num {
         180_000.. => {
@@ -80,7 +94,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         }
     };
     let found = format!("generated columns: {}", listed(&generated, ", "));
-    Finding::warn(found, "these columns are not published, so records omit them", remedy)
+    Some(Finding::warn(found, "these columns are not published, so records omit them", remedy))
 }
 
 /// Whether the server sends `column`. A generated column is sent only if it is in the column `list`

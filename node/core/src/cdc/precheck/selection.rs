@@ -1,7 +1,7 @@
 //! Validates column selection, renames and row filters against the source tables.
 
 use tidewire_shared::spec::{
-    MatchError, ObjectRule, PostgresTask, TableName, try_filter, try_find,
+    MatchError, NameRegex, ObjectRule, PostgresTask, TableName, try_filter, try_find,
 };
 
 use super::columns::is_published;
@@ -105,6 +105,41 @@ fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         }
     }
     problems
+}
+
+/// Describes the expressions for columns that match none in the tables of their rule.
+pub(super) fn without_effect(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
+    let present: Vec<_> = tables::present(input, facts).collect();
+    let mut found = Vec::new();
+    for (index, rule) in input.spec.objects.iter().enumerate() {
+        let tables = present.iter().filter(|(_, of)| of.is_some_and(|of| std::ptr::eq(of, rule)));
+        let columns = || {
+            let of_tables = tables.clone().map(|(table, _)| *table);
+            of_tables.flat_map(|table| table.columns.iter().map(|it| (&table.name, &it.name)))
+        };
+        if columns().next().is_none() {
+            continue;
+        }
+        let of_masks = rule.masks.iter().enumerate();
+        let of_masks = of_masks.map(|(at, mask)| (format!("masks[{at}].matching"), &mask.matching));
+        let of_columns = [
+            ("columns.includeMatching".to_owned(), &rule.columns.include_matching),
+            ("columns.excludeMatching".to_owned(), &rule.columns.exclude_matching),
+        ];
+        for (key, expressions) in of_columns.into_iter().chain(of_masks) {
+            // `errors` reports an expression that fails.
+            let is_unused = |it: &&NameRegex| {
+                let expression = std::slice::from_ref(*it);
+                columns().all(|(table, column)| table.has_match(column, expression) == Ok(false))
+            };
+            let unused = expressions.iter().filter(is_unused);
+            found
+                .extend(unused.map(|it| {
+                    format!("objects[{index}].{key}: {} matches no column", it.as_str())
+                }));
+        }
+    }
+    found
 }
 
 /// Returns the row filter's columns that are outside the replica identity, and so unavailable for

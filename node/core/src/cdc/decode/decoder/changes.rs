@@ -89,7 +89,10 @@ impl Decoder {
                     catalog::note(record, included, &self.options, &mut self.merger, batch);
                 }
             }
-            Ok(None) => batch.end.filtered += 1,
+            Ok(None) => {
+                batch.end.filtered += 1;
+                self.merger.note_hidden(oid, &mut included.hidden);
+            }
             Err(rows::RowError { reason, remedy }) => {
                 let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);
                 return Err(match remedy {

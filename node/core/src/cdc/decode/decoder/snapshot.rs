@@ -95,12 +95,12 @@ impl Decoder {
     /// The error with which [`Self::emit_snapshot`] would stop the stream.
     pub fn check_shape(
         tables: &TaskTables,
-        catalog: Arc<Catalog>,
+        catalog: &Catalog,
         chunk: &Chunk,
     ) -> Result<(), DecodeError> {
         let (shape, at) = (&chunk.shape, (chunk.fence, chunk.visibility.xmax()));
-        Relations::with_catalog(catalog)
-            .describe_current(&shape.message(), &shape.facts, tables, None, at)
+        Relations::default()
+            .describe_current(&shape.message(), &shape.facts, tables, catalog, at)
             .map(drop)
     }
 
@@ -117,10 +117,9 @@ impl Decoder {
         shape: Arc<TableShape>,
         xid: u32,
     ) -> Result<SnapshotTable, DecodeError> {
-        let earlier = match self.snapshot_table.take() {
-            Some(cached) if Arc::ptr_eq(&cached.0, &shape) => return Ok(cached),
-            cached => cached.and_then(|it| it.1).filter(|it| it.relation.oid == shape.facts.oid),
-        };
+        if let Some(cached) = self.snapshot_table.take().filter(|it| Arc::ptr_eq(&it.0, &shape)) {
+            return Ok(cached);
+        }
         let mut message = shape.message();
         if let Some(name) = self.options.names.get(&message.oid) {
             (message.schema, message.name) = (&name.schema, &name.table);
@@ -130,7 +129,7 @@ impl Decoder {
             &message,
             &shape.facts,
             tables,
-            earlier.as_ref(),
+            self.merger.catalog(),
             at,
         )?;
         Ok((shape, included))

@@ -4,6 +4,7 @@
 //! never reorders columns or reuses a number. An *alignment* assigns increasing attribute numbers
 //! to the message's columns. A column's position is known if all possible alignments agree on it.
 
+use crate::cdc::catalog::hidden::NumberedColumn;
 use crate::cdc::facts::{ColumnFacts, POLARDB_ROWID, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
 
@@ -39,15 +40,14 @@ enum Assumption {
 
 impl<'a> Alignment<'a> {
     pub(super) fn new(message: &'a RelationMessage<'a>, table: &'a TableFacts) -> Self {
-        let mut alignment = Self { message, attributes: Vec::new(), pairs: Vec::new() };
-        let names = table.columns.iter().map(|column| column.name.as_str());
-        if names.eq(message.columns.iter().map(|column| column.name)) {
-            return alignment;
-        }
         let mut live = table.columns.iter();
-        alignment.attributes = (1..=table.columns.len() + table.dropped_columns.len())
+        let attributes = (1..=table.columns.len() + table.dropped_columns.len())
             .map(|number| if table.dropped_columns.contains(&number) { None } else { live.next() })
             .collect();
+        let alignment = Self { message, attributes, pairs: Vec::new() };
+        if alignment.has_same_names() {
+            return alignment;
+        }
         let mut pairs =
             if table.has_column_list { Vec::new() } else { alignment.pairs(Assumption::Ordinary) };
         if pairs.is_empty() {
@@ -81,9 +81,30 @@ impl<'a> Alignment<'a> {
         }
     }
 
+    /// The message's columns with their possible attribute numbers, or `None` if it does not align.
+    pub(super) fn numbered(&self) -> Option<Vec<NumberedColumn<'a>>> {
+        let mut live = (1..).zip(&self.attributes).filter(|(_, it)| it.is_some());
+        let is_identical = self.has_same_names();
+        let columns = self.message.columns.iter().enumerate().map(|(position, column)| {
+            let numbers: Vec<u32> = if is_identical {
+                live.next().map(|(number, _)| number).into_iter().collect()
+            } else {
+                let pairs = self.pairs.iter().filter(|(_, at)| *at == position);
+                pairs.filter_map(|(attribute, _)| u32::try_from(attribute + 1).ok()).collect()
+            };
+            (!numbers.is_empty()).then_some(NumberedColumn { name: column.name, numbers })
+        });
+        columns.collect()
+    }
+
     /// Whether the message may have a column that has been dropped since.
     pub(super) fn has_dropped_column(&self) -> bool {
         self.pairs.iter().any(|(attribute, _)| self.attributes.get(*attribute) == Some(&None))
+    }
+
+    fn has_same_names(&self) -> bool {
+        let names = self.attributes.iter().flatten().map(|column| column.name.as_str());
+        names.eq(self.message.columns.iter().map(|column| column.name))
     }
 
     /// Every pair of attribute index and message position that some alignment contains.

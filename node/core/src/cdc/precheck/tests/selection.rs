@@ -53,6 +53,9 @@ fn invalid_column_options_fail(check: &Check) {
     types(Fail, |rule| rename(rule, "note", "amount")).finds("amount");
     types(Overridable, |rule| rule.filter = "gone = 1".into()).finds("gone");
     types(Fail, |rule| rule.filter = "note > 'x'".into()).finds("note");
+    types(Warn, |rule| rule.columns.exclude_matching = vec!["note".to_owned().into()])
+        .finds("excludeMatching: note matches no column");
+    types(Pass, |rule| rule.columns.exclude_matching = vec![r".*\.note".to_owned().into()]);
     check.item("column_types", Pass, |it| {
         it.table().identity = 'f';
         rename(rule(it), "amount", "note");

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::Operations;
-use tidewire_shared::table_catalog::RecordLayout;
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn};
+use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
+use tidewire_shared::{Catalog, CatalogEntry, Drift, DriftCause, Lsn};
 
 use super::Merger;
-use crate::cdc::catalog::Observation;
+use crate::cdc::catalog::{Observation, hidden};
 use crate::cdc::data_type::money;
 use crate::cdc::facts::{UniqueKey, record_key};
 use crate::cdc::relation::Relation;
@@ -30,6 +30,10 @@ pub(super) struct Observations {
 impl Merger {
     pub(crate) fn catalog_xmin(&self) -> u32 {
         self.observations.xmin
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.tables.catalog
     }
 
     pub(crate) fn take_new_drift(&mut self) -> Vec<(u32, String)> {
@@ -61,7 +65,8 @@ impl Merger {
             let Some(entry) = self.tables.catalog.get(&table) else { continue };
             if !self.observations.changed_by.contains_key(&table) {
                 let drift = observed.drift(entry, money_scale);
-                self.edit(table, |entry| observed.update(entry));
+                let hidden = observed.hidden_columns(&self.tables.catalog, table);
+                self.edit(table, |entry| observed.update(entry, hidden));
                 drift.iter().for_each(|it| self.raise(table, it.cause, &it.message));
             }
         }
@@ -159,6 +164,14 @@ impl Merger {
             && let Some((successor, _)) = known.iter().find(|(_, it)| **it == layout.destination)
         {
             self.raise(*successor, DriftCause::Replaced, REPLACED);
+        }
+    }
+
+    /// Moves the columns that are masked or excluded in a row of a table to its entry.
+    #[inline]
+    pub(crate) fn note_hidden(&mut self, table: u32, columns: &mut Box<[HiddenColumn]>) {
+        if !columns.is_empty() {
+            self.edit(table, |entry| hidden::merge(&mut entry.hidden, std::mem::take(columns)));
         }
     }
 

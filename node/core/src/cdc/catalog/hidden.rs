@@ -1,0 +1,136 @@
+//! Follows masked and excluded columns through DDL, so that only a change of the document reveals one.
+//!
+//! The document names columns, but a rename keeps a column's attribute number. A detached partition has its
+//! own numbers, and the column names of its former table.
+
+use tidewire_shared::spec::TableName;
+use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::{Catalog, CatalogEntry};
+
+use crate::cdc::table_rules::TableRule;
+
+/// A column of a table at some moment.
+#[derive(Clone, Debug)]
+pub(crate) struct NumberedColumn<'a> {
+    pub(crate) name: &'a str,
+    /// The attribute numbers that it may have. After later DDL, there can be several.
+    pub(crate) numbers: Vec<u32>,
+}
+
+/// What the catalog knows about the hidden columns of one table, which now has `columns`.
+pub(crate) struct HiddenColumns<'a> {
+    rule: &'a TableRule,
+    columns: &'a [NumberedColumn<'a>],
+    earlier: Vec<HiddenColumn>,
+}
+
+impl<'a> HiddenColumns<'a> {
+    pub(crate) fn new(
+        catalog: &Catalog,
+        oid: u32,
+        rule: &'a TableRule,
+        columns: &'a [NumberedColumn<'a>],
+    ) -> Self {
+        let entry = catalog.get(&oid);
+        let mut earlier = Vec::new();
+        // A table inherits once, so that the document can reveal its columns later.
+        if entry.is_none_or(|it| it.definition.is_none()) {
+            let parents =
+                catalog.iter().filter(|(other, it)| **other != oid && had_partition(it, oid));
+            merge(&mut earlier, parents.flat_map(|(_, it)| inherited(it, rule, columns)));
+        }
+        merge(&mut earlier, entry.iter().flat_map(|it| still_hidden(it, rule)));
+        Self { rule, columns, earlier }
+    }
+
+    /// Returns a hidden column that the rule would now deliver, and its present name.
+    pub(crate) fn exposed(&self) -> Option<(&HiddenColumn, &'a str)> {
+        self.earlier.iter().find_map(|hidden| {
+            let mut candidates =
+                self.columns.iter().filter(|it| it.numbers.contains(&hidden.number));
+            let namesake = candidates.clone().find(|it| it.name == hidden.name);
+            let is_delivered = |it: &&NumberedColumn<'_>| {
+                !self.rule.hides(it.name) && self.rule.includes_column(it.name) == Ok(true)
+            };
+            let exposed = match namesake {
+                Some(column) => Some(column).filter(is_delivered),
+                None => candidates.find(is_delivered),
+            };
+            Some((hidden, exposed?.name))
+        })
+    }
+
+    /// Returns the earlier hidden columns together with those that the rule hides now.
+    pub(crate) fn all(&self) -> Vec<HiddenColumn> {
+        let mut all = self.earlier.clone();
+        for NumberedColumn { name, numbers } in
+            self.columns.iter().filter(|it| self.rule.hides(it.name))
+        {
+            let known =
+                self.earlier.iter().find(|it| it.name == *name && numbers.contains(&it.number));
+            let numbers = known.map_or(numbers.as_slice(), |it| std::slice::from_ref(&it.number));
+            let hidden = |number: &u32| HiddenColumn {
+                number: *number,
+                table: self.rule.table.to_string(),
+                name: (*name).to_owned(),
+            };
+            merge(&mut all, numbers.iter().map(hidden));
+        }
+        all
+    }
+}
+
+/// Adds columns to a sorted list, in place of those with the same number.
+pub(crate) fn merge(list: &mut Vec<HiddenColumn>, columns: impl IntoIterator<Item = HiddenColumn>) {
+    for column in columns {
+        match list.binary_search_by_key(&column.number, |it| it.number) {
+            Ok(index) => list[index] = column,
+            Err(index) => list.insert(index, column),
+        }
+    }
+}
+
+fn had_partition(entry: &CatalogEntry, partition: u32) -> bool {
+    entry.definition.as_ref().is_some_and(|it| it.files.contains_key(&partition))
+        || entry.occupied.contains(&partition)
+        || entry.former_partitions.contains(&partition)
+}
+
+/// Returns the columns of an entry that the document hides under their stored names. The definition
+/// counts too, because the document may have changed since, and release 0.3.0 stored nothing else.
+fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<HiddenColumn> {
+    let defined = entry.definition.iter().flat_map(|table| {
+        table.columns.iter().map(|column| HiddenColumn {
+            number: column.number,
+            table: table.name.clone(),
+            name: column.name.clone(),
+        })
+    });
+    let is_hidden = |column: &HiddenColumn| {
+        let (schema, table) = column.table.split_once('.').unwrap_or(("", &column.table));
+        rule.hides_in(
+            &TableName { schema: schema.to_owned(), table: table.to_owned() },
+            &column.name,
+        )
+    };
+    let mut hidden = Vec::new();
+    merge(&mut hidden, defined.chain(entry.hidden.iter().cloned()).filter(is_hidden));
+    hidden
+}
+
+/// Returns the hidden columns of `parent`, with the numbers that they have among a partition's `columns`.
+fn inherited(
+    parent: &CatalogEntry,
+    rule: &TableRule,
+    columns: &[NumberedColumn<'_>],
+) -> Vec<HiddenColumn> {
+    let mut inherited = Vec::new();
+    for hidden in still_hidden(parent, rule) {
+        let mut defined = parent.definition.iter().flat_map(|it| &it.columns);
+        let name =
+            defined.find(|it| it.number == hidden.number).map_or(&hidden.name, |it| &it.name);
+        let numbers = columns.iter().filter(|it| it.name == name).flat_map(|it| &it.numbers);
+        inherited.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
+    }
+    inherited
+}

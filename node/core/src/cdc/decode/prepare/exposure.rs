@@ -1,0 +1,86 @@
+//! Refuses a table in which a masked or excluded column would be delivered under another name.
+
+use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::{Catalog, Lsn, Remedy};
+
+use super::alignment::Alignment;
+use crate::cdc::catalog::hidden::HiddenColumns;
+use crate::cdc::decode::DecodeError;
+use crate::cdc::decode::error::APPLY_WITH_OLD_COLUMNS;
+use crate::cdc::facts::TableFacts;
+use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::table_rules::TableRule;
+
+/// A table as a Relation message or a snapshot describes it.
+pub(in crate::cdc::decode) struct Exposure<'a> {
+    pub(in crate::cdc::decode) message: &'a RelationMessage<'a>,
+    pub(in crate::cdc::decode) rule: &'a TableRule,
+    /// Absent if the table has been dropped.
+    pub(in crate::cdc::decode) facts: Option<&'a TableFacts>,
+    pub(in crate::cdc::decode) catalog: &'a Catalog,
+}
+
+impl Exposure<'_> {
+    /// Returns the hidden columns for the catalog, or fails if one would be delivered.
+    pub(in crate::cdc::decode) fn check(&self, lsn: Lsn) -> Result<Vec<HiddenColumn>, DecodeError> {
+        let Self { message, rule, facts, catalog } = *self;
+        let Some(columns) = facts.and_then(|table| Alignment::new(message, table).numbered())
+        else {
+            let entry = catalog.get(&message.oid);
+            return match entry.and_then(|it| renamed_by_position(&it.sent_columns, message, rule)) {
+                Some((before, now)) => {
+                    Err(self.refusal(lsn, &rule.table.to_string(), &before, now))
+                }
+                None => Ok(Vec::new()),
+            };
+        };
+        let hidden = HiddenColumns::new(catalog, message.oid, rule, &columns);
+        match hidden.exposed() {
+            Some((column, now)) => Err(self.refusal(lsn, &column.table, &column.name, now)),
+            None => Ok(hidden.all()),
+        }
+    }
+
+    /// The column `before` of `table` is now this table's column `now`.
+    fn refusal(&self, lsn: Lsn, table: &str, before: &str, now: &str) -> DecodeError {
+        let name = self.message.table_name();
+        let reason = match table == name.to_string() {
+            true => {
+                format!("masked or excluded column {before} appears to have been renamed to {now}")
+            }
+            false => {
+                format!("column {now} was masked or excluded as column {before} of table {table}")
+            }
+        };
+        let keep_hidden = format!("mask or exclude {name}.{now} too, and apply the document");
+        let reveal = format!("stop hiding {table}.{before} to replicate its values");
+        let remedy = Remedy::run(keep_hidden, APPLY_WITH_OLD_COLUMNS).or(Remedy::apply(reveal));
+        DecodeError::configuration(lsn, &name, reason).remedy(remedy)
+    }
+}
+
+/// Finds an exposed column without attribute numbers, which a dropped table no longer has.
+/// Columns keep their order, so a rename appears as a new name in the position of a missing one.
+/// `sent` has the earlier names. Returns the old and new name.
+fn renamed_by_position<'a>(
+    sent: &[String],
+    message: &RelationMessage<'a>,
+    rule: &TableRule,
+) -> Option<(String, &'a str)> {
+    let is_new = |name: &str| !sent.iter().any(|column| column == name);
+    // No row is delivered while an expression fails for one of its columns.
+    let is_exposed =
+        |name: &str| rule.includes_column(name) == Ok(true) && rule.mask(name) == Ok(None);
+    let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());
+    missing.find_map(|missing| {
+        let at = sent.iter().position(|column| column == missing)?;
+        let (before, after) = sent.split_at(at);
+        let from = before.iter().rev().find_map(|column| message.position(column));
+        let to = after.iter().find_map(|column| message.position(column));
+        let existing = message
+            .columns
+            .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
+        let now = existing.iter().find(|it| is_new(it.name) && is_exposed(it.name))?;
+        Some((missing.clone(), now.name))
+    })
+}
