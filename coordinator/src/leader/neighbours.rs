@@ -62,21 +62,37 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     neighbour.rules = rules.collect();
 }
 
-/// Returns the topics of other tasks that may write to the same topics in the target cluster. While
-/// the topics of any task cannot be determined, all count as shared.
+/// Returns patterns that cover every topic to which another task may write in the same target cluster. A
+/// repair deletes nothing in those.
 pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
-    let own = state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
-    let may_share_cluster = |other: &Neighbour| {
-        let other = other.clusters.as_ref().and_then(|ids| ids.target.as_ref());
-        own.zip(other).is_none_or(|(own, other)| own == other)
-    };
-    let is_unknown = |spec: &TaskSpec| spec.as_postgres().is_some_and(|it| topics(it).is_err());
-    let mut active = state.tasks().filter(|it| it.desired() != Desired::Deleted);
-    if active.any(|it| is_unknown(it.spec())) {
-        return vec!["*".to_owned()];
+    let cluster_of = |task: &Task| state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
+    let own = TopicSet::new(possible_topics(state, task));
+    let others = others(state, Some(task.id()), task.name()).filter(|other| {
+        !matches!(other.desired(), Desired::Terminated | Desired::Deleted)
+            && cluster_of(task).zip(cluster_of(other)).is_none_or(|(own, other)| own == other)
+    });
+    let topics = others.flat_map(|other| possible_topics(state, other));
+    topics.filter(|topic| own.may_overlap(topic)).collect()
+}
+
+/// Unlike [`target_topics`], this never omits a topic. Where names are not known yet, any rewrite may apply.
+fn possible_topics(state: &ClusterState, task: &Task) -> Vec<String> {
+    let Ok(spec) = state.resolve(task.spec()) else { return vec!["*".to_owned()] };
+    let Some(task) = spec.as_postgres() else { return target_topics(&spec) };
+    let mut topics = Vec::from_iter(task.auxiliary_topics().map(str::to_owned));
+    for rule in &task.objects {
+        let is_exact = rule.patterns.is_empty() && !rule.routes_rows();
+        match rule_topics(rule, &task.source.database) {
+            Ok(exact) if is_exact => topics.extend(exact),
+            _ => {
+                let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
+                let unchanged = rule_topics(&plain, &task.source.database);
+                topics.extend(unchanged.unwrap_or_else(|_| vec!["*".to_owned()]));
+                topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
+            }
+        }
     }
-    let others = neighbours(state, Some(task.id()), task.spec());
-    others.into_iter().filter(may_share_cluster).flat_map(|other| other.topics).collect()
+    topics
 }
 
 /// Topic names and patterns. The node decides whether two patterns really select the same topic.

@@ -3,7 +3,9 @@
 use tidewire_cluster_tests::prelude::*;
 
 use super::{assert_topic_equals, wait_for_table};
-use crate::cdc::support::{AT_LEAST_ONCE, DEBEZIUM, json_values, tolerant_writer, while_writing};
+use crate::cdc::support::{
+    AT_LEAST_ONCE, DEBEZIUM, json_text, json_values, tolerant_writer, while_writing,
+};
 
 /// Loses the slot while `statements` run.
 fn lose(task: &mut CdcTask, statements: &str) {
@@ -118,4 +120,32 @@ fn keys_of_an_earlier_type_are_reported_after_the_other_rows_are_written() {
     task.sql("ALTER TABLE t ALTER id TYPE uuid USING md5(id::text)::uuid");
     assert_mentions(&task.exits("verify --repair --yes", 4, &[]).stdout, &["no longer accept"]);
     assert_eq!(json_values(&task, &task.name).len(), 2);
+}
+
+#[test]
+fn repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task() {
+    let lines = r"format: {type: debezium_json, flatten: {deletes: rewrite}}
+        objects.0.tables: ['public.*']
+        objects.0.topic: 'merged.{table}'
+        objects.0.topicRewrites: [{from: 'merged\.(.*)_\d+', to: 'merged-{1}'}]
+        target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}
+        snapshot: {mode: initial, onDrift: repair}";
+    let cluster = TestCluster::start(1, 1);
+    let [mut first, _second] = [1, 2].map(|number| {
+        let schema = format!(
+            "CREATE TABLE orders_{number} (id int PRIMARY KEY);
+             INSERT INTO orders_{number} SELECT {number} * 100 + g FROM generate_series(1, 20) g"
+        );
+        let task = CdcTask::named(&format!("merged-{number}")).schema(&schema).with(lines);
+        let mut task = task.cluster(cluster.clone()).create();
+        task.launch("--override topic_collision");
+        task.catch_up();
+        task
+    });
+    first.sql("ALTER TABLE orders_1 ADD note text DEFAULT 'x'");
+    let deletes = || json_text("merged-orders").matches(r#""__deleted":"true""#).count();
+    until("the repair fails or deletes", || {
+        first.status().to_string().contains("others share the topic") || deletes() > 0
+    });
+    assert_eq!(deletes(), 0);
 }
