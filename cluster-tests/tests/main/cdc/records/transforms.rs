@@ -102,6 +102,20 @@ fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
 }
 
 #[test]
+fn expanded_payload_without_a_schema_stays_json() {
+    let schema = "CREATE TABLE t (id serial PRIMARY KEY, aggregatetype text, aggregateid text, payload text)";
+    let settings = "format: {type: debezium_json}
+        partition: by_record_key
+        objects.0.outbox: {expandPayload: true}";
+    let mut task = CdcTask::named("expanded").schema(schema).with(settings).start();
+    for payload in [r#"{"prices": [10, 9.99]}"#, "{not JSON"] {
+        task.sql(&format!("INSERT INTO t VALUES (DEFAULT, 'order', '1', '{payload}')"));
+    }
+    task.catch_up();
+    assert_eq!(kafka().values("expanded"), [r#"{"prices": [10, 9.99]}"#, r#""{not JSON""#]);
+}
+
+#[test]
 fn values_fit_their_embedded_schema() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, f float8[], b bytea[], n numeric(6,2));
         ALTER TABLE t ALTER f SET STORAGE EXTERNAL, ALTER b SET STORAGE EXTERNAL";

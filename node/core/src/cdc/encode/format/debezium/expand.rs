@@ -1,7 +1,7 @@
 //! Turns an outbox payload that is a JSON object into a structure, with a schema inferred from the value.
 //!
 //! As in Debezium, members that are null or empty arrays are left out, and a payload with an array of mixed
-//! types stays a string.
+//! types has no schema.
 
 use super::connect::{Scanner, Schema, Token, Type};
 use super::number::double_of;
@@ -15,10 +15,9 @@ enum Node<'a> {
 
 /// Writes the structure and returns its schema, or writes nothing if `payload` cannot be expanded.
 pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<Schema> {
-    // This also limits the depth.
-    serde_json::from_slice::<serde_json::Map<_, _>>(payload)
-        .ok()
-        .filter(|_| payload.starts_with(b"{"))?;
+    if !is_object(payload) {
+        return None;
+    }
     let node = parse(&mut Scanner(payload))?;
     let (schema, start) = (infer(name, &node)??, out.len());
     if write_node(out, &schema, &node).is_none() {
@@ -26,6 +25,11 @@ pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<Sch
         return None;
     }
     Some(schema)
+}
+
+/// Whether `payload` is a JSON object of limited depth.
+pub(super) fn is_object(payload: &[u8]) -> bool {
+    payload.starts_with(b"{") && serde_json::from_slice::<serde_json::Map<_, _>>(payload).is_ok()
 }
 
 fn parse<'a>(json: &mut Scanner<'a>) -> Option<Node<'a>> {

@@ -25,6 +25,8 @@ pub(super) struct OutboxPlan {
     table: String,
     encoding: Encoding,
     expands: bool,
+    /// Whether a payload that has no schema is written as it is. Debezium makes it a string.
+    passes_json: bool,
     tombstone_if_empty: bool,
 }
 
@@ -51,6 +53,9 @@ impl OutboxPlan {
             table: table.to_owned(),
             encoding: profile.encodings()[1],
             expands: outbox.expand_payload,
+            passes_json: outbox.expand_payload
+                && !profile.is_exact()
+                && profile.encodings()[1] == Encoding::Json,
             tombstone_if_empty: outbox.tombstone_if_empty,
         }
     }
@@ -75,12 +80,17 @@ impl OutboxPlan {
         if is_wrapped {
             out.extend_from_slice(b"{\"payload\":");
         }
-        let expanded = match image.value(self.payload.index) {
+        let payload = image.value(self.payload.index);
+        let expanded = match payload {
             Value::Text(text) if self.expands => expand::write(out, &self.payload.field, text),
             _ => None,
         };
-        if expanded.is_none() {
-            values.write(out, &self.payload, image.value(self.payload.index))?;
+        match payload {
+            _ if expanded.is_some() => {}
+            Value::Text(text) if self.passes_json && expand::is_object(text) => {
+                out.extend_from_slice(text);
+            }
+            _ => values.write(out, &self.payload, payload)?,
         }
         if !is_wrapped {
             return Ok(expanded.map(|schema| Serializer::new(self.encoding, || schema)));
