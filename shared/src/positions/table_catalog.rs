@@ -29,8 +29,8 @@ pub struct CatalogEntry {
     pub dropped_columns: BTreeSet<String>,
     /// Whether a streamed truncate explains that the files differ from those in `definition`.
     pub is_truncated: bool,
-    /// The columns that the server last sent, if the task hides some. They reveal a rename in a table that
-    /// has since been dropped.
+    /// The columns that the server last sent, if the task hides some. They reveal a rename even if the
+    /// column or its table has since been dropped.
     pub sent_columns: Vec<String>,
     /// The columns that are masked or excluded, sorted by number.
     pub hidden: Vec<HiddenColumn>,

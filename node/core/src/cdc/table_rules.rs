@@ -104,6 +104,13 @@ impl TableRule {
         hides(&self.columns, &self.masks, &self.table, column)
     }
 
+    /// Whether any entry of the task's `objects` masks or excludes columns.
+    pub(crate) fn task_hides_any(&self) -> bool {
+        self.objects.iter().any(|ObjectRule { columns, masks, .. }| {
+            !(masks.is_empty() && columns.exclude.is_empty() && columns.exclude_matching.is_empty())
+        })
+    }
+
     /// Like [`Self::hides`], if the table were called `table`.
     #[must_use]
     pub fn hides_in(&self, table: &TableName, column: &str) -> bool {

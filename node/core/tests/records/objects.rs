@@ -248,12 +248,12 @@ fn excluded_column_does_not_leak_after_rename() {
 }
 
 #[test]
-fn column_numbers_tell_renames_from_new_columns() {
+fn column_numbers_reveal_renames_that_keep_the_hidden_name_or_take_a_known_one() {
     let is_refused = |exclude, now| error_after_column_change(exclude, now, true).is_some();
     assert!(is_refused(&["amount"], &["id", "legacy", "note", "amount"]));
     assert!(is_refused(&["amount"], &["id", "note", "amount"]), "the names were swapped");
     assert!(is_refused(&["note"], &["id", "-", "amount"]), "it took the name of a dropped column");
-    assert!(!is_refused(&["note"], &["id", "amount", "-", "remark"]));
+    assert!(!is_refused(&["note"], &["id", "price", "note"]));
 }
 
 #[test]

@@ -31,15 +31,13 @@ impl<'a> HiddenColumns<'a> {
         rule: &'a TableRule,
         columns: &'a [NumberedColumn<'a>],
     ) -> Self {
-        let entry = catalog.get(&oid);
         let mut earlier = Vec::new();
-        // A table inherits once, so that the document can reveal its columns later.
-        if entry.is_none_or(|it| it.definition.is_none()) {
+        if rule.task_hides_any() {
             let parents =
                 catalog.iter().filter(|(other, it)| **other != oid && had_partition(it, oid));
             merge(&mut earlier, parents.flat_map(|(_, it)| inherited(it, rule, columns)));
+            merge(&mut earlier, catalog.get(&oid).iter().flat_map(|it| still_hidden(it, rule)));
         }
-        merge(&mut earlier, entry.iter().flat_map(|it| still_hidden(it, rule)));
         Self { rule, columns, earlier }
     }
 
@@ -60,24 +58,27 @@ impl<'a> HiddenColumns<'a> {
         })
     }
 
-    /// Returns the earlier hidden columns together with those that the rule hides now.
+    /// Returns the earlier hidden columns, and those that the rule hides now and whose number is certain.
     pub(crate) fn all(&self) -> Vec<HiddenColumn> {
-        let mut all = self.earlier.clone();
-        for NumberedColumn { name, numbers } in
-            self.columns.iter().filter(|it| self.rule.hides(it.name))
-        {
-            let known =
-                self.earlier.iter().find(|it| it.name == *name && numbers.contains(&it.number));
-            let numbers = known.map_or(numbers.as_slice(), |it| std::slice::from_ref(&it.number));
-            let hidden = |number: &u32| HiddenColumn {
-                number: *number,
+        let hidden = self.columns.iter().filter(|column| self.rule.hides(column.name));
+        let certain = hidden.filter_map(|column| match column.numbers[..] {
+            [number] => Some(HiddenColumn {
+                number,
                 table: self.rule.table.to_string(),
-                name: (*name).to_owned(),
-            };
-            merge(&mut all, numbers.iter().map(hidden));
-        }
+                name: column.name.to_owned(),
+            }),
+            _ => None,
+        });
+        let mut all = self.earlier.clone();
+        merge(&mut all, certain);
         all
     }
+}
+
+/// Whether the document still hides the names of a stored column.
+pub(super) fn is_hidden(column: &HiddenColumn, rule: &TableRule) -> bool {
+    let (schema, table) = column.table.split_once('.').unwrap_or(("", &column.table));
+    rule.hides_in(&TableName { schema: schema.to_owned(), table: table.to_owned() }, &column.name)
 }
 
 /// Adds columns to a sorted list, in place of those with the same number.
@@ -106,15 +107,11 @@ fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<HiddenColumn> {
             name: column.name.clone(),
         })
     });
-    let is_hidden = |column: &HiddenColumn| {
-        let (schema, table) = column.table.split_once('.').unwrap_or(("", &column.table));
-        rule.hides_in(
-            &TableName { schema: schema.to_owned(), table: table.to_owned() },
-            &column.name,
-        )
-    };
     let mut hidden = Vec::new();
-    merge(&mut hidden, defined.chain(entry.hidden.iter().cloned()).filter(is_hidden));
+    merge(
+        &mut hidden,
+        defined.chain(entry.hidden.iter().cloned()).filter(|it| is_hidden(it, rule)),
+    );
     hidden
 }
 
@@ -129,7 +126,9 @@ fn inherited(
         let mut defined = parent.definition.iter().flat_map(|it| &it.columns);
         let name =
             defined.find(|it| it.number == hidden.number).map_or(&hidden.name, |it| &it.name);
-        let numbers = columns.iter().filter(|it| it.name == name).flat_map(|it| &it.numbers);
+        // The parent's column may have been renamed before or after the partition left.
+        let namesakes = columns.iter().filter(|it| it.name == name || it.name == hidden.name);
+        let numbers = namesakes.flat_map(|it| &it.numbers);
         inherited.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
     }
     inherited

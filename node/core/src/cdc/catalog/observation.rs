@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, Lsn};
 
-use super::hidden::{HiddenColumns, NumberedColumn};
+use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
 use crate::cdc::facts::{ColumnFacts, StorageFacts, TableFacts, UniqueKey};
@@ -130,6 +130,7 @@ impl ObservedTable {
         entry.definition.as_ref() == Some(&self.definition)
             && entry.keys == self.keys
             && self.hidden.iter().all(|column| entry.hidden.contains(column))
+            && entry.hidden.iter().all(|it| self.hidden.contains(it) || is_hidden(it, &self.rule))
             && !entry.is_truncated
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }

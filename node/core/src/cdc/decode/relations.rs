@@ -17,7 +17,7 @@ use crate::cdc::data_type::{LogicalType, money};
 use crate::cdc::facts::{TableFacts, UniqueKey};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::{StreamedChange, layout_hash};
+use crate::cdc::snapshot::{Merger, StreamedChange, layout_hash};
 use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
 use crate::cdc::visibility::precedes;
 
@@ -69,7 +69,7 @@ pub(super) struct IncludedTable {
     /// Whether an output column has a mask.
     pub(super) has_masks: bool,
     /// The masked and excluded columns, until the catalog gets them with the first row.
-    pub(super) hidden: Box<[HiddenColumn]>,
+    hidden: Option<Box<[HiddenColumn]>>,
     /// The table's index in the last batch that contained it. It is validated before use, so
     /// batches need no ID.
     batch_index: u32,
@@ -155,8 +155,16 @@ impl IncludedTable {
         }
     }
 
+    /// Tells the catalog which columns are hidden, at the first row. That may be a filtered one.
+    #[inline]
+    pub(super) fn note_hidden(&mut self, merger: &mut Merger) {
+        if let Some(hidden) = self.hidden.take() {
+            merger.note_hidden(self.relation.oid, hidden.into(), self.sent_columns());
+        }
+    }
+
     /// The names of the columns that the server sends, if the task leaves some out or masks them.
-    pub(super) fn sent_columns(&self) -> Vec<String> {
+    fn sent_columns(&self) -> Vec<String> {
         let sent = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
         let hides_any = self.has_masks || sent.len() > self.relation.columns.len();
         sent.iter().filter(|_| hides_any).map(|column| column.name.clone()).collect()
@@ -355,7 +363,7 @@ impl Relations {
             Ok(IncludedTable {
                 money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
                 is_recorded: false,
-                hidden: hidden.into(),
+                hidden: Some(hidden.into()),
                 has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
                 relation,
                 selection,

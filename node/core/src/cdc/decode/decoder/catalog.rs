@@ -34,8 +34,8 @@ pub(super) fn note(
         let topics = options.tables.topics();
         let topic = topics.get(usize::from(table.relation.topic)).map_or("", String::as_str);
         let layout = layout_of(&table.relation, topic);
-        let before = merger.note_layout(&table.relation, &layout, table.sent_columns(), record.xid);
-        merger.note_hidden(oid, &mut table.hidden);
+        let before = merger.note_layout(&table.relation, &layout, record.xid);
+        table.note_hidden(merger);
         if options.announces_schemas && before.as_ref() != Some(&layout) {
             batch.schema_changes.push(SchemaChange::new(
                 topic,

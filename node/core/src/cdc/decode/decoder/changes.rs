@@ -91,7 +91,7 @@ impl Decoder {
             }
             Ok(None) => {
                 batch.end.filtered += 1;
-                self.merger.note_hidden(oid, &mut included.hidden);
+                included.note_hidden(&mut self.merger);
             }
             Err(rows::RowError { reason, remedy }) => {
                 let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);

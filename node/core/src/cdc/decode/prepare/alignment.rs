@@ -81,17 +81,28 @@ impl<'a> Alignment<'a> {
         }
     }
 
-    /// The message's columns with their possible attribute numbers, or `None` if it does not align.
-    pub(super) fn numbered(&self) -> Option<Vec<NumberedColumn<'a>>> {
-        let mut live = (1..).zip(&self.attributes).filter(|(_, it)| it.is_some());
-        let is_identical = self.has_same_names();
+    /// The message's columns with their possible attribute numbers, or `None` if it does not align. A column
+    /// that `may_be_unsent` is not taken for one of another name that has a further candidate.
+    pub(super) fn numbered(
+        &self,
+        may_be_unsent: impl Fn(&ColumnFacts) -> bool,
+    ) -> Option<Vec<NumberedColumn<'a>>> {
+        let pairs = match self.has_same_names() {
+            true => (0..self.attributes.len())
+                .filter(|it| self.attributes[*it].is_some())
+                .zip(0..)
+                .collect(),
+            false => self.pairs.clone(),
+        };
         let columns = self.message.columns.iter().enumerate().map(|(position, column)| {
-            let numbers: Vec<u32> = if is_identical {
-                live.next().map(|(number, _)| number).into_iter().collect()
-            } else {
-                let pairs = self.pairs.iter().filter(|(_, at)| *at == position);
-                pairs.filter_map(|(attribute, _)| u32::try_from(attribute + 1).ok()).collect()
-            };
+            let candidates = pairs.iter().filter(|(_, at)| *at == position).map(|(it, _)| *it);
+            let (unlikely, likely): (Vec<_>, Vec<_>) = candidates.partition(|attribute| {
+                self.attributes[*attribute]
+                    .is_some_and(|it| it.name != column.name && may_be_unsent(it))
+            });
+            let attributes = if likely.is_empty() { unlikely } else { likely };
+            let numbers =
+                Vec::from_iter(attributes.iter().filter_map(|it| u32::try_from(it + 1).ok()));
             (!numbers.is_empty()).then_some(NumberedColumn { name: column.name, numbers })
         });
         columns.collect()

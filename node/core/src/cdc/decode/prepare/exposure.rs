@@ -7,7 +7,7 @@ use super::alignment::Alignment;
 use crate::cdc::catalog::hidden::HiddenColumns;
 use crate::cdc::decode::DecodeError;
 use crate::cdc::decode::error::APPLY_WITH_OLD_COLUMNS;
-use crate::cdc::facts::TableFacts;
+use crate::cdc::facts::{ColumnFacts, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::table_rules::TableRule;
 
@@ -24,16 +24,16 @@ impl Exposure<'_> {
     /// Returns the hidden columns for the catalog, or fails if one would be delivered.
     pub(in crate::cdc::decode) fn check(&self, lsn: Lsn) -> Result<Vec<HiddenColumn>, DecodeError> {
         let Self { message, rule, facts, catalog } = *self;
-        let Some(columns) = facts.and_then(|table| Alignment::new(message, table).numbered())
-        else {
-            let entry = catalog.get(&message.oid);
-            return match entry.and_then(|it| renamed_by_position(&it.sent_columns, message, rule)) {
-                Some((before, now)) => {
-                    Err(self.refusal(lsn, &rule.table.to_string(), &before, now))
-                }
-                None => Ok(Vec::new()),
-            };
-        };
+        let sent = catalog.get(&message.oid).map_or(&[][..], |entry| &entry.sent_columns);
+        if let Some((before, now)) = renamed_by_position(sent, message, rule) {
+            return Err(self.refusal(lsn, &rule.table.to_string(), &before, now));
+        }
+        let columns = facts.and_then(|table| {
+            let may_be_unsent =
+                |it: &ColumnFacts| it.generated || (table.has_column_list && rule.hides(&it.name));
+            Alignment::new(message, table).numbered(may_be_unsent)
+        });
+        let Some(columns) = columns else { return Ok(Vec::new()) };
         let hidden = HiddenColumns::new(catalog, message.oid, rule, &columns);
         match hidden.exposed() {
             Some((column, now)) => Err(self.refusal(lsn, &column.table, &column.name, now)),
@@ -59,7 +59,7 @@ impl Exposure<'_> {
     }
 }
 
-/// Finds an exposed column without attribute numbers, which a dropped table no longer has.
+/// Finds an exposed column without attribute numbers, which later DDL can make unknown or misleading.
 /// Columns keep their order, so a rename appears as a new name in the position of a missing one.
 /// `sent` has the earlier names. Returns the old and new name.
 fn renamed_by_position<'a>(

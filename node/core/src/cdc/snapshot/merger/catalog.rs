@@ -97,7 +97,6 @@ impl Merger {
         &mut self,
         relation: &Relation,
         layout: &RecordLayout,
-        sent_columns: Vec<String>,
         xid: u32,
     ) -> Option<RecordLayout> {
         let table = relation.oid;
@@ -122,8 +121,7 @@ impl Merger {
             if entry.definition.is_none() && !entry.has_records {
                 entry.first_xid = Some(xid);
             }
-            (entry.layout, entry.sent_columns, entry.has_records) =
-                (Some(layout.clone()), sent_columns, true);
+            (entry.layout, entry.has_records) = (Some(layout.clone()), true);
         });
         self.compare_layouts(relation, entry.layout.as_ref(), layout);
         entry.layout.clone()
@@ -167,11 +165,18 @@ impl Merger {
         }
     }
 
-    /// Moves the columns that are masked or excluded in a row of a table to its entry.
-    #[inline]
-    pub(crate) fn note_hidden(&mut self, table: u32, columns: &mut Box<[HiddenColumn]>) {
-        if !columns.is_empty() {
-            self.edit(table, |entry| hidden::merge(&mut entry.hidden, std::mem::take(columns)));
+    /// Records the columns that are masked or excluded in a row, and the [`CatalogEntry::sent_columns`].
+    pub(crate) fn note_hidden(
+        &mut self,
+        table: u32,
+        columns: Vec<HiddenColumn>,
+        sent: Vec<String>,
+    ) {
+        if !sent.is_empty() || self.tables.catalog.contains_key(&table) {
+            self.edit(table, |entry| {
+                hidden::merge(&mut entry.hidden, columns);
+                entry.sent_columns = sent;
+            });
         }
     }
 
