@@ -120,11 +120,11 @@ fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {
 
 #[test]
 fn wait_for_caught_up_does_not_rely_on_the_report_while_the_source_refuses_connections() {
-    let mut task = with_own_role("endless", TABLE).start();
+    let mut task = with_own_role("unconnectable", TABLE).start();
     deliver(&mut task, 1..=3);
     task.wait_for(|status| status["caughtUp"] == true);
-    task.sql("ALTER ROLE endless CONNECTION LIMIT 0");
+    task.sql("ALTER ROLE unconnectable CONNECTION LIMIT 0");
     task.exits("wait --for caught-up --timeout 8s", 6, &["53300"]);
-    task.sql("ALTER ROLE endless CONNECTION LIMIT -1");
+    task.sql("ALTER ROLE unconnectable CONNECTION LIMIT -1");
     task.catch_up();
 }
