@@ -144,6 +144,16 @@ fn snapshot_state_is_read_whole() {
     assert_eq!(PgPosition::try_from(stored).expect("valid").tables.as_deref(), Some(&tables));
 }
 
+#[track_caller]
+fn assert_catalog_entry(fixture: &str, entry: &CatalogEntry) {
+    let record = PositionRecord {
+        table: Some(v1::CatalogRecord::new(16_400, entry)),
+        ..PositionRecord::default()
+    };
+    let stored = read(fixture, &record).table.and_then(|it| it.entry);
+    assert_eq!(&CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
+}
+
 #[test]
 fn catalog_record_is_read_whole() {
     let names = |name: &str| vec![name.to_owned()];
@@ -199,12 +209,7 @@ fn catalog_record_is_read_whole() {
         repair: Some(Repair { running: true, outdated: true, written: 3, deleted: 4, failure }),
         ..CatalogEntry::default()
     };
-    let record = PositionRecord {
-        table: Some(v1::CatalogRecord::new(16_400, &entry)),
-        ..PositionRecord::default()
-    };
-    let stored = read("0.3.0/position-catalog.binpb", &record).table.and_then(|it| it.entry);
-    assert_eq!(CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
+    assert_catalog_entry("0.3.0/position-catalog.binpb", &entry);
 }
 
 #[test]
@@ -272,10 +277,5 @@ fn hidden_columns_are_read_whole() {
         former_partitions: vec![16_410],
         ..Default::default()
     };
-    let record = PositionRecord {
-        table: Some(v1::CatalogRecord::new(16_400, &entry)),
-        ..PositionRecord::default()
-    };
-    let stored = read("0.4.0/position-hidden-columns.binpb", &record).table.and_then(|it| it.entry);
-    assert_eq!(CatalogEntry::try_from(stored.expect("an entry")).expect("valid"), entry);
+    assert_catalog_entry("0.4.0/position-hidden-columns.binpb", &entry);
 }
