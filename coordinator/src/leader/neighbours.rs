@@ -82,15 +82,14 @@ fn possible_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     let mut topics = Vec::from_iter(task.auxiliary_topics().map(str::to_owned));
     for rule in &task.objects {
         let is_exact = rule.patterns.is_empty() && !rule.routes_rows();
-        match rule_topics(rule, &task.source.database) {
-            Ok(exact) if is_exact => topics.extend(exact),
-            _ => {
-                let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
-                let unchanged = rule_topics(&plain, &task.source.database);
-                topics.extend(unchanged.unwrap_or_else(|_| vec!["*".to_owned()]));
-                topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
-            }
+        if is_exact && let Ok(exact) = rule_topics(rule, &task.source.database) {
+            topics.extend(exact);
+            continue;
         }
+        let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
+        let unchanged = rule_topics(&plain, &task.source.database);
+        topics.extend(unchanged.unwrap_or_else(|_| vec!["*".to_owned()]));
+        topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
     }
     topics
 }
