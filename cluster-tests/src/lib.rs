@@ -1,4 +1,5 @@
-//! Support code for the cluster tests, the chaos rounds and the sweep: servers, clusters, tasks and faults.
+//! Support code for the cluster tests, chaos rounds, the sweep and exploration: servers, clusters, tasks
+//! and faults.
 //!
 //! Functions that chaos rounds use return errors. The others panic, which is how a test fails.
 
@@ -9,6 +10,7 @@ pub mod chaos;
 pub mod cluster;
 pub mod copy;
 pub mod deployment;
+pub mod explore;
 pub mod faults;
 pub mod recovery;
 pub mod servers;

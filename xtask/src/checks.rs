@@ -9,7 +9,7 @@ use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{kerberos, maven, postgres};
 use tidewire_testbed::{process, tools};
 
-use crate::{cargo, dependencies, screen, test_map, tidy};
+use crate::{cargo, dependencies, explore, screen, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
@@ -79,7 +79,8 @@ pub(crate) fn fetch_servers() -> Result<()> {
 /// Runs the repository's own lint rules.
 pub(crate) fn check_tidy() -> Result<()> {
     let root = cargo::repo_root();
-    let findings = [tidy::findings(root)?, test_map::findings(root)?].concat();
+    let findings =
+        [tidy::findings(root)?, test_map::findings(root)?, explore::findings(root)?].concat();
     for finding in &findings {
         screen::note(finding);
     }

@@ -11,6 +11,7 @@ mod checks;
 mod demo;
 mod dependencies;
 mod dist;
+mod explore;
 mod parity;
 mod screen;
 mod servers;
@@ -45,6 +46,8 @@ enum Command {
     Chaos(chaos::ChaosArguments),
     /// Fail each Kafka request and SQL statement of common operations in turn
     Sweep(sweep::SweepArguments),
+    /// Run random PostgreSQL tasks through random histories, and check invariants
+    Explore(explore::ExploreArguments),
     /// Build a tarball and a Debian package
     Dist(dist::DistArguments),
     /// Run all static checks without modifying files
@@ -88,6 +91,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Parity(arguments) => parity::run(&arguments)?,
         Command::Chaos(arguments) => return chaos::run(&arguments),
         Command::Sweep(arguments) => return sweep::run(&arguments),
+        Command::Explore(arguments) => return explore::run(&arguments),
         Command::Dist(arguments) => dist::run(arguments)?,
         Command::Verify => checks::verify()?,
         Command::Tidy => checks::check_tidy()?,

@@ -1,0 +1,250 @@
+//! Draws the keys of a task document. `$run` stands for a name that is unique to the run.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use serde_json::Value;
+
+use super::script::{Script, Verb};
+use super::settings::Settings;
+
+/// The keys of every document. The headers show the order of records, and which a repair wrote.
+pub(super) const COMMON: &str = "
+    objects.0.tables: ['public.*']
+    objects.1.tables: [other.steady]
+    objects.1.topic: '$run-{database}.steady'
+    format.headers: identity
+    target.createTopics.enabled: true
+    target.createTopics.partitions: 2
+    target.createTopics.replicationFactor: 1
+    target.createTopics.configs: {retention.ms: '-1'}";
+
+/// The chance in percent that a key is set, and its values. ` & ` joins keys that belong together.
+type Choice = (u32, &'static [&'static str]);
+
+const CHOICES: &[Choice] = &[
+    (
+        100,
+        &[
+            "objects.0.topic: '$run-{table}'",
+            "objects.0.topic: '$run-{database}.{table}'",
+            "objects.0.topic: '$run-{database}.all'",
+            "objects.0.topic: '$run-all'",
+            r"objects.0.topic: '$run-{table}' &
+              objects.0.topicRewrites: [{from: '(.*)_\d+', to: '{1}'}]",
+            r"objects.0.topic: '$run-{table}' &
+              objects.0.topicRewrites: [{from: '(.*)_\d+', to: '{1}'}]",
+        ],
+    ),
+    (
+        90,
+        &[
+            "snapshot.mode: initial",
+            "snapshot.mode: initial & snapshot.onDrift: repair",
+            "snapshot.mode: initial & snapshot.onDrift: repair",
+            "snapshot.mode: initial & snapshot.marker: insert",
+            "snapshot.mode: new_tables",
+            "snapshot.onDrift: repair",
+            "delivery: at_least_once",
+        ],
+    ),
+    (40, &["partition: by_record_key", "partition: by_table", "partition: all_to_partition_0"]),
+    (10, &["keyChange: keep"]),
+    (5, &["format.key: none"]),
+    (35, &["partitionedTables: leaves", "partitionedTables: leaves", "partitionedTables: root"]),
+    (
+        45,
+        &[
+            "objects.0.operations: [insert, update, delete, truncate]",
+            "objects.0.operations: [insert, update, delete, truncate]",
+            "objects.0.operations: [insert, update]",
+            "objects.0.operations: [insert]",
+        ],
+    ),
+    (15, &["objects.0.where: 'id NOT BETWEEN 3 AND 30'"]),
+    (10, &["objects.0.exclude: [public.u_3]"]),
+    (10, &["objects.0.rename: {columns: {n: number}}"]),
+    (10, &["objects.1.rename: {database: d, schema: s, table: t}"]),
+    (
+        45,
+        &[
+            "objects.0.masks: [{columns: [card], replace: '*'}]",
+            "objects.0.masks: [{columns: [card], truncate: 2}]",
+            r"objects.0.masks: [{matching: ['public\.p_1\.card'], replace: '*'}]",
+            r"objects.0.masks: [{matching: ['.*\.card'],
+              hash: {salt: {value: s}, algorithm: sha1, javaSerialization: true}}]",
+        ],
+    ),
+    (
+        35,
+        &[
+            "objects.0.columns: {exclude: [secret]}",
+            r"objects.0.columns: {excludeMatching: ['.*\.secret']}",
+            "objects.0.columns: {include: [id, code, at, grp, n, doc, card]}",
+            r"objects.0.columns: {includeMatching: ['.*\.(id|code|at|grp|n|doc|card)']}",
+        ],
+    ),
+    (
+        25,
+        &[
+            "onBadRecord: {deadLetterTopic: $run-dead}",
+            "onBadRecord: {deadLetterTopic: $run-dead} & limits.recordBytes: 8KiB",
+            "onBadRecord: {deadLetterTopic: $run-dead} & partition: by_primary_key &
+             objects.0.partitionBy: [grp]",
+        ],
+    ),
+    (30, &["source.publication: {mode: existing, name: theirs}"]),
+    (50, &["target.onTopicChange: accept", "target.onTopicChange: accept_growth"]),
+    (10, &["schemaChanges: {topic: $run-schemas}"]),
+    (10, &["source.heartbeat: {mode: table, table: other.heartbeat, interval: 1s}"]),
+    (10, &["limits.rowsPerSecond: 500", "limits.bytesPerSecond: 1MiB"]),
+    (10, &["target.compression: zstd", "target.compression: none"]),
+    (15, &["dataPath: librdkafka"]),
+];
+
+const EXACTLY_ONCE: &[Choice] = &[(10, &["atomic: true"])];
+
+const FORMATS: &[&str] = &[
+    "format.type: debezium_json",
+    "format.type: debezium_json",
+    "format.type: debezium_json",
+    "format.type: debezium_json",
+    "format.type: debezium_json",
+    "format.type: dts_avro & format.sourceTimestampUnit: s",
+    "format.type: canal_json",
+    "format.type: shareplex_json",
+];
+
+const DEBEZIUM: &[Choice] = &[
+    (
+        40,
+        &[
+            "format.flatten: {deletes: tombstone}",
+            "format.flatten: {deletes: rewrite}",
+            "format.flatten: {deletes: null_row}",
+            "format.flatten: {deletes: drop, fields: [{name: __op, from: op}],
+                              headers: [{name: __lsn, from: source.lsn}]}",
+        ],
+    ),
+    (15, &["format.tombstones: false"]),
+    (
+        30,
+        &[
+            "format.schemas: true",
+            "format.keyEncoding: string",
+            "format.keyEncoding: json_with_schema",
+            "format.valueEncoding: json_with_schema",
+        ],
+    ),
+    (15, &["format.debeziumVersion: '3.7'", "format.nullAsDefault: true"]),
+    (
+        30,
+        &[
+            "format.decimal: string & format.binary: hex",
+            "format.time: connect & format.interval: string",
+            "format.unknownTypes: false",
+            "format.fieldNames: avro & format.schemaNames: avro & format.topicPrefix: prefix",
+        ],
+    ),
+    (
+        15,
+        &[
+            "format.transactions: {topic: $run-transactions}",
+            "format.heartbeats: {topic: $run-heartbeats, interval: 1s}",
+            "format.messages: {topic: $run-messages, include: ['a.*']}",
+            "format.messages: {topic: $run-messages, exclude: ['b.*']}",
+        ],
+    ),
+    (
+        35,
+        &[
+            "snapshot.rowsPerSecond: 200 & objects.2: {tables: [other.outbox],
+             topic: '$run-event.{route}', outbox: {expandPayload: true, tombstoneIfEmpty: true}}",
+            "snapshot.rowsPerSecond: 200 & objects.2: {tables: [other.outbox],
+             topic: '$run-event.{route}', outbox: {id: id, route: aggregatetype, key: id,
+             payload: payload, fields: [{name: f, column: type}],
+             headers: [{name: h, column: type}]}}",
+        ],
+    ),
+];
+
+/// The keys that are not drawn, with everything below them, and why.
+const UNDRAWN: &[(&str, &str)] = &[
+    ("apiVersion kind name source.database", "each run sets its own"),
+    (
+        "source.connection source.flavor source.hosts source.password source.tls source.url \
+         source.user target.brokers target.connection target.properties target.security",
+        "they only affect how a connection is made",
+    ),
+    ("displayName alerts retry source.walBudget", "they do not affect what is delivered"),
+    ("source.slot start alreadyDelivered", "they skip changes on purpose, or only name the slot"),
+    ("format.schemaRegistry", "the reader has no registry; Avro has its own tests"),
+    ("format.hstore", "no table has an extension's type; `cargo x parity` covers it"),
+];
+
+/// Appends the `set` steps.
+pub(super) fn draw(random: &mut StdRng, script: &mut Script) -> Result<()> {
+    set(script, FORMATS.choose(random).copied());
+    draw_from(CHOICES, random, script);
+    let settings = Settings::of(script, "")?;
+    if settings.is_debezium() {
+        draw_from(DEBEZIUM, random, script);
+    }
+    if settings.is_exactly_once() {
+        draw_from(EXACTLY_ONCE, random, script);
+    }
+    Ok(())
+}
+
+fn draw_from(choices: &[Choice], random: &mut StdRng, script: &mut Script) {
+    for (percent, values) in choices {
+        if random.random_ratio(*percent, 100) {
+            set(script, values.choose(random).copied());
+        }
+    }
+}
+
+fn set(script: &mut Script, lines: Option<&str>) {
+    for line in lines.into_iter().flat_map(|lines| lines.split(" &")) {
+        script.push(Verb::Set, None, line);
+    }
+}
+
+/// Returns those of a PostgreSQL task's `keys` that no script sets and no reason excuses.
+pub fn unexplored_keys<'k>(keys: &[&'k str]) -> Result<Vec<&'k str>> {
+    const SEEDS: u64 = 500;
+    let mut drawn = BTreeSet::new();
+    for script in (0..SEEDS).map(Script::draw) {
+        add_keys("", Settings::of(&script, "run")?.json(), &mut drawn);
+    }
+    let excused = Vec::from_iter(UNDRAWN.iter().flat_map(|(keys, _)| keys.split_whitespace()));
+    let is_excused = |key: &str| {
+        let mut below = excused.iter().filter_map(|parent| key.strip_prefix(parent));
+        below.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+    };
+    Ok(keys.iter().copied().filter(|key| !drawn.contains(*key) && !is_excused(key)).collect())
+}
+
+fn add_keys(path: &str, value: &Value, keys: &mut BTreeSet<String>) {
+    keys.insert(path.to_owned());
+    for item in crate::items(value) {
+        add_keys(&format!("{path}[]"), item, keys);
+    }
+    for (key, value) in value.as_object().into_iter().flatten() {
+        add_keys(format!("{path}.{key}").trim_start_matches('.'), value, keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_must_be_drawn_or_excused() {
+        let keys = ["objects[].masks[].truncate", "source.tls.mode", "source.tlsVersion"];
+        assert_eq!(unexplored_keys(&keys).unwrap(), ["source.tlsVersion"]);
+    }
+}

@@ -1,0 +1,286 @@
+//! Draws a history. A statement that does not apply to its table fails, and so has no effect.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::documents;
+use super::script::{Script, Side, Verb};
+use super::settings::Settings;
+use super::source::first_id;
+
+/// The number of draws in a history.
+const LENGTH: u32 = 36;
+
+// `$t` and `$u` are tables, `$p` is the partitioned one, `$leaf` its first or its default partition,
+// and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo` and `$hi` bound IDs.
+const INSERT: &str = "INSERT INTO $t (n) SELECT g FROM generate_series(1, 4) g";
+const DELETE: &str = "DELETE FROM $t WHERE $rows";
+const EVENTS: &str = "INSERT INTO other.outbox (type) SELECT g FROM generate_series(1, 30) g";
+const WRITES: &[&str] = &[
+    INSERT,
+    INSERT,
+    "INSERT INTO $t (doc) VALUES (repeat('d', 3000))",
+    "INSERT INTO $t (n) VALUES (1); SAVEPOINT s; DELETE FROM $t; ROLLBACK TO s; SAVEPOINT r;
+     UPDATE $t SET n = $n WHERE $rows; RELEASE r",
+    "UPDATE $t SET n = $n WHERE $rows",
+    "UPDATE $t SET doc = repeat('$n', 3000) WHERE $rows",
+    "UPDATE $t SET id = nextval('other.ids') WHERE $rows",
+    "UPDATE $t SET grp = grp + 1 WHERE $rows",
+    DELETE,
+    "WITH moved AS (DELETE FROM $t WHERE $rows RETURNING id)
+     INSERT INTO $u (id) SELECT id::int FROM moved",
+    "SELECT pg_logical_emit_message(true, 'a', 'message')",
+];
+const DEFINITIONS: &[&str] = &[
+    "CREATE TABLE $t ($columns, PRIMARY KEY (id))",
+    "CREATE TABLE $t ($columns, PRIMARY KEY (id)); ALTER TABLE $t REPLICA IDENTITY FULL",
+    "CREATE TABLE $t ($columns, PRIMARY KEY (id, at))",
+];
+const KEYLESS: &str = "CREATE TABLE $t ($columns); ALTER TABLE $t REPLICA IDENTITY FULL";
+const PARTITIONED: &str = "CREATE TABLE $p ($columns, PRIMARY KEY (id)) PARTITION BY RANGE (id);
+     CREATE TABLE $p_1 PARTITION OF $p FOR VALUES FROM (MINVALUE) TO ($first + 12);
+     CREATE TABLE $p_2 PARTITION OF $p DEFAULT";
+const MARK: &str = "ALTER TABLE $t ALTER card SET DEFAULT 'card-' || 'of-$t',
+     ALTER secret SET DEFAULT 'secret-' || 'of-$t'";
+
+/// ` & ` separates the transactions of one change.
+const DDL: &[&str] = &[
+    "$create & $insert",
+    "$create & $insert",
+    "DROP TABLE $t",
+    "DROP TABLE $t; $create; $insert",
+    "ALTER TABLE $t RENAME TO $u",
+    "ALTER TABLE $t RENAME TO swap; ALTER TABLE $u RENAME TO $t; ALTER TABLE swap RENAME TO $u",
+    "TRUNCATE $t",
+    "TRUNCATE $t & $insert",
+    "VACUUM FULL $t",
+    "ALTER TABLE $t SET UNLOGGED & $insert & ALTER TABLE $t SET LOGGED",
+    "ALTER TABLE $t ALTER n TYPE bigint USING n::int + 1",
+    "ALTER TABLE $t ALTER n TYPE int USING n::int + 1",
+    "ALTER TABLE $t ALTER n TYPE text",
+    "ALTER TABLE $t ALTER id TYPE text",
+    "ALTER TABLE $t ALTER at TYPE timestamp(6)",
+    "ALTER TABLE $t ADD c$n int NOT NULL DEFAULT $n",
+    "ALTER TABLE $t ADD c$n int",
+    "ALTER TABLE $t DROP $c",
+    "ALTER TABLE $t RENAME $c TO c$n",
+    "ALTER TABLE $t RENAME $c TO c$n; ALTER TABLE $t ADD $c text",
+    "ALTER TABLE $t RENAME $c TO swap; ALTER TABLE $t RENAME $d TO $c;
+     ALTER TABLE $t RENAME swap TO $d",
+    "CREATE TYPE e$n AS ENUM ('x'); ALTER TABLE $t ADD c$n e$n & UPDATE $t SET c$n = 'x' &
+     $afterwards",
+    "CREATE DOMAIN e$n AS int; ALTER TABLE $t ADD c$n e$n[] & UPDATE $t SET c$n = '{1}' &
+     $afterwards",
+    "CREATE TYPE e$n AS (x int); ALTER TABLE $t ADD c$n e$n & UPDATE $t SET c$n = '(1)' &
+     $afterwards",
+    "CALL other.rekey('$t', 'code')",
+    "CALL other.rekey('$t', 'id')",
+    "ALTER TABLE $t REPLICA IDENTITY FULL",
+    "CREATE TABLE $p_$n PARTITION OF $p FOR VALUES FROM ($lo) TO ($hi) &
+     INSERT INTO $p (n) VALUES (1), (2) & TRUNCATE $p_$n",
+    "CREATE TABLE $p_$n (LIKE $p INCLUDING INDEXES);
+     DO $$ BEGIN INSERT INTO $p_$n (id, code, at, grp)
+       VALUES ($first + 9000 + $n * 2, nextval('other.codes'), now(), 0);
+     EXCEPTION WHEN division_by_zero THEN NULL; END $$;
+     ALTER TABLE $p ATTACH PARTITION $p_$n
+       FOR VALUES FROM ($first + 9000 + $n * 2) TO ($first + 9002 + $n * 2) &
+     INSERT INTO $p (id) VALUES ($first + 9001 + $n * 2)",
+    "CREATE TABLE $p_$n (LIKE $p INCLUDING INDEXES);
+     INSERT INTO $p_$n (id, code, at, grp) SELECT id, code, at, grp FROM $p_2 WHERE id < $hi;
+     TRUNCATE $p_2; ALTER TABLE $p ATTACH PARTITION $p_$n FOR VALUES FROM ($first + 12) TO ($hi)",
+    "ALTER TABLE $p DETACH PARTITION $leaf",
+    "ALTER TABLE $p ATTACH PARTITION $p_2 DEFAULT",
+    "TRUNCATE $leaf",
+    "DROP TABLE $leaf",
+];
+const AFTER_NEW_TYPE: &[&str] = &[
+    "DROP TYPE e$n CASCADE",
+    "ALTER TYPE e$n RENAME VALUE 'x' TO 'y'",
+    "ALTER TYPE e$n RENAME TO f$n",
+];
+const COLUMNS: &[&str] = &["card", "secret", "note", "doc"];
+
+/// What can happen next, and its weight.
+const ACTIONS: &[(Action, u32)] = &[
+    (Action::Write, 30),
+    (Action::Ddl, 30),
+    (Action::Step(Verb::Begin), 3),
+    (Action::Step(Verb::Commit), 4),
+    (Action::Step(Verb::Pause), 5),
+    (Action::Step(Verb::Resume), 4),
+    (Action::Step(Verb::Rewind), 2),
+    (Action::Step(Verb::Repair), 3),
+    (Action::Step(Verb::Verify), 2),
+    (Action::Step(Verb::Snapshot), 1),
+    (Action::Step(Verb::GrowTopic), 1),
+    (Action::Step(Verb::DeleteTopic), 1),
+    (Action::Step(Verb::Kill), 1),
+    (Action::Step(Verb::Wait), 6),
+    (Action::Step(Verb::Check), 4),
+];
+
+#[derive(Clone, Copy)]
+enum Action {
+    Write,
+    Ddl,
+    Step(Verb),
+}
+
+struct History {
+    random: StdRng,
+    script: Script,
+    settings: Settings,
+    side: Side,
+}
+
+impl Script {
+    /// Draws a document and a history.
+    ///
+    /// # Panics
+    /// Panics if the generator's own choices are not YAML.
+    #[must_use]
+    pub fn draw(seed: u64) -> Self {
+        let (mut random, mut script) = (StdRng::seed_from_u64(seed), Self::default());
+        documents::draw(&mut random, &mut script).unwrap();
+        let sides = [Side::A, Side::B];
+        let sides = &sides[..random.random_range(1..=2)];
+        let settings = Settings::of(&script, "").unwrap();
+        let mut history = History { random, script, settings, side: Side::A };
+        sides.iter().for_each(|side| history.begin(*side));
+        for _ in 0..LENGTH {
+            history.side = history.choose(sides);
+            let (action, _) = ACTIONS.choose_weighted(&mut history.random, |it| it.1).unwrap();
+            history.act(*action);
+        }
+        history.step(Verb::Check);
+        sides.iter().for_each(|side| history.end(*side));
+        history.step(Verb::Check);
+        history.script
+    }
+}
+
+impl History {
+    fn begin(&mut self, side: Side) {
+        self.side = side;
+        if self.settings.has_existing_publication() {
+            let via_root = !self.settings.selects_leaves();
+            let options = format!("WITH (publish_via_partition_root = {via_root})");
+            self.sql(&format!("CREATE PUBLICATION theirs FOR ALL TABLES {options}"), "");
+        }
+        let [t, u, p, ..] = self.tables();
+        let second = if self.random.random_ratio(1, 5) { KEYLESS } else { "$create" };
+        for (table, definition) in [(&t, "$create"), (&u, second), (&p, PARTITIONED)] {
+            self.sql(&format!("{definition}; {MARK}"), table);
+        }
+        if self.settings.has_partition_by() {
+            for table in [&t, &u, &p, "$p_1", "$p_2"] {
+                self.sql(&format!("ALTER TABLE {table} REPLICA IDENTITY FULL"), "");
+            }
+        }
+        let has_snapshot = self.settings.has_initial_snapshot();
+        if !has_snapshot {
+            self.step(Verb::Start);
+        }
+        for table in [&t, &u, &p, &p] {
+            self.sql(INSERT, table);
+        }
+        if has_snapshot {
+            self.events(&EVENTS.replace("30", "400"));
+            self.step(Verb::Start);
+        }
+        self.events(EVENTS);
+    }
+
+    /// A repair must leave each key where later changes find it.
+    fn end(&mut self, side: Side) {
+        self.side = side;
+        self.step(Verb::Repair);
+        for table in self.tables().iter().take(3) {
+            self.sql(DELETE, table);
+        }
+        self.step(Verb::Verify);
+    }
+
+    fn act(&mut self, action: Action) {
+        let table = self.table();
+        match action {
+            Action::Write => {
+                let write = self.choose(WRITES);
+                self.sql(write, &table);
+                if self.random.random_ratio(1, 3) {
+                    self.events(EVENTS);
+                }
+            }
+            Action::Ddl => {
+                let ddl = self.choose(DDL);
+                self.sql(ddl, &table);
+            }
+            Action::Step(Verb::Begin) => {
+                let write = self.choose(WRITES);
+                let statements = self.fill(write, &table);
+                self.script.push(Verb::Begin, Some(self.side), &statements);
+            }
+            Action::Step(verb @ (Verb::Snapshot | Verb::GrowTopic | Verb::DeleteTopic)) => {
+                self.script.push(verb, Some(self.side), &table);
+            }
+            Action::Step(verb) => self.step(verb),
+        }
+    }
+
+    fn step(&mut self, verb: Verb) {
+        let side = Some(self.side).filter(|_| !matches!(verb, Verb::Wait | Verb::Check));
+        self.script.push(verb, side, "");
+    }
+
+    fn events(&mut self, statement: &str) {
+        if self.settings.has_outbox() {
+            self.sql(statement, "");
+        }
+    }
+
+    fn sql(&mut self, template: &str, table: &str) {
+        for statements in self.fill(template, table).split(" &") {
+            self.script.push(Verb::Sql, Some(self.side), statements);
+        }
+    }
+
+    /// The first three exist at the start. No two databases use the same name.
+    fn tables(&self) -> [String; 5] {
+        let number = self.side as usize + 1;
+        [("t", 0), ("u", 0), ("p", 0), ("t", 2), ("u", 2)]
+            .map(|(stem, offset)| format!("{stem}_{}", number + offset))
+    }
+
+    fn table(&mut self) -> String {
+        let index = self.choose(&[0, 0, 0, 1, 1, 2, 2, 3, 4]);
+        self.tables()[index].clone()
+    }
+
+    fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.random).unwrap()
+    }
+
+    fn fill(&mut self, template: &str, table: &str) -> String {
+        let (first, [_, _, partitioned, ..]) = (first_id(self.side), self.tables());
+        let low = first + self.random.random_range(12..60);
+        let values = [
+            ("$create", self.choose(DEFINITIONS).to_owned()),
+            ("$afterwards", self.choose(AFTER_NEW_TYPE).to_owned()),
+            ("$insert", INSERT.to_owned()),
+            ("$columns", "LIKE other.template INCLUDING ALL".to_owned()),
+            ("$rows", format!("id::int % 3 = {}", self.random.random_range(0..3))),
+            ("$leaf", self.choose(&["$p_1", "$p_2"]).to_owned()),
+            ("$first", first.to_string()),
+            ("$lo", low.to_string()),
+            ("$hi", (low + 30).to_string()),
+            ("$t", table.to_owned()),
+            ("$u", self.table()),
+            ("$p", partitioned),
+            ("$c", self.choose(COLUMNS).to_owned()),
+            ("$d", self.choose(COLUMNS).to_owned()),
+            ("$n", self.script.steps.len().to_string()),
+        ];
+        values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(name, value))
+    }
+}

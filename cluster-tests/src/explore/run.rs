@@ -1,0 +1,297 @@
+//! Performs the steps of a script on its own cluster.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use postgres::Client;
+use serde_json::Value;
+use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
+use tidewire_testbed::document::Document;
+use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::wait;
+
+use super::check::Past;
+use super::script::{Script, Side, Step, Verb};
+use super::settings::Settings;
+use super::{Explorer, Invariant, Violation, source};
+use crate::cluster::TestCluster;
+use crate::items;
+use crate::servers::{Broker, postgres};
+
+/// Longer than the interval at which a task of a test cluster looks for DDL.
+const NOTICE_TIME: Duration = Duration::from_millis(1_500);
+/// How long a task may take to deliver a row, or to finish a command.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a topic may differ before its table has a warning.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) struct Run<'e> {
+    name: String,
+    pub(super) cluster: TestCluster,
+    pub(super) kafka: &'e Broker,
+    pub(super) settings: Settings,
+    pub(super) tasks: BTreeMap<Side, Task>,
+    pub(super) past: Past,
+    /// Everything that commands have printed.
+    pub(super) replies: String,
+}
+
+pub(super) struct Task {
+    /// Also the name of its database.
+    pub(super) name: String,
+    address: PostgresAddress,
+    pub(super) client: Client,
+    second_session: Client,
+    pub(super) is_started: bool,
+    pub(super) is_rewound: bool,
+}
+
+impl Task {
+    fn create(name: String, side: Side) -> Result<Self> {
+        let address = postgres().create_database(&name)?;
+        let (mut client, mut second_session) = (address.connect()?, address.connect()?);
+        source::prepare(&mut client, side)?;
+        for session in [&mut client, &mut second_session] {
+            session.batch_execute("SET lock_timeout = '500ms'")?;
+        }
+        Ok(Self { name, address, client, second_session, is_started: false, is_rewound: false })
+    }
+}
+
+impl<'e> Run<'e> {
+    pub(super) fn start(explorer: &'e Explorer, script: &Script) -> Result<Self> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let name = format!("explore{:05}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let mut tasks = BTreeMap::new();
+        for side in [Side::A, Side::B] {
+            if script.steps.iter().any(|step| step.side == Some(side)) {
+                tasks.insert(side, Task::create(format!("{name}{side}"), side)?);
+            }
+        }
+        let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
+        let binary = Some(explorer.binary.clone());
+        Ok(Self {
+            cluster: TestCluster::with(ClusterOptions { binary, ..ClusterOptions::of(1, nodes) })?,
+            kafka: &explorer.kafka,
+            settings: Settings::of(script, &name)?,
+            name,
+            tasks,
+            past: Past::default(),
+            replies: String::new(),
+        })
+    }
+
+    pub(super) fn step(&mut self, step: &Step) -> Result<()> {
+        match (step.verb, step.side) {
+            (Verb::Set, _) => {}
+            (Verb::Wait, _) => thread::sleep(NOTICE_TIME),
+            (Verb::Check, _) => self.check()?,
+            (verb, side) => {
+                let side = side.with_context(|| format!("{verb} needs `a:` or `b:`"))?;
+                self.step_of(side, verb, &step.argument)?;
+            }
+        }
+        self.read_tables().map(drop)
+    }
+
+    fn step_of(&mut self, side: Side, verb: Verb, argument: &str) -> Result<()> {
+        let task = self.tasks.get_mut(&side).context("no such task")?;
+        let name = task.name.clone();
+        match verb {
+            Verb::Sql => {
+                // A savepoint needs a transaction block, and VACUUM must have none.
+                let begin = if argument.contains("SAVEPOINT") { "BEGIN;" } else { "" };
+                drop(task.client.batch_execute(&format!("{begin}{argument}")));
+                task.client.batch_execute("COMMIT")?;
+            }
+            Verb::Begin => drop(task.second_session.batch_execute(&format!("BEGIN; {argument}"))),
+            Verb::Commit => task.second_session.batch_execute("COMMIT")?,
+            Verb::Start => self.launch(side)?,
+            _ if !task.is_started => {}
+            Verb::Pause => drop(self.command(&name, "pause --wait")?),
+            Verb::Resume => drop(self.command(&name, "resume --wait")?),
+            Verb::Rewind => {
+                task.is_rewound = true;
+                self.commit()?;
+                self.command(&name, "pause --wait")?;
+                self.command(&name, "rewind --to now --yes")?;
+            }
+            Verb::Repair => self.judge(&name, "verify --repair --yes -o json")?,
+            Verb::Verify => self.judge(&name, "verify --show-keys -o json")?,
+            Verb::Snapshot => {
+                self.command(&name, &format!("snapshot --table public.{argument}"))?;
+            }
+            Verb::GrowTopic | Verb::DeleteTopic => self.change_topic(&name, verb, argument)?,
+            Verb::Kill => {
+                let node =
+                    self.cluster.owner(&name).unwrap_or_else(|_| self.cluster.nodes()[0].clone());
+                self.cluster.kill(&node.name)?;
+                self.cluster.restart(&node.name)?;
+            }
+            Verb::Set | Verb::Wait | Verb::Check => {}
+        }
+        Ok(())
+    }
+
+    fn launch(&mut self, side: Side) -> Result<()> {
+        self.commit()?;
+        let task = self.tasks.get_mut(&side).context("no such task")?;
+        let used = "SELECT FROM pg_sequences WHERE last_value IS NOT NULL";
+        let has_rows = !task.client.query(used, &[])?.is_empty();
+        ensure!(!has_rows || self.settings.has_initial_snapshot(), "rows predate the task");
+        let document = Document::cdc(&task.name, &task.address, &self.kafka.bootstrap());
+        let file = self.cluster.document(document.with(self.settings.lines()))?;
+        let flags = "--start --wait --override topic_collision --timeout 2m";
+        let arguments = ["task", "apply", "-f", &file].into_iter().chain(flags.split(' '));
+        self.replies += &self.cluster.cli_ok(&Vec::from_iter(arguments))?;
+        task.is_started = true;
+        // A task can only follow a column that it has seen.
+        thread::sleep(NOTICE_TIME);
+        Ok(())
+    }
+
+    /// Does nothing where the manual says that the whole task stops.
+    fn change_topic(&mut self, task: &str, verb: Verb, table: &str) -> Result<()> {
+        let topic = self.settings.topic(task, table);
+        if !self.topics()?.contains(&topic) {
+            return Ok(());
+        }
+        if verb == Verb::GrowTopic && self.settings.accepts_growth() {
+            let partitions = self.kafka.end_offsets(&topic)?.written.len();
+            self.kafka.set_partitions(&topic, u32::try_from(partitions)? + 1)?;
+        }
+        let can_continue = self.settings.is_exactly_once() && !self.settings.is_atomic();
+        if verb == Verb::DeleteTopic && (can_continue || self.settings.accepts_new_topics()) {
+            self.kafka.delete_topic(&topic)?;
+        }
+        Ok(())
+    }
+
+    /// Runs `task verify` while nothing writes, and compares its verdicts with the reader's.
+    fn judge(&mut self, task: &str, line: &str) -> Result<()> {
+        self.settle()?;
+        let report = serde_json::from_str(&self.command(task, line)?.stdout).unwrap_or_default();
+        self.eventually(|run| run.check_verdicts(&report))
+    }
+
+    fn check(&mut self) -> Result<()> {
+        thread::sleep(NOTICE_TIME);
+        self.settle()?;
+        for task in self.started() {
+            for line in ["logs", "tail --records 20"] {
+                self.command(&task, line)?;
+            }
+        }
+        self.eventually(|run| {
+            // A warning may be cleared while the topics are read, after a repair.
+            let mut statuses = run.statuses()?;
+            let records = run.read_topics()?;
+            statuses.extend(run.statuses()?);
+            run.check_hidden(&records)?;
+            run.check_events(&records)?;
+            run.check_equal(&records, &statuses)
+        })
+    }
+
+    /// Repeats a check, because a task needs time to notice DDL, and a commit to reach each partition.
+    fn eventually(&mut self, mut check: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
+        let deadline = Instant::now() + WARNING_TIMEOUT;
+        loop {
+            let Err(error) = check(self) else { return Ok(()) };
+            let is_final = error.downcast_ref::<Violation>().is_some_and(|it| {
+                matches!(it.invariant, Invariant::Hidden | Invariant::NoLiveKeyDeleted)
+            });
+            if is_final || Instant::now() > deadline {
+                return Err(error);
+            }
+            thread::sleep(NOTICE_TIME);
+        }
+    }
+
+    /// Waits until each task has delivered a new row of its undisturbed table, and reads no table.
+    fn settle(&mut self) -> Result<()> {
+        self.commit()?;
+        for name in self.started() {
+            self.command(&name, "resume")?;
+            let task = self.tasks.values_mut().find(|task| task.name == name).context("no task")?;
+            let insert = "INSERT INTO other.steady DEFAULT VALUES RETURNING id";
+            let id: i32 = task.client.query_one(insert, &[])?.get(0);
+            let topic = format!("{}-{name}.steady", self.name);
+            let is_busy = |table: &Value| {
+                table["error"].is_null()
+                    && (table["state"] != "streaming" || table["repair"].is_object())
+            };
+            let settled = wait::within(DELIVERY_TIMEOUT, "the task has caught up", || {
+                let status = self.cluster.task(&name)?;
+                if status["phase"] == "Failed" {
+                    return Ok(Some(Err(status["error"].to_string())));
+                }
+                let busy = items(&status["tables"]).find(|table| is_busy(table));
+                ensure!(busy.is_none(), "{}", busy.unwrap_or(&status));
+                let last = self.last_steady_row(&topic)?;
+                ensure!(last == Some(id), "{} {}", status["phase"], status["error"]);
+                Ok(Some(Ok(())))
+            });
+            let settled = settled.unwrap_or_else(|error| Err(format!("{error:#}")));
+            settled.map_err(|evidence| Invariant::Independent.broken(evidence))?;
+        }
+        Ok(())
+    }
+
+    fn last_steady_row(&self, topic: &str) -> Result<Option<i32>> {
+        let records = tidewire_testbed::reader::Reader::all(self.kafka, &[topic])?;
+        let rows = super::topic::fold(records, &self.settings)?.rows;
+        Ok(rows.iter().filter_map(|row| row.id()?.parse().ok()).max())
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        let mut sessions = self.tasks.values_mut().map(|task| &mut task.second_session);
+        Ok(sessions.try_for_each(|session| session.batch_execute("COMMIT"))?)
+    }
+
+    fn started(&self) -> Vec<String> {
+        self.tasks.values().filter(|task| task.is_started).map(|task| task.name.clone()).collect()
+    }
+
+    fn statuses(&mut self) -> Result<Vec<Value>> {
+        let mut statuses = Vec::new();
+        for task in self.started() {
+            statuses.push(serde_json::from_str(&self.command(&task, "get -o json")?.stdout)?);
+        }
+        Ok(statuses)
+    }
+
+    /// A command may be refused, as `resume` is for a running task.
+    fn command(&mut self, task: &str, line: &str) -> Result<CliOutput> {
+        let (verb, flags) = line.split_once(' ').unwrap_or((line, ""));
+        let line = format!("task {verb} {task} {flags} --timeout {}s", DELIVERY_TIMEOUT.as_secs());
+        let output = self.cluster.cli(&Vec::from_iter(line.split_whitespace()))?;
+        ensure!(!output.stderr.contains("Usage:"), "{line}: {}", output.stderr);
+        self.replies.extend([output.stdout.as_str(), &output.stderr]);
+        Ok(output)
+    }
+
+    pub(super) fn topics(&self) -> Result<Vec<String>> {
+        let mut topics = self.kafka.topics()?;
+        topics.retain(|topic| topic.starts_with(&self.name));
+        Ok(topics)
+    }
+
+    /// Stops the cluster, and removes the run's topics, slots and databases.
+    pub(super) fn remove(self) -> Result<()> {
+        let (topics, Self { cluster, kafka, tasks, .. }) = (self.topics()?, self);
+        drop(cluster);
+        topics.iter().try_for_each(|topic| kafka.delete_topic(topic))?;
+        let mut server = postgres().connect()?;
+        for Task { name, .. } in tasks.into_values() {
+            let statement = format!("DROP DATABASE {name} WITH (FORCE)");
+            wait::until("the database is dropped", || {
+                anyhow::Ok(server.batch_execute(&statement).map(|()| true)?)
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,101 @@
+//! The steps of a run, and their text form.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result};
+
+/// A document and a history, one step per line.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Script {
+    pub(super) steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) verb: Verb,
+    /// The task and its database, unless the verb applies to the whole run.
+    pub(super) side: Option<Side>,
+    pub(super) argument: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub(super) enum Side {
+    A,
+    B,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "kebab-case")]
+pub(super) enum Verb {
+    /// Sets a key in the documents of both tasks.
+    Set,
+    /// Runs statements in one transaction. They may fail, for example if their table is gone.
+    Sql,
+    /// Runs statements in a second session, whose transaction stays open.
+    Begin,
+    Commit,
+    Start,
+    Pause,
+    Resume,
+    /// Skips the undelivered changes, and leaves the task paused.
+    Rewind,
+    Repair,
+    Verify,
+    Snapshot,
+    /// Adds a partition to a table's topic.
+    GrowTopic,
+    DeleteTopic,
+    /// Kills a node that owns a task.
+    Kill,
+    /// Leaves the tasks time to notice DDL.
+    Wait,
+    /// Resumes the tasks and checks the invariants.
+    Check,
+}
+
+impl Script {
+    pub(super) fn push(&mut self, verb: Verb, side: Option<Side>, argument: &str) {
+        let argument = Vec::from_iter(argument.split_whitespace()).join(" ");
+        self.steps.push(Step { verb, side, argument });
+    }
+}
+
+impl fmt::Display for Script {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.steps.iter().try_for_each(|Step { verb, side, argument }| {
+            let side = side.map(|side| format!("{side}: ")).unwrap_or_default();
+            writeln!(out, "{}", format!("{side}{verb} {argument}").trim_end())
+        })
+    }
+}
+
+impl FromStr for Script {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let mut script = Self::default();
+        for line in text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'))
+        {
+            let prefixed = line.split_once(": ");
+            let prefixed = prefixed.and_then(|(side, rest)| Some((side.parse().ok()?, rest)));
+            let (side, rest) = prefixed.map_or((None, line), |(side, rest)| (Some(side), rest));
+            let (verb, argument) = rest.split_once(' ').unwrap_or((rest, ""));
+            script.push(verb.parse().with_context(|| format!("no step: {line}"))?, side, argument);
+        }
+        Ok(script)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_script_can_be_replayed() {
+        for script in (0..20).map(Script::draw) {
+            assert_eq!(script.to_string().parse::<Script>().unwrap(), script);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! What a script's document promises, according to the manual.
+
+use anyhow::Result;
+use serde_json::Value;
+use tidewire_testbed::document::Document;
+use tidewire_testbed::oracle::Format;
+
+use super::documents::COMMON;
+use super::script::{Script, Verb};
+use crate::items;
+
+/// The columns of the `include` lists.
+const INCLUDED: [&str; 7] = ["id", "code", "at", "grp", "n", "doc", "card"];
+/// The tables whose `card` and `secret` have recognizable values.
+const MARKED_TABLES: [&str; 6] = ["t_1", "u_1", "p_1", "t_2", "u_2", "p_2"];
+
+#[derive(Debug)]
+pub(super) struct Settings {
+    lines: String,
+    document: Value,
+}
+
+impl Settings {
+    pub(super) fn of(script: &Script, run: &str) -> Result<Self> {
+        let set = script.steps.iter().filter(|step| step.verb == Verb::Set);
+        let lines = Vec::from_iter(set.map(|step| step.argument.as_str())).join("\n");
+        let lines = format!("{COMMON}\n{lines}").replace("$run", run);
+        let document = Document::default().with(&lines);
+        Ok(Self { document: serde_saphyr::from_str(&document.to_string())?, lines })
+    }
+
+    pub(super) fn lines(&self) -> &str {
+        &self.lines
+    }
+
+    pub(super) fn json(&self) -> &Value {
+        &self.document
+    }
+
+    fn rule(&self) -> &Value {
+        &self.document["objects"][0]
+    }
+
+    pub(super) fn format(&self) -> Format {
+        let name = self.document["format"]["type"].as_str();
+        name.and_then(|name| name.parse().ok()).unwrap_or(Format::DtsAvro)
+    }
+
+    pub(super) fn is_debezium(&self) -> bool {
+        self.format() == Format::DebeziumJson
+    }
+
+    pub(super) fn is_flattened(&self) -> bool {
+        self.document["format"]["flatten"].is_object()
+    }
+
+    pub(super) fn is_exactly_once(&self) -> bool {
+        self.document["delivery"] != "at_least_once"
+    }
+
+    pub(super) fn is_atomic(&self) -> bool {
+        self.document["atomic"] == true
+    }
+
+    pub(super) fn has_initial_snapshot(&self) -> bool {
+        self.document["snapshot"]["mode"] == "initial"
+    }
+
+    pub(super) fn has_outbox(&self) -> bool {
+        self.document["objects"][2].is_object()
+    }
+
+    pub(super) fn has_existing_publication(&self) -> bool {
+        self.document["source"]["publication"].is_object()
+    }
+
+    pub(super) fn has_partition_by(&self) -> bool {
+        self.rule()["partitionBy"].is_array()
+    }
+
+    pub(super) fn accepts_new_topics(&self) -> bool {
+        self.document["target"]["onTopicChange"] == "accept"
+    }
+
+    pub(super) fn accepts_growth(&self) -> bool {
+        self.accepts_new_topics() || self.document["target"]["onTopicChange"] == "accept_growth"
+    }
+
+    pub(super) fn selects_leaves(&self) -> bool {
+        match self.document["partitionedTables"].as_str() {
+            Some(mode) => mode == "leaves",
+            None => self.document["format"]["debeziumVersion"].is_string(),
+        }
+    }
+
+    pub(super) fn selects(&self, table: &str) -> bool {
+        !items(&self.rule()["exclude"]).any(|name| *name == format!("public.{table}"))
+    }
+
+    pub(super) fn filter(&self) -> &str {
+        self.rule()["where"].as_str().unwrap_or("true")
+    }
+
+    pub(super) fn delivers(&self, operation: &str) -> bool {
+        let (format, listed) = (&self.document["format"], &self.rule()["operations"]);
+        let drops_deletes = format["flatten"]["deletes"] == "drop" && format["tombstones"] == false;
+        (listed.is_null() || items(listed).any(|it| it == operation))
+            && !(operation == "delete" && drops_deletes)
+    }
+
+    pub(super) fn has_record_keys(&self) -> bool {
+        self.document["format"]["key"] != "none"
+    }
+
+    /// Whether an update that changes the partitioning columns deletes the old row in its partition.
+    pub(super) fn splits_updates(&self) -> bool {
+        self.document["keyChange"] != "keep"
+    }
+
+    /// Whether every change of a key deletes the old one. Otherwise consumers must read the old row.
+    pub(super) fn splits_key_changes(&self) -> bool {
+        let policy = self.document["partition"].as_str().unwrap_or("by_primary_key");
+        let key_selects_partition =
+            policy == "by_record_key" || (policy == "by_primary_key" && !self.has_partition_by());
+        self.has_record_keys()
+            && self.splits_updates()
+            && (self.is_debezium() || key_selects_partition)
+    }
+
+    pub(super) fn topic(&self, database: &str, table: &str) -> String {
+        let template = self.rule()["topic"].as_str().unwrap_or("{database}.public.{table}");
+        let topic = template.replace("{database}", database).replace("{table}", table);
+        match topic.rsplit_once('_').filter(|_| self.rule()["topicRewrites"].is_array()) {
+            Some((stem, number)) if number.parse::<u32>().is_ok() => stem.to_owned(),
+            _ => topic,
+        }
+    }
+
+    /// Returns the name under which records have a column's own value, if they do.
+    pub(super) fn field(&self, column: &str) -> Option<String> {
+        let columns = &self.rule()["columns"];
+        let has_list = columns["include"].is_array() || columns["includeMatching"].is_array();
+        let is_hidden = (has_list && !INCLUDED.contains(&column))
+            || (column == "secret" && columns.is_object())
+            || (column == "card" && self.rule()["masks"].is_array());
+        let renamed = self.rule()["rename"]["columns"][column].as_str();
+        (!is_hidden).then(|| renamed.unwrap_or(column).to_owned())
+    }
+
+    /// Returns the texts that only masked or excluded values contain.
+    pub(super) fn hidden_values(&self) -> Vec<String> {
+        let masks = &self.rule()["masks"];
+        let is_masked = |table: &str| match masks.to_string().contains("p_1") {
+            true => table == "p_1" && !self.selects_leaves(),
+            false => masks.is_array(),
+        };
+        let masked = MARKED_TABLES.into_iter().filter(|table| is_masked(table));
+        let excluded = self.rule()["columns"].is_object().then(|| "secret-of-".to_owned());
+        masked.map(|table| format!("card-of-{table}")).chain(excluded).collect()
+    }
+}

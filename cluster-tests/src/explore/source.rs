@@ -1,0 +1,103 @@
+//! A run's database: what it has before the script, and the rows that its topics should have.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use postgres::{Client, SimpleQueryMessage};
+
+use super::script::Side;
+use super::settings::Settings;
+
+/// IDs are unique in a run, so that tables can share a topic.
+pub(super) fn first_id(side: Side) -> u32 {
+    side as u32 * 100_000
+}
+
+/// Creates the schema `other`, which the tasks' pattern does not match.
+pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
+    let first = first_id(side) + 1;
+    Ok(client.batch_execute(&format!(
+        "CREATE SCHEMA other;
+         CREATE SEQUENCE other.ids START {first};
+         CREATE SEQUENCE other.codes START {first};
+         CREATE SEQUENCE other.events START {first};
+         CREATE TABLE other.template (
+           id int NOT NULL DEFAULT nextval('other.ids'),
+           code int NOT NULL DEFAULT nextval('other.codes'),
+           at timestamp(3) NOT NULL DEFAULT now(), grp int NOT NULL DEFAULT 0,
+           n int, note text DEFAULT 'no' || 'te', doc text, card text, secret text,
+           amount numeric(8, 2) DEFAULT sqrt(2), raw bytea DEFAULT int4send(1),
+           span interval DEFAULT make_interval(days => 1));
+         ALTER TABLE other.template ALTER doc SET STORAGE EXTERNAL;
+         CREATE TABLE other.steady (id serial PRIMARY KEY);
+         CREATE TABLE other.outbox (
+           id uuid PRIMARY KEY DEFAULT md5(nextval('other.events')::text)::uuid,
+           aggregatetype text DEFAULT 'r' || currval('other.events') % 2,
+           aggregateid text DEFAULT 'key', type text, payload jsonb DEFAULT '{{\"a\": [1, 2.5]}}');
+         CREATE PROCEDURE other.rekey(t regclass, key text) LANGUAGE plpgsql AS $$ BEGIN
+           EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD PRIMARY KEY (%I)', t,
+             (SELECT conname FROM pg_constraint WHERE conrelid = t AND contype = 'p'), key);
+         END $$"
+    ))?)
+}
+
+/// What a record must have in one field.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Expected {
+    Null,
+    Text(String),
+    /// A value of a type that formats write in different ways.
+    Anything,
+}
+
+/// A table or partition in the schema `public`.
+#[derive(Debug)]
+pub(super) struct Table {
+    pub(super) name: String,
+    /// Whether the task delivers rows under this name.
+    pub(super) is_selected: bool,
+    pub(super) has_key: bool,
+    /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
+    pub(super) rows: Option<BTreeMap<String, BTreeMap<String, Expected>>>,
+}
+
+pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Table>> {
+    let query = "SELECT relname::text, relpersistence = 'p' AND
+           CASE WHEN $1 THEN relkind = 'r' ELSE NOT relispartition END,
+           EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary),
+           ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+                 WHERE attrelid = c.oid AND (typname IN ('int4', 'int8', 'text') OR typtype = 'e')),
+           ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+                 WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0))
+         FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
+    let mut tables = Vec::new();
+    for table in client.query(query, &[&settings.selects_leaves()])? {
+        let (name, literal, unknown): (String, Vec<String>, Vec<String>) =
+            (table.get(0), table.get(3), table.get(4));
+        let omits_unknown = settings.json()["format"]["unknownTypes"] == false;
+        let expected = |column: &str, value: Option<&str>| match value {
+            _ if omits_unknown && unknown.iter().any(|it| it == column) => None,
+            None => Some(Expected::Null),
+            Some(text) if literal.iter().any(|it| it == column) => {
+                Some(Expected::Text(text.to_owned()))
+            }
+            Some(_) => Some(Expected::Anything),
+        };
+        let row = |message: SimpleQueryMessage| {
+            let SimpleQueryMessage::Row(row) = message else { return None };
+            let names = row.columns().iter().map(|column| column.name());
+            let fields = names
+                .filter_map(|name| Some((settings.field(name)?, expected(name, row.get(name))?)));
+            Some((row.get("id")?.to_owned(), fields.collect()))
+        };
+        let rows =
+            client.simple_query(&format!("SELECT * FROM {name} WHERE {}", settings.filter()));
+        tables.push(Table {
+            is_selected: table.get::<_, bool>(1) && settings.selects(&name),
+            has_key: table.get(2),
+            rows: rows.ok().map(|rows| rows.into_iter().filter_map(row).collect()),
+            name,
+        });
+    }
+    Ok(tables)
+}
